@@ -81,7 +81,7 @@ def actor_of(workflow_id: str) -> tuple[str, str]:
 
 
 def describe_version(version: int) -> str:
-    """What follows the name of a type for people: ``v2``, or ``actor``."""
+    """The label that follows the name of a type: ``v2``, or ``actor``."""
     return "actor" if version == ACTOR_VERSION else f"v{version}"
 
 

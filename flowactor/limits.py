@@ -86,8 +86,8 @@ groups.
 WATCH_SECONDS: Final = 0.25
 """How often event loops with step bodies are looked at, for those that are blocked."""
 GIL_HELD_CPU_SECONDS: Final = 0.02
-"""Users' code that keeps the interpreter's lock for so long, again and again, is made to pause. A
-run of one step needs the lock about 100 times.
+"""Users' code that keeps the GIL for so long, again and again, is made to pause. A run of one step
+needs the lock about 100 times.
 """
 GIL_HELD_SECONDS: Final = 0.07
 """The same for code that waits while it has the lock. An overloaded machine causes shorter gaps."""
@@ -178,7 +178,7 @@ the body out of an event loop that is shutting down. This is a replicated rule.
 """
 
 RETRY_WAIT_SECONDS_MAX: Final = 366 * 86_400
-"""The longest back-off between attempts of a step. It also bounds the arithmetic of unlimited
+"""The longest backoff between attempts of a step. It also bounds the arithmetic of unlimited
 retries.
 """
 
@@ -433,8 +433,8 @@ CODE_LOOPS_MAX: Final = 3
 code of further runs is postponed.
 """
 CODE_THREADS_RUNNING_MAX: Final = 8
-"""With more threads that keep computing, the engine would wait too long for the interpreter's lock.
-The runs behind them wait instead.
+"""With more threads that keep computing, the engine would wait too long for the GIL. The runs
+behind them wait instead.
 """
 LOOP_TURNS_MAX: Final = 100_000
 """How often workflow code may go on without an event or a command in between. Code that exceeds
@@ -494,13 +494,15 @@ INBOX_ITEMS_MAX: Final = 10_000
 """Unread signals of one run."""
 STREAM_VALUES_MAX: Final = 100_000
 STREAM_BYTES_MAX: Final = 16 * 1024 * 1024
-"""What one stream of a run keeps. Beyond either, its oldest values are dropped."""
+"""The size of the values that one stream of a run keeps. Beyond either, its oldest values are
+dropped.
+"""
 STREAM_BUFFER_BYTES_MAX: Final = 32 * 1024 * 1024
 """Values that one attempt of a step has sent, and that wait for the log."""
 CHECKPOINTS_BYTES_MAX: Final = 16 * 1024 * 1024
 """The results of ``fa.compute`` in one step. An attempt keeps all of them in memory."""
 CHECKPOINT_OVERHEAD_BYTES: Final = 128
-"""What each of these results counts beside its key and its payload."""
+"""The size that each of these results counts in addition to its key and its payload."""
 HEARTBEAT_BYTES_MAX: Final = 64 * 1024
 """The details of a heartbeat. They are in the memory of every replica."""
 UPDATES_PENDING_MAX: Final = 10_000
@@ -621,7 +623,9 @@ PAGE_ITEMS_MAX: Final = 1000
 """Runs or events in one answer. Clients request more page by page."""
 
 COUNTED_RUNS_MAX: Final = 1000
-"""Where a group stops counting the runs of a search, so that a page has a bounded cost."""
+"""The number at which a group stops counting the runs of a search, so that a page has a bounded
+cost.
+"""
 LOG_LINES_KEPT: Final = 10_000
 """Log lines of runs that a node keeps in memory: about 4 MB, and ten times that at most."""
 LOG_LINE_BYTES_MAX: Final = 4096

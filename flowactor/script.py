@@ -103,7 +103,7 @@ class RunCalled(BaseException):
         return [frame for frame in frames if frame.name == "<module>"]
 
     def advice(self) -> str:
-        """Where the call is, and how to make its file safe to import."""
+        """A message that says where the call is, and how to make its file safe to import."""
         caller = self.module_frames[-1]
         return (
             f"{caller.filename}:{caller.lineno} calls fa.run while it is being imported: put the"

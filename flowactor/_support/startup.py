@@ -1,4 +1,4 @@
-"""What must happen before all other modules are imported.
+"""Setup that must happen before all other modules are imported.
 
 - Windows lacks modules that flowactor imports, so their absence is explained.
 - The first process of a container ignores signals without a handler. If that is the command line,

@@ -73,7 +73,7 @@ class GroupCopy:
 
 @frozen
 class CollectedBlobs:
-    """What a backup has deleted from one store of blobs, or what a dry run would delete.
+    """The blobs that a backup has deleted from one store, or that a dry run would delete.
 
     Attributes:
         where: the location of the store.

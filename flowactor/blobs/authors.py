@@ -1,4 +1,5 @@
-"""Which cluster has written a blob. Backups need to know, because clusters may share a store.
+"""Identifies the cluster that has written a blob. Backups need to know, because clusters may share
+a store.
 
 The id of a blob that a step stores on a node has three parts: a tag of the cluster, random digits,
 and a checksum that tells such an id from an entirely random one. Any other blob has no author.

@@ -26,7 +26,7 @@ HEADER_BYTES: Final = len(_MAGIC) + 1
 
 
 class Kind(enum.Enum):
-    """What the content of a blob is. The value is the last byte of the header."""
+    """The kind of content in a blob. The value is the last byte of the header."""
 
     BYTES = b"b"
     TEXT = b"t"

@@ -123,7 +123,7 @@ def _is_console(handler: logging.Handler) -> bool:
 
 
 def _as_json(stream: str, line: bytes) -> bytes:
-    """What users' code has printed, as an object, unless it is one."""
+    """Wrap the output of users' code in a JSON object, unless it already is one."""
     text = line.decode(errors="replace")
     try:
         if text.startswith("{") and isinstance(json.loads(text), dict):

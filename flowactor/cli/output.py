@@ -124,7 +124,7 @@ def error_as_json(
 
 def to_json(value: object, indent: int | None = None) -> str:
     """Valid JSON, on any terminal. JSON has no number for NaN and the infinities, so they become
-    texts.
+    strings.
     """
     encoding = getattr(sys.stdout, "encoding", None) or "ascii"
     is_plain = not encoding.lower().startswith("utf")

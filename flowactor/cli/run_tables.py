@@ -82,7 +82,7 @@ def shortened(data: bytes) -> str:
 
 
 def one_line(text: str) -> str:
-    """Join the lines of a text, such as the reason why a run was parked."""
+    """Join the lines of a string, such as the reason why a run was parked."""
     return " ".join(text.split())
 
 

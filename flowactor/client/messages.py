@@ -94,7 +94,7 @@ class Message:
 
     @property
     def kind(self) -> Literal["signal", "answer", "cancel"]:
-        """What the message is."""
+        """The kind of message."""
         if isinstance(self._request, SignalRun):
             return "signal"
         return "answer" if isinstance(self._request, SettlePromise) else "cancel"

@@ -1,4 +1,4 @@
-"""Which versions of workflow types are in use, and where."""
+"""The versions of workflow types that are in use, and the nodes that have them."""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping

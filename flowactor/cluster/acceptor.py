@@ -37,7 +37,7 @@ class ConnectionAcceptor:
         hello: returns this node's hello; called for every connection.
         links: the connections to peers.
         topology: returns the cluster as this node has applied it.
-        marking: recognises old copies of data directories.
+        marking: recognizes old copies of data directories.
         serve: answers requests.
         observer: receives an event if a node of another cluster connects, and the events of
             ``Access``.

@@ -47,7 +47,7 @@ from flowactor.transport import Hello, reachable
 
 _SEPARATOR: Final = ","
 FROM_BACKUP: Final = "backup"
-"""The value of the fact ``RESTORING`` while a directory is being built from a backup."""
+"""The value of the entry ``RESTORING`` while a directory is being built from a backup."""
 
 
 @frozen
@@ -55,7 +55,7 @@ class NodeIdentity:
     """A node and the nodes that it knows.
 
     Attributes:
-        disk: the id of its data directory, by which the others recognise it.
+        disk: the id of its data directory, by which the others recognize it.
         founders: the founders of the cluster; empty on a node that joined later.
         addresses: ``HOST:PORT`` of all known nodes, including this one.
         disks: the ids of their data directories; empty until the cluster is founded.
@@ -101,7 +101,7 @@ def _digest(texts: Iterable[str]) -> str:
 
 
 def identity_facts(membership: NodeIdentity) -> dict[str, str]:
-    """Return the facts to store in the data directory, next to the ids of node and cluster."""
+    """Return the entries to store in the data directory, next to the ids of node and cluster."""
     nodes = [
         (node, address, membership.disks.get(node, ""))
         for node, address in sorted(membership.addresses.items())
@@ -117,7 +117,7 @@ def stored_identity(identity: Identity, where: str) -> NodeIdentity:
     """Return the identity that is stored in the directory ``where``.
 
     Raises:
-        StorageRefused: the stored facts are missing or damaged.
+        StorageRefused: the stored entries are missing or damaged.
     """
     try:
         facts = identity.facts

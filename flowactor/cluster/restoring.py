@@ -110,7 +110,7 @@ class Directory:
 
 @frozen
 class Plan:
-    """How to restore a cluster.
+    """The plan for restoring a cluster.
 
     Attributes:
         cluster: the new id of the cluster.

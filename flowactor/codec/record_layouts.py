@@ -30,8 +30,8 @@ BY_CLASS: Final[dict[type, "Layout"]] = {}
 
 @attrs.define
 class Layout:
-    """How a record class maps to an array. Everything that depends on type hints is computed on
-    first use.
+    """The mapping from a record class to an array. Everything that depends on type hints is
+    computed on first use.
 
     ``added`` contains the defaults of the trailing fields that are omitted while they have them.
     ``flat`` contains the types allowed in the array, for each field. ``accepted`` caches the type

@@ -46,7 +46,7 @@ KEY_LACKING: Final = (
     "stores no values and executes no runs until it has the cluster's key: copy the key file to it"
     " with `flowactor keys import`, run `flowactor keys use`, and start it with --keys"
 )
-"""What is said about a node for which ``Sealer.lacks_key`` is true."""
+"""The message about a node for which ``Sealer.lacks_key`` is true."""
 
 HEAD: Final = b"\xd8\x1b\x83" + cbor2.dumps("fa.sealed")
 """Bytes that do not contain this have no envelope anywhere inside them."""
@@ -116,7 +116,7 @@ def missing_key_of(reason: str) -> str:
 
 @frozen
 class _Key:
-    """What sealing and opening need of a key, computed once."""
+    """The values that sealing and opening derive from a key, computed once."""
 
     encoded_id: bytes
     fingerprint: bytes

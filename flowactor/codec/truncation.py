@@ -1,4 +1,4 @@
-"""Truncates texts to a size that may be recorded."""
+"""Truncates strings to a size that may be recorded."""
 
 from itertools import takewhile
 from typing import Any

@@ -85,7 +85,7 @@ def _parts_of(value: Any) -> dict[Any, Any] | None:
 def changes(
     before: Snapshot, after: Snapshot, value: Any, path: tuple[Any, ...] = ()
 ) -> Iterator[Change]:
-    """What has changed between two snapshots of ``value``, which is in the second state."""
+    """The changes between two snapshots of ``value``, which is in the second state."""
     if before == after:
         return
     old, new = before.parts, after.parts

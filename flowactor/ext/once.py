@@ -36,7 +36,7 @@ from flowactor.extending import decode_value, encode_value
 _USED: Final[weakref.WeakValueDictionary[int, fa.StepInfo]] = weakref.WeakValueDictionary()
 """The attempts that have made their transactional call, by the ``id`` of their ``StepInfo``."""
 _HEADER: Final = struct.Struct(">32sQ")
-"""What precedes a stored result: the digest of the arguments, and the number of the attempt."""
+"""The header of a stored result: the digest of the arguments, and the number of the attempt."""
 
 
 class Once:

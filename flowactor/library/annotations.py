@@ -19,7 +19,7 @@ from flowactor.workflow import Step
 
 _AWAITABLES: Final = (Awaitable, Coroutine, collections.abc.Awaitable, collections.abc.Coroutine)
 _WIDER: Final[dict[Any, tuple[type, ...]]] = {float: (int,), complex: (int, float)}
-"""What a type checker accepts although it is no subclass."""
+"""The types that a type checker accepts although they are not subclasses."""
 
 
 def graph_called_by(function: Any) -> type[GraphWorkflow[Any, Any]] | None:

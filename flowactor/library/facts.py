@@ -1,4 +1,4 @@
-"""What people and programs get to know about the nodes of a graph or flow."""
+"""Progress reports for the nodes of a graph or flow."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, Generic, Literal, TypeVar

@@ -159,7 +159,9 @@ class _Ordered:
         return len(self._updates) >= self._settles_at
 
     def settle(self, first: Position | None) -> None:
-        """Merge for good what is before ``first``, the lowest place that is being worked on."""
+        """Permanently merge everything before ``first``, the lowest place that is being worked
+        on.
+        """
         count = sum(first is None or update.position < first for update in self._updates)
         self._base = _merge(self._base, self._updates[:count], self._rule)
         del self._updates[:count]
@@ -248,7 +250,7 @@ def _copied(value: Any) -> Any:
 
 
 def partly_copied(value: Any) -> Any:
-    """What runs below ``ISOLATED_NODES`` copy: only plain lists, sets and dictionaries."""
+    """Copy as runs below ``ISOLATED_NODES`` do: only plain lists, sets and dictionaries."""
     kind = type(value)
     if kind is list and not _CONTAINERS.isdisjoint(map(type, value)):
         return [partly_copied(item) for item in value]

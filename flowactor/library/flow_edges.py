@@ -1,4 +1,4 @@
-"""What nodes return, and the edges between them."""
+"""The return values of nodes, and the edges between nodes."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -17,7 +17,7 @@ B_co = TypeVar("B_co", covariant=True)
 
 
 class Transition(ABC, Generic[B_co]):
-    """What a node returns: which values to pass on, and how to change the context.
+    """The return value of a node: which values to pass on, and how to change the context.
 
     ``update`` holds the context fields to change, which are merged according to the context's
     rules. To abort, raise an exception.

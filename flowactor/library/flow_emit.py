@@ -1,4 +1,4 @@
-"""How a node passes values on while it keeps working."""
+"""Lets a node pass values on while it keeps working."""
 
 import contextvars
 from collections.abc import Callable

@@ -98,7 +98,7 @@ class FlowRun:
         return Outcome(self._shared.values(), [value for _, _, value in self._outputs])
 
     def _stop(self) -> None:
-        """What is still in progress was cancelled."""
+        """Mark everything that is still in progress as cancelled."""
         for counts in self._counts.values():
             counts["stopped"] = counts["started"] - counts["done"] - counts["failed"]
         self._working.clear()
@@ -302,7 +302,7 @@ class FlowRun:
         return self._shared.values()
 
     def pending(self) -> list[PendingWork]:
-        """What nodes work on, and what waits at joins."""
+        """The values that nodes are processing, and those that wait at joins."""
         running = [PendingWork(work.node.name, work.value, "running") for work in self._working]
         return running + [
             PendingWork(name, value, "waiting")
@@ -323,7 +323,7 @@ class FlowRun:
 
 
 def _for_edge(value: Any, number: int) -> Any:
-    """What the ``number``-th edge that takes a value delivers. Its target may change it."""
+    """The value for the ``number``-th edge that takes a value. Its target may change it."""
     if has_level(ISOLATED_NODES):
         return isolated(value)
     return partly_copied(value) if number else value

@@ -1,4 +1,4 @@
-"""How a graph is drawn: a shape for each function, and one for its input and its result."""
+"""Draws a graph: a shape for each function, and one for its input and its result."""
 
 from collections.abc import Sequence
 from typing import Any

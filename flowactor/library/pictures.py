@@ -17,7 +17,7 @@ _MERMAID_CODES: Final = {
 
 
 class Form(enum.Enum):
-    """What a shape stands for: its brackets in Mermaid, and its attributes in Graphviz."""
+    """A kind of shape: its brackets in Mermaid, and its attributes in Graphviz."""
 
     EDGE = ('(["{}"])', 'shape=box, style="rounded"')
     BOX = ('["{}"]', "shape=box")
@@ -28,7 +28,7 @@ class Form(enum.Enum):
 
 
 class Line(enum.Enum):
-    """How an arrow is drawn."""
+    """The style of an arrow."""
 
     PLAIN = ("-->", "")
     FAILURE = ("-.->", "style=dotted, color=red")

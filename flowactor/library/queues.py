@@ -52,8 +52,8 @@ CHILDREN_MAX: Final = 32
 """So many of the latest children of a run are checked for a deadlock."""
 
 News = tuple[str, str, str, int, str, int]
-"""What has happened, workflow id, run id; and if it has joined: ticket, key, priority. If it
-waits for a child, the run id of the child is in place of the key.
+"""The event, workflow id and run id. A run that has joined also has a ticket, a key and a priority.
+If it waits for a child, the run id of the child is in place of the key.
 """
 Place = tuple[str, int, int]
 """Key, negated priority, and the number of arrival."""

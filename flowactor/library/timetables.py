@@ -1,4 +1,4 @@
-"""When a timer fires: once, at intervals, or by the calendar of a time zone."""
+"""The times at which a timer fires: once, at intervals, or by the calendar of a time zone."""
 
 import datetime as dt
 import re

@@ -1,4 +1,4 @@
-"""What identifies a call, so that it has the same idempotency key after a restore. Since level 7.
+"""Identifies calls, so that each keeps its idempotency key after a restore. Since level 7.
 
 A ``StepKey`` is unique in its run, but it contains numbers that depend on timing: the number of an
 actor's message, the order in which handlers began, and the position of a continue-as-new. A

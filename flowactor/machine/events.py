@@ -13,7 +13,9 @@ from flowactor.machine.replies import Done, Rejected, RunStatus
 @record(735)
 @frozen
 class Origin:
-    """What the code of a fork sees in place of its own. The ids count until ``Forked``."""
+    """The origin of a fork, which the fork's code sees in place of its own run. The ids count until
+    ``Forked``.
+    """
 
     workflow_id: str
     run_id: RunId
@@ -24,7 +26,8 @@ class Origin:
 @record(736)
 @frozen
 class Forked:
-    """What came before is kept from the origin. From here on the code sees these ids.
+    """The fork point: everything before this event is kept from the origin. From here on the code
+    sees these ids.
 
     ``resumed`` lists the calls of steps that the origin left unfinished and the fork resumes, each
     with the prefix of its first idempotency key. Below level 7, that is the id of the run that
@@ -135,7 +138,7 @@ class CancelRequested:
 @record(501)
 @frozen
 class Outcome:
-    """How a run or an update has ended. ``refused`` applies only to an update. Since level 4."""
+    """The outcome of a run or an update. ``refused`` applies only to an update. Since level 4."""
 
     status: RunStatus
     result: Payload = b""

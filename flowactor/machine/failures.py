@@ -25,11 +25,11 @@ class Failure:
     """An exception as a value (rule *errors_are_values*): the parts that survive replay.
 
     ``error_type`` is ``module.QualifiedName``. ``details`` is a payload with the exception's
-    fields, or ``b""``. ``notes`` are the texts passed to ``add_note``. ``traceback`` has the
+    fields, or ``b""``. ``notes`` are the strings passed to ``add_note``. ``traceback`` has the
     outermost frame first. It is stored for people and never compared, because lines move.
     ``was_handled`` means that the failure occurred while ``cause`` was handled, and is not a
-    consequence that the code declared. ``was_cut_off`` means that an attempt of a step did not
-    fail by itself: the program around the node cancelled it. If ``retry_after_ns`` is set, the step
+    consequence that the code declared. ``was_cut_off`` means that an attempt of a step did not fail
+    by itself: the program around the node cancelled it. If ``retry_after_ns`` is set, the step
     raised ``RetryAfter``: its next attempt waits that long, and at least until ``retry_at_ns``.
     """
 

@@ -84,7 +84,7 @@ class AttemptFailed:
 @record(74)
 @frozen
 class AttemptStarted:
-    """``attempt`` starts here, because its back-off has ended or the run has a new owner. The first
+    """``attempt`` starts here, because its backoff has ended or the run has a new owner. The first
     attempt of a step starts with the activation that scheduled it.
     """
 

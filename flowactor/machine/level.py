@@ -307,7 +307,9 @@ def version_in_reply(version: int, level: int) -> str:
 
 
 def awaits_level(level: int) -> str:
-    """Why an owner parks a run whose commands its group cannot record yet. Since level 4."""
+    """The reason with which an owner parks a run whose commands its group cannot record yet. Since
+    level 4.
+    """
     return f"its code needs level {level}: it goes on when all nodes of the cluster are upgraded"
 
 

@@ -170,7 +170,7 @@ class Machine:
         self.streams = self._live.streams
         self.checkpoints = self._live.checkpoints
         self.progress = self._live.progress
-        """What runs and their steps exchange with the outside world, read-only."""
+        """The interaction of runs and their steps with the outside world, read-only."""
         self.lineage = self._live.lineage
         """The origins and successors of runs, read-only."""
         self.candidate_process = self._ownership.candidate_process
@@ -355,9 +355,9 @@ class Machine:
 
     @property
     def next_due_ns(self) -> int | None:
-        """When the next timer, retry or run timeout falls due. Always after ``clock_ns``: a leader
-        proposes no batch for a time that it has stamped already, so work that an entry has left
-        over would wait forever, and hide all later timers.
+        """The time at which the next timer, retry or run timeout falls due. Always after
+        ``clock_ns``: a leader proposes no batch for a time that it has stamped already, so work
+        that an entry has left over would wait forever, and hide all later timers.
         """
         first_ns = None
         for due_ns in (
@@ -406,7 +406,7 @@ class Machine:
         return self._slots.elsewhere(name)
 
     def placement(self, slot: Slot) -> SlotPlacement:
-        """What this group knows about a slot."""
+        """The state of a slot in this group."""
         return self._slots[slot]
 
     @property

@@ -49,7 +49,7 @@ class InboxGrew:
 
 @frozen
 class StepsDue:
-    """The back-off of these steps has ended. Their new attempts must be started, in this order."""
+    """The backoff of these steps has ended. Their new attempts must be started, in this order."""
 
     run_id: RunId
     steps: tuple[StepKey, ...]
@@ -118,7 +118,7 @@ class RunClosed:
 @frozen
 class RunLeft:
     """The run's slot was frozen. This group must do nothing more for it: the run has no owner, and
-    everything decided before ``epoch`` is void.
+    everything decided before ``epoch`` is obsolete.
     """
 
     run_id: RunId
@@ -137,7 +137,7 @@ class RunArrived:
 
 @frozen
 class ActorIdled:
-    """A keyed actor has left the open runs. Everything decided before ``epoch`` is void."""
+    """A keyed actor has left the open runs. Everything decided before ``epoch`` is obsolete."""
 
     run_id: RunId
     epoch: int

@@ -33,7 +33,7 @@ def _no_row(_key: bytes) -> bool:
 
 @frozen
 class Conversion:
-    """What to do with each kind of value. The functions are never called with empty bytes.
+    """The conversion for each kind of value. The functions are never called with empty bytes.
 
     Attributes:
         payload, start_input, input_digest: convert the fields that have these marks.

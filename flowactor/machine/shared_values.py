@@ -84,7 +84,7 @@ class SharedAdvance:
 
 
 _HEAD: Final = records.encode_plain((_TAG, *[0] * 5))[:-5]
-"""How every encoded ``SharedAdvance`` begins."""
+"""The first bytes of every encoded ``SharedAdvance``."""
 
 
 def restored(data: bytes, stored: Callable[[int], bytes | None]) -> bytes | None:

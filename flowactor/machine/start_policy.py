@@ -1,4 +1,6 @@
-"""What a start does if its workflow id is taken, and when the run begins. Since level 4."""
+"""The policy of a start: what it does if its workflow id is taken, and when the run begins. Since
+level 4.
+"""
 
 import enum
 
@@ -23,7 +25,7 @@ class IfTaken(enum.Enum):
 @record(760)
 @frozen
 class QueuePlace:
-    """Where a run waits for its turn."""
+    """The place of a run in a queue."""
 
     queue: str
     key: str = ""
@@ -39,7 +41,7 @@ class StartPolicy:
     place: QueuePlace | None = None
 
     def choice(self, status: RunStatus) -> IfTaken:
-        """What to do about a run with this status. Never ``RETRY``."""
+        """The policy for an existing run with this status. Never ``RETRY``."""
         choice = self.if_running if status.is_open else self.if_closed
         if choice is IfTaken.RETRY:
             return IfTaken.ATTACH if status is RunStatus.COMPLETED else IfTaken.REPLACE

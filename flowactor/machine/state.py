@@ -56,8 +56,9 @@ _OLD_MISMATCH_REASONS: Final = (
 @record(731)
 @frozen
 class Hold:
-    """Why a run waits: it is paused, its start is delayed until ``until_ns``, or its ``queue``
-    has not admitted it. If it ``has_new_owner``, its steps begin again when the hold ends.
+    """The reason why a run waits: it is paused, its start is delayed until ``until_ns``, or its
+    ``queue`` has not admitted it. If it ``has_new_owner``, its steps begin again when the hold
+    ends.
     """
 
     paused: bool = False
@@ -91,7 +92,7 @@ class PendingStep:
 
     @property
     def deadline_ns(self) -> int:
-        """When ``schedule_to_close`` ends, in log time; 0 means never."""
+        """The log time at which ``schedule_to_close`` ends; 0 means never."""
         limit = self.command.schedule_to_close_ns
         return self.scheduled_ns + limit if limit else 0
 

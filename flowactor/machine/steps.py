@@ -1,4 +1,4 @@
-"""Steps: attempts and back-off. A step is executed at least once and recorded exactly once.
+"""Steps: attempts and backoff. A step is executed at least once and recorded exactly once.
 
 An attempt ends in one of three ways:
 
@@ -112,7 +112,7 @@ def report_progress(live: LiveState, report: ReportProgress) -> None:
 
 
 def retry(live: LiveState, run: RunState, key: StepKey) -> None:
-    """Start the next attempt after the back-off. Ends the step instead if log time has passed its
+    """Start the next attempt after the backoff. Ends the step instead if log time has passed its
     deadline.
     """
     step = run.steps[key]
@@ -128,7 +128,7 @@ def retry(live: LiveState, run: RunState, key: StepKey) -> None:
 
 
 def retry_at_once(live: LiveState, run: RunState, key: StepKey) -> None:
-    """End the back-off of a step early."""
+    """End the backoff of a step early."""
     live.due.discard((run.steps[key].due_ns, run.run_id, DueKind.RETRY, key))
     retry(live, run, key)
 

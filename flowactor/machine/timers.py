@@ -13,7 +13,9 @@ from flowactor.machine.state import Hold, RunState
 
 
 class DueKind(enum.IntEnum):
-    """What falls due. At the same time, a run's timeout comes first, because it ends the run."""
+    """The kind of item that falls due. At the same time, a run's timeout comes first, because it
+    ends the run.
+    """
 
     RUN_TIMEOUT = 0
     TIMER = 1
@@ -27,7 +29,7 @@ DueItem = tuple[int, RunId, DueKind, StepKey | tuple[()]]
 
 
 def due_items(run: RunState, hold: Hold | None) -> Iterator[DueItem]:
-    """What falls due for a run even while it is parked or held: all but its retries."""
+    """The items that fall due for a run even while it is parked or held: all but its retries."""
     if run.deadline_ns:
         yield run.deadline_ns, run.run_id, DueKind.RUN_TIMEOUT, ()
     if hold is not None and hold.until_ns:
@@ -64,7 +66,7 @@ class DueQueue:
 
     @property
     def next_ns(self) -> int | None:
-        """When the next entry falls due."""
+        """The time at which the next entry falls due."""
         if self._heap:
             self._drop_stale()
         return self._heap[0][0] if self._heap else None

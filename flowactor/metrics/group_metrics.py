@@ -44,7 +44,7 @@ _OF_RUNS: Final = frozenset(
 
 @define(eq=False)
 class GroupTotals:
-    """What all groups of a node count together."""
+    """The counters that all groups of a node share."""
 
     started: Counter = field(factory=Counter)
     closed: Counter = field(factory=Counter)

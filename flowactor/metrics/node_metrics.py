@@ -87,7 +87,7 @@ _COUNTED: Final = frozenset({*_PROBLEMS, *_SNAPSHOTS, CertificateChanged})
 
 @frozen(eq=False)
 class _Parts:
-    """What the readings are taken from."""
+    """The parts of a node from which the readings are taken."""
 
     identity: NodeIdentity
     replicas: Replicas
@@ -288,7 +288,7 @@ def _label_readings(view: WorkersView) -> Iterator[tuple[str, tuple[str, ...], f
 def _problem_readings(
     node: NodeId, replicas: list[Replica], links: PeerConnections
 ) -> Iterator[tuple[str, tuple[str, ...], float]]:
-    """What ``status`` lists as problems, for the groups that this node leads. A later reading
+    """The problems that ``status`` lists, for the groups that this node leads. A later reading
     replaces an earlier one.
     """
     found: list[Finding] = []

@@ -30,7 +30,7 @@ _ELSEWHERE: Final = (
 
 
 class MeasuredNode(Protocol):
-    """What the routes need of a ``Node``."""
+    """The part of a ``Node`` that the routes use."""
 
     @property
     def client(self) -> Client: ...

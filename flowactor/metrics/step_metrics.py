@@ -18,7 +18,7 @@ _OUTCOMES: Final = {bytes: "completed", Failure: "failed", type(None): "timed_ou
 
 
 class StepTotals:
-    """What is counted of steps. Names beyond the limit count as ``OTHER``."""
+    """The counters of steps. Names beyond the limit count as ``OTHER``."""
 
     def __init__(self) -> None:
         self._by_name: Final[dict[str, tuple[dict[str, int], Histogram]]] = {}

@@ -1,4 +1,4 @@
-"""What the operating system knows about the process and the disk of a node."""
+"""The operating system's figures about the process and the disk of a node."""
 
 import os
 import resource

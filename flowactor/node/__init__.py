@@ -117,7 +117,7 @@ class Node:
         self._configure()
         self._shared: SharedNode | None = None
         self.leave_error: FlowactorError | None = None
-        """Why ``NodeConfig.leave`` did not succeed. Set when the block ends."""
+        """The error that kept ``NodeConfig.leave`` from succeeding. Set when the block ends."""
         self._is_serving = False
 
     def _configure(self) -> None:

@@ -87,7 +87,9 @@ class EncryptionMarker:
                 self._path.touch()
 
     def remove(self) -> None:
-        """Delete the marker for good, because the cluster's level has never allowed encryption."""
+        """Delete the marker permanently, because the cluster's level has never allowed
+        encryption.
+        """
         if self._path is not None:
             with suppress(OSError):
                 self._path.unlink()
@@ -108,7 +110,9 @@ class PeerKeys:
         self._update()
 
     def facts(self) -> dict[str, str]:
-        """What this node adds to its hello: its own key, or else the keys that it has seen."""
+        """The fields that this node adds to its hello: its own key, or else the keys that it has
+        seen.
+        """
         ring = self._sealer.ring
         if (own := key_facts(ring)) or not self._keys:
             return own
@@ -159,8 +163,8 @@ class PeerKeys:
 
 
 def key_facts(ring: KeyRing | None) -> dict[str, str]:
-    """What a node adds to its hello if it has a key in use: that key's id, and the fingerprint of
-    its key file.
+    """The fields that a node adds to its hello if it has a key in use: that key's id, and the
+    fingerprint of its key file.
     """
     return {_FACT: _family(ring), _KEY_FACT: ring.active} if ring and ring.active else {}
 

@@ -1,4 +1,4 @@
-"""What a node knows about the members of its cluster, and how it keeps that knowledge on disk.
+"""A node's list of the members of its cluster, and the copy of that list on disk.
 
 The topology in the management group is the authority on who is a member. But a node needs the
 addresses of its peers before it can read that group, so ``Membership`` stores a copy in the data

@@ -53,7 +53,9 @@ async def watch_sealing(
 
 
 def _obstacle(topology: Topology, links: PeerConnections) -> str:
-    """Why the level will not rise by itself. Empty if it is high enough, or may still rise."""
+    """The reason why the level will not rise by itself. Empty if it is high enough, or may still
+    rise.
+    """
     if topology.feature_level >= SEALED_VALUES:
         return ""
     for node in topology.nodes_in_order():

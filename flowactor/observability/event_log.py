@@ -92,7 +92,7 @@ EVENT_LEVELS: Final[dict[type[ObservedEvent], str]] = {
 _NUMBERS: Final = {event: getattr(logging, name.upper()) for event, name in EVENT_LEVELS.items()}
 _LOGGER: Final = logging.getLogger("flowactor")
 _AUDIT_LOGGER: Final = logging.getLogger("flowactor.audit")
-"""Who did what: a logger of its own, so that it can have a file of its own."""
+"""The audit log has a logger of its own, so that it can have a file of its own."""
 
 
 def level_of(event: ObservedEvent) -> int:
@@ -109,8 +109,8 @@ def event_text(event: ObservedEvent) -> str:
 
 
 class EventSink:
-    """Where all events of a node go: the log, unless the node is simulated, ``audit``, ``count``
-    and ``on_event``.
+    """Passes each event of a node to ``audit``, ``count`` and ``on_event``, and to the log unless
+    the node is simulated.
 
     Attributes:
         call: calls a function with an event, at once or later, where ``on_event`` may run.
@@ -206,8 +206,8 @@ def _warn_unlogged(logger: logging.Logger, count: int) -> None:
 
 
 def _print(text: str) -> None:
-    """What ``logging`` does without a configuration. But if nobody reads stderr, this gives up: a
-    thread that waits for a reader would hold locks, and the program could not end.
+    """Print a record as ``logging`` does without a configuration. But if nobody reads stderr, this
+    gives up: a thread that waits for a reader would hold locks, and the program could not end.
     """
     try:
         descriptor = sys.stderr.fileno()

@@ -1,4 +1,4 @@
-"""What happens inside a node, as typed facts for logs, metrics and the simulator's timeline.
+"""The typed events of a node, for logs, metrics and the simulator's timeline.
 
 Nothing here is replicated state and nothing decides by it. An observer is called synchronously and
 must not wait; it sees events of one node in the order they happened there.
@@ -272,8 +272,8 @@ class StepFinished:
 @frozen
 class AttemptFailed:
     """An attempt of a step failed with ``error``. ``retry_seconds`` is the time until the next one,
-    or None if there is none. ``traceback`` is a text of several lines, with the causes of the error
-    and the members of an exception group.
+    or None if there is none. ``traceback`` is a string of several lines, with the causes of the
+    error and the members of an exception group.
     """
 
     run_id: RunId
@@ -331,7 +331,7 @@ class StepBlocked:
 @frozen
 class WorkflowBlocked:
     """Code of a workflow, of a query or of a payload class has run for ``seconds`` without an
-    ``await``, at the line ``place``. Other runs go on. Each line is reported once. ``run_id`` is
+    ``await``, at the line ``place``. Other runs continue. Each line is reported once. ``run_id`` is
     empty if the code checked the arguments of a request.
     """
 

@@ -27,7 +27,7 @@ class SpanPlan:
 
 @frozen
 class SpanError:
-    """Why the work of a span did not succeed.
+    """The error that ended the work of a span.
 
     It never has the message of an exception or a line of source code: both may quote arguments.
 

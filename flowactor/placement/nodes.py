@@ -196,7 +196,7 @@ def remove(topology: Topology, body: RemoveNode) -> Done | Rejected:
     """Remove a node, at the request of an operator or of the node itself.
 
     A live node leaves gracefully. A silent one is removed at once, unless a group needs it for a
-    majority, as its data might then be lost for good.
+    majority, as its data might then be lost permanently.
     """
     node = topology.nodes.get(body.node)
     if node is None:

@@ -17,7 +17,7 @@ from flowactor.security import Role
 
 
 class PlacementPolicy(enum.Enum):
-    """Who chooses the members of a group."""
+    """Says whether the planner or an operator chooses the members of a group."""
 
     PLANNER = "planner"
     OPERATOR = "operator"
@@ -45,7 +45,7 @@ class AdmitNode:
 @record(411)
 @frozen
 class RemoveNode:
-    """Remove a node for good. A live one leaves gracefully, a silent one is removed at once."""
+    """Remove a node permanently. A live one leaves gracefully, a silent one is removed at once."""
 
     needs = Role.ADMIN
 
@@ -263,8 +263,8 @@ class ReportGroup:
 @record(405)
 @frozen
 class AdvanceMove:
-    """A phase of a move is complete. The fact is committed in the log of the group that did the
-    work, so it is true whoever reports it and however late. Valid only in exactly this phase.
+    """A phase of a move is complete. That is committed in the log of the group that did the work,
+    so it is true whoever reports it and however late. Valid only in exactly this phase.
     """
 
     move: MoveId

@@ -1,5 +1,5 @@
-"""Whether a group keeps its majority if a node is removed for good. A removed node never votes
-again.
+"""Decides whether a group keeps its majority if a node is removed permanently. A removed node never
+votes again.
 
 Group 0 knows the members of other groups from reports, which may be outdated. A leader that died
 right after a membership change reports nothing more, and without a majority no other node does. So

@@ -57,7 +57,7 @@ from flowactor.placement.voter_selection import desired_management_configuration
 
 @frozen
 class LocalGroup:
-    """What the leader of a group knows about it.
+    """The leader's view of its group.
 
     Attributes:
         node: the leader.

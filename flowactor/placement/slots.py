@@ -1,8 +1,8 @@
 """The slot table and its moves. A move is a fenced migration in fixed phases.
 
 A slot belongs to exactly one group at every version of the table. A move advances when a group
-reports that a phase is complete. The report states a fact that is committed in that group's log, so
-it is true whoever sends it. It counts only in its own phase, so a late or repeated one changes
+reports that a phase is complete. The report states something that is committed in that group's log,
+so it is true whoever sends it. It counts only in its own phase, so a late or repeated one changes
 nothing. The table changes once everything is copied, in the same apply that makes the move
 irrevocable.
 

@@ -54,7 +54,7 @@ class ReadPromiseType:
 @record(1482)
 @frozen
 class CallType:
-    """What a node's code declares.
+    """A type as a node's code declares it.
 
     Attributes:
         version: the version of the workflow that was described.

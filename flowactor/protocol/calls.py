@@ -141,7 +141,7 @@ class HeartbeatView:
 @record(559)
 @frozen
 class CallsView:
-    """What a run exchanges with the outside world. Of many items it has the oldest ones."""
+    """The interaction of a run with the outside world. Of many items it has the oldest ones."""
 
     updates: tuple[UpdateView, ...] = ()
     promises: tuple[PromiseView, ...] = ()

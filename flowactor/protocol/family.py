@@ -29,7 +29,7 @@ class MessageView:
 @record(532)
 @frozen
 class FamilyView:
-    """What a run has to do with other runs.
+    """The relations of a run to other runs.
 
     Attributes:
         parent: the workflow id of the run that started it, if any.

@@ -1,4 +1,4 @@
-"""What a replica reports about the problems in its group. ``problems`` puts it into words."""
+"""A replica's report about the problems in its group. ``problems`` puts it into words."""
 
 import enum
 
@@ -8,7 +8,7 @@ from flowactor.codec.record_layouts import record
 
 
 class Cause(enum.Enum):
-    """What was found. The comments say what ``name``, ``count`` and ``detail`` are."""
+    """The cause of a problem. The comments say what ``name``, ``count`` and ``detail`` are."""
 
     PARKED = "parked"  # no name; the runs; one of them with its reason
     REFUSED = "refused"  # a schedule; 1; the error

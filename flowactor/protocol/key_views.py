@@ -1,4 +1,4 @@
-"""Which encryption keys each node has, and what is wrong with them. No secret leaves a node."""
+"""The encryption keys that each node has, and their problems. No secret leaves a node."""
 
 from attrs import frozen
 

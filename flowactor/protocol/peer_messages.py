@@ -77,7 +77,7 @@ class SnapshotOffer:
     """The leader offers a copy of its state, of ``size_bytes``, identified by its ``digest``.
 
     The answer is ``SnapshotWanted`` or ``SnapshotHeld``. Answers carry the ``number`` of the offer,
-    so an answer to an earlier offer is recognised.
+    so an answer to an earlier offer is recognized.
     """
 
     group: GroupId

@@ -1,4 +1,4 @@
-"""What clients see of pauses, delays and forks."""
+"""The clients' view of pauses, delays and forks."""
 
 from attrs import frozen
 

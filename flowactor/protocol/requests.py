@@ -540,7 +540,7 @@ class EventView(_Decodable):
 @frozen
 class EventPage:
     """Events of one run, up to the requested number or the size of a message. Empty if there are no
-    more yet. The next page starts after row ``next_after``, at fact ``next_offset``.
+    more yet. The next page starts after row ``next_after``, at event ``next_offset``.
     """
 
     events: tuple[EventView, ...]

@@ -89,12 +89,12 @@ class RunView:
 
     @property
     def attributes(self) -> dict[str, Attribute]:
-        """What ``Client.select`` finds it by."""
+        """The attributes by which ``Client.select`` finds the run."""
         return decode_attributes(self.filing.attributes) if self.filing else {}
 
     @property
     def expires_ns(self) -> int:
-        """When its retention ends; 0 while it is open, or if it is kept forever."""
+        """The time at which its retention ends; 0 while it is open, or if it is kept forever."""
         return self.filing.expires_ns if self.filing else 0
 
     @property

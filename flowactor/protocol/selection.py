@@ -1,4 +1,4 @@
-"""Which runs a list, a count or an action is about."""
+"""The criteria that select runs for a list, a count or an action."""
 
 from typing import Final, Protocol
 
@@ -14,7 +14,7 @@ OPERATORS: Final = {"gt": ">", "ge": ">=", "lt": "<", "le": "<="}
 
 
 class Placed(Protocol):
-    """What decides the place of a run in a list."""
+    """The fields that decide the position of a run in a list."""
 
     @property
     def started_ns(self) -> int: ...
@@ -73,7 +73,9 @@ class Criteria:
 
     @property
     def feature(self) -> str:
-        """What a node below ``RANGE_SEARCHES`` could not do, if anything, for an error."""
+        """The feature that a node below ``RANGE_SEARCHES`` would lack, if any, for an error
+        message.
+        """
         used = {
             "a search by a range": self.bounds,
             "a search by parent": self.parent,

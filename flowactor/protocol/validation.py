@@ -95,7 +95,7 @@ _WITH_PAYLOADS: Final = (
 )
 _REQUEST_FIELDS: Final[tuple[tuple[str, type], ...]] = (("session", str), ("timeout_ms", int))
 _TEXT_LIMITS: Final = {"reason": TEXT_BYTES_MAX, "arguments": OPERATION_BYTES_MAX}
-"""Limits for texts that are not names."""
+"""Limits for strings that are not names."""
 _NESTING_MAX: Final = 40
 """Log entries and answers add levels of their own, and must still be decodable."""
 _BITS_MAX: Final = 128
@@ -159,7 +159,7 @@ def _needs_level(what: object, wanted: int, known: int, node: str) -> Refused:
 
 
 def check_limits(request: Request) -> None:
-    """Check the size of all texts, payloads and numbers of a request.
+    """Check the size of all strings, payloads and numbers of a request.
 
     Raises:
         InvalidInput: a value is out of range; the message names the field and its limit.

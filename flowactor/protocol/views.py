@@ -22,7 +22,7 @@ class NodeView:
 
     Attributes:
         reachable: whether the answering node has a connection to it.
-        workflows: its registered workflows, as texts like "Type v1".
+        workflows: its registered workflows, as strings like "Type v1".
         runs_owned: the number of open runs it owns; None if one of its groups did not answer.
         disk: the id of its data directory.
         state: ``joining``, ``member`` or ``leaving``.
@@ -197,7 +197,7 @@ class ClusterView:
 
     @property
     def problems(self) -> tuple["Problem", ...]:
-        """What needs attention, and what to do about it."""
+        """The problems that need attention, each with advice."""
         from flowactor.protocol.problems import problems_of  # it imports this module
 
         return problems_of(self)

@@ -1,6 +1,6 @@
 """The messages between a worker and a node.
 
-A worker connects like a client, with the fact ``worker=1`` in its hello. Each frame is then an
+A worker connects like a client, with the entry ``worker=1`` in its hello. Each frame is then an
 array of the records below. Workers in other languages depend on them, so fields are only appended.
 
 The node gives each attempt on a connection a ``number``, which all messages about it repeat::
@@ -24,7 +24,7 @@ from flowactor.machine.failures import Failure, Frame
 
 WORKER_FACT: Final = "worker"
 WORKER_PROTOCOL: Final = "1"
-"""The name and the value of the fact in the hello of a worker."""
+"""The name and the value of the entry in the hello of a worker."""
 PAYLOADS: Final = "payload"
 JSON: Final = "json"
 """The forms of values."""

@@ -18,7 +18,7 @@ from flowactor.errors import Forbidden, InvalidInput
 
 
 class Role(enum.Enum):
-    """What somebody may do. Each role includes all before it, except for ``WORKER``."""
+    """The rights of an account. Each role includes all before it, except for ``WORKER``."""
 
     READER = "reader"
     """See runs, their histories and values, and the cluster."""

@@ -44,7 +44,7 @@ _KINDS: Final[dict[type, str]] = {
     x509.DNSName: "DNS",
     x509.RFC822Name: "email",
 }
-"""How ``ssl`` calls the kinds of subject alternative names."""
+"""The names that ``ssl`` uses for the kinds of subject alternative names."""
 
 
 def read_certificate(directory: Path) -> tuple[Certificate, tuple[str, ...]]:
@@ -297,7 +297,9 @@ def _builder(
     now_ns: int,
     authority: x509.Certificate | None = None,
 ) -> x509.CertificateBuilder:
-    """What all certificates have. None is valid for longer than its authority."""
+    """A builder with the fields that all certificates have. None is valid for longer than its
+    authority.
+    """
     now = _time(now_ns)
     try:
         end = now + timedelta(days=days)

@@ -84,7 +84,7 @@ class Keys:
     def __init__(self, ring: KeyRing) -> None:
         self.ring = ring
         self.problem = ""
-        """Why the ring may be out of date. Empty if all is well."""
+        """The reason why the ring may be out of date. Empty if all is well."""
 
     def refresh(self) -> None:
         """Bring ``ring`` up to date with its source. Never raises."""

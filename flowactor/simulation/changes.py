@@ -106,8 +106,8 @@ def kind_of_change(change: Change) -> str:
 
 
 def change_ends(change: Change, last: float) -> float:
-    """When the change ends, in seconds. ``last`` is the end of the fault phase, the default end. An
-    instantaneous change ends when it begins.
+    """The time at which the change ends, in seconds. ``last`` is the end of the fault phase, the
+    default end. An instantaneous change ends when it begins.
     """
     if not isinstance(change, Restart | Replace | Reshape):
         return change.at

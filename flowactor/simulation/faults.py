@@ -409,8 +409,8 @@ def kind_of(fault: Fault) -> str:
 
 
 def end_of(fault: Fault, last: float) -> float:
-    """When the fault ends, in seconds. ``last`` is the end of the fault phase, the default end. An
-    instantaneous fault ends when it begins.
+    """The time at which the fault ends, in seconds. ``last`` is the end of the fault phase, the
+    default end. An instantaneous fault ends when it begins.
     """
     if "until" not in fields_dict(type(fault)):
         return fault.at

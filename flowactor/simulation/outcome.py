@@ -18,7 +18,7 @@ ENDLESS: Final = "endless"
 
 @frozen
 class Failure:
-    """Why a simulated run failed.
+    """The reason why a simulated run failed.
 
     Attributes:
         checker: the violated invariant (``I8``), or ``liveness``, ``deadlock``, ``endless``,

@@ -63,7 +63,7 @@ class RecoveringCluster(Protocol):
 
     @property
     def sound(self) -> Sequence[int]:
-        """Machines that must work now: healed, and not lost for good."""
+        """Machines that must work now: healed, and not lost permanently."""
 
     @property
     def awake(self) -> Collection[int]:
@@ -79,7 +79,9 @@ class RecoveringCluster(Protocol):
         """Replicas of all execution groups on serving nodes, by group and machine."""
 
     def unsettled(self) -> CheckFailed | None:
-        """Why the cluster has not reached its desired configuration yet; None if it has."""
+        """The reason why the cluster has not reached its desired configuration yet; None if it
+        has.
+        """
 
 
 class WaitingClients(Protocol):
@@ -504,7 +506,9 @@ def _terms(checkers: Checkers) -> Mapping[GroupId, int]:
 
 
 def _unfinished(run: RunState, log_ns: int, *, is_busy: bool) -> str:
-    """Why this run still has work to do; empty if it only waits for a signal or a distant timer."""
+    """The reason why this run still has work to do; empty if it only waits for a signal or a
+    distant timer.
+    """
     if run.status is RunStatus.PARKED:
         return f"is parked: {run.reason}"
     if any(not (is_busy and is_actor_message(event)) for event in run.inbox.values()):

@@ -38,7 +38,8 @@ class Rotation:
 
 @frozen
 class Sealing:
-    """How the nodes of a scenario store values. It also turns on the checker ``secrecy``.
+    """The encryption and compression settings of a scenario's nodes. It also turns on the checker
+    ``secrecy``.
 
     Attributes:
         encrypt: the nodes have keys. Without them, the checker only counts the markers it finds.

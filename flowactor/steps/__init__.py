@@ -1,4 +1,4 @@
-"""Where step bodies run, so that none of them can stop the node.
+"""Runs step bodies in places where none of them can stop the node.
 
 - ``StepExecutor``: the port. It runs one attempt and returns its outcome.
 - ``InlineSteps``: in the event loop of the node, for simulations and mock clocks.

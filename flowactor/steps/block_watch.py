@@ -55,7 +55,7 @@ class WatchedLoop(Protocol):
     """Called by the watching thread with the name of a step that blocks the loop."""
 
     def turn(self) -> Turn | None:
-        """What runs. None while the loop waits."""
+        """The task that is running. None while the loop waits."""
 
     def info(self, turn: Turn) -> StepInfo | None:
         """The step that it belongs to, if any."""

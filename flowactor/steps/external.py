@@ -168,7 +168,7 @@ class ExternalExecutor:
 
 @frozen(eq=False, repr=False)
 class _Task:
-    """What an executor calls.
+    """The callable that is submitted to an executor.
 
     Attributes:
         loop: the kind of event loop that the body needs; None for a plain function.

@@ -71,7 +71,9 @@ class Job:
 
 
 class Place(Protocol):
-    """Where bodies run. All methods are called in the node's event loop and never block."""
+    """A place in which bodies run. All methods are called in the node's event loop and never
+    block.
+    """
 
     cancels: bool
     """Whether a body can be told to end."""

@@ -20,7 +20,7 @@ from flowactor.workflow import Cancelled
 from flowactor.workflow.steps.checkpoints import checkpoint_bytes
 
 _VALUE_BYTES: Final = 128
-"""What a value counts beside its payload."""
+"""The size that a value counts in addition to its payload."""
 _REPORT_BYTES: Final = 256 * 1024
 """About 2,000 small values, which every node applies in some milliseconds."""
 _DETAILS_SECONDS: Final = 0.5

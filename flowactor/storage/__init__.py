@@ -2,7 +2,7 @@
 
 ::
 
-    identity.db       Identity: cluster, node, facts for the next start   rollback journal
+    identity.db       Identity: cluster, node, notes for the next start   rollback journal
     joining           the id with which a new node asks to join           synced once
     marks             MarksFile: detects old copies of directories        synced every mark
     log.db            LogStore: hard state and entries of all groups      WAL, synced every commit

@@ -18,7 +18,9 @@ KEEP: Final = (
     "keep the directory, which holds the writes that this node has acknowledged, "
     "and see docs/operating/troubleshooting.md, The disk"
 )
-"""What to do about damage. Starting with an empty directory is no solution: votes would be lost."""
+"""The advice in errors about damaged files. Starting with an empty directory is no solution: votes
+would be lost.
+"""
 
 FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """Out of space: on the device, in this user's quota, or because of a limit on file sizes."""

@@ -24,9 +24,9 @@ from flowactor.storage.open_database import open_database, transaction
 
 IDENTITY_FILE: Final = "identity.db"
 OUTDATED: Final = "outdated"
-"""The fact that marks a directory as an old copy. Its value is the latest mark known to others."""
+"""The entry that marks a directory as an old copy. Its value is the latest mark known to others."""
 RESTORING: Final = "restoring"
-"""The fact that a restore of the cluster is in progress. Its value is the plan."""
+"""The entry that says that a restore of the cluster is in progress. Its value is the plan."""
 _FIRST_VERSION: Final = 1
 """The storage version of a new directory, which released versions can open."""
 _JOINING_FILE: Final = "joining"
@@ -115,7 +115,7 @@ def open_identity(
 
 
 def remember(disk: Disk, facts: Mapping[str, str]) -> None:
-    """Durably set these facts of an existing identity, and keep the others."""
+    """Durably set these entries of an existing identity, and keep the others."""
     with _opened(disk) as connection, transaction(connection):
         connection.executemany("INSERT OR REPLACE INTO fact VALUES (?, ?)", facts.items())
 
@@ -130,7 +130,7 @@ def raise_storage_version(disk: Disk) -> None:
 
 
 def change_cluster(disk: Disk, cluster: ClusterId, node: NodeId, forgotten: Iterable[str]) -> None:
-    """Assign the directory to a node of another cluster and delete these facts, atomically."""
+    """Assign the directory to a node of another cluster and delete these entries, atomically."""
     with _opened(disk) as connection, transaction(connection):
         changes = [(cluster, "cluster"), (node, "node")]
         connection.executemany("UPDATE identity SET value = ? WHERE key = ?", changes)

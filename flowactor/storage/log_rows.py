@@ -105,7 +105,7 @@ class LogStart:
 
 @frozen
 class Dropped:
-    """What remains of a group that was deleted here, in case the node joins it again.
+    """The remains of a group that was deleted here, in case the node joins it again.
 
     The node must not vote twice in one term, nor for a candidate without the entries that this node
     has acknowledged. ``last_term`` and ``last_index`` describe its last entry. ``generation``

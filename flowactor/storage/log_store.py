@@ -4,8 +4,8 @@ Each ``persist`` is a group commit: one transaction and one fsync for all its wr
 block; ``LogWriter`` runs them in a worker.
 
 Row 0 of a group is its hard state. So the common write (some entries and a new commit index) is a
-single statement. Each further statement would release the interpreter's lock and wait until a busy
-event loop returns it.
+single statement. Each further statement would release the GIL and wait until a busy event loop
+returns it.
 
 Rows that a snapshot or a compaction makes superfluous are marked as *doomed* in one small
 transaction, and deleted in slices, so that commits never wait for long.

@@ -1,7 +1,7 @@
 """Files without SQLite's format, through the operating system or through a VFS of SQLite.
 
 A VFS allows the same code to use a simulated or faulty disk. It is not suitable for a real disk:
-``apsw`` holds the interpreter's lock while a VFS syncs, which blocks the event loop (for 76 of
+``apsw`` holds the GIL while a VFS syncs, which blocks the event loop (for 76 of
 85 ms in a measurement, compared with 20 ms without a VFS on a loaded machine).
 """
 

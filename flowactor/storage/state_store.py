@@ -41,7 +41,7 @@ CHECKPOINT_PAGES: Final = 1000
 FREE_PAGES_MAX: Final = 256
 """More unused pages than these (1 MiB) are given back to the file system."""
 STATEMENT_ROWS: Final = 32
-"""Rows of one statement. Each statement releases the interpreter's lock and must get it back."""
+"""Rows of one statement. Each statement releases the GIL and must get it back."""
 
 BUSY_MILLISECONDS: Final = 5000
 """How long to wait for another process that reads the file with a SQLite tool."""

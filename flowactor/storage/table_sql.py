@@ -103,7 +103,9 @@ def create(connection: apsw.Connection, table: Table, where: str) -> None:
 def conversion(
     connection: apsw.Connection, table: Table, guard: Callable[[], AbstractContextManager[object]]
 ) -> Conversion:
-    """How to give a rowid to a table with large rows that an older version has created."""
+    """The conversion that gives a rowid to a table with large rows that an older version has
+    created.
+    """
     assert not table.rare, "these indexes would stay with the old table"
     assert not table.tallies, "their triggers would stay with the old table"
     assert not table.derived, "their triggers would stay with the old table"

@@ -13,9 +13,8 @@ from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.concurrency.wakeups import waker
 
 SWITCH_SECONDS_MAX: Final = 0.0005
-"""How long a busy event loop can delay a worker that needs the interpreter's lock after a sync.
-Python's default of 5 ms would be added to every commit under load
-(see ``writer``).
+"""How long a busy event loop can delay a worker that needs the GIL after a sync. Python's default
+of 5 ms would be added to every commit under load (see ``writer``).
 """
 
 T = TypeVar("T")

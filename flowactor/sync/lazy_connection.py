@@ -70,7 +70,9 @@ class _LazyConnection:
 
     @property  # type: ignore[misc]  # read-only
     def __class__(self) -> type:
-        """What ``isinstance`` checks, so that this object counts as a ``fa.sync.Client``."""
+        """The class that ``isinstance`` checks, so that this object counts as a
+        ``fa.sync.Client``.
+        """
         return type(self._delegate())
 
     def __getattr__(self, name: str) -> Any:

@@ -33,7 +33,7 @@ _SHOWN: Final = 3
 
 @frozen
 class DeploymentReport:
-    """What would happen if this code were deployed to all nodes. ``str()`` gives a readable
+    """The effects that deploying this code to all nodes would have. ``str()`` gives a readable
     summary.
 
     Attributes:

@@ -187,7 +187,9 @@ def replay_histories(
 
 
 def sealer_of(keys: str | PathLike[str] | None) -> Sealer:
-    """What opens the values of histories. Without a key file, it only decompresses them."""
+    """The sealer that opens the values of histories. Without a key file, it only decompresses
+    them.
+    """
     return Sealer(None if keys is None else Keys(read_ring(to_path(keys))))
 
 

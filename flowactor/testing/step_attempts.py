@@ -63,8 +63,8 @@ class _Recorded(Mapping[str, object]):
 
 
 class StepAttempt:
-    """What the steps in a ``step_attempt`` block reported, decoded the way a reader would see
-    it.
+    """The reports of the steps in a ``step_attempt`` block, decoded the way a reader would see
+    them.
     """
 
     def __init__(self, reports: _Reports) -> None:

@@ -65,7 +65,7 @@ NETWORK_KINDS: Final = frozenset(
 )
 
 Span = tuple[float, float | None]
-"""When a fault begins, and when it ends; None means at the end of the run."""
+"""The start and the end of a fault; None means the end of the run."""
 
 
 # -- clusters -----------------------------------------------------------------------------------

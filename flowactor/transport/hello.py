@@ -1,9 +1,9 @@
 """The first messages on every connection: identification and acceptance.
 
 Both sides do the same: send ``Hello``, judge the other's, send ``HelloReply``, read the other's.
-Both therefore learn of a rejection before the connection closes. Both raise ``Refused`` with a text
-that says what was found, what was expected and what to do. Two rejections between nodes have their
-own types, because nodes react to them: ``OtherCluster`` and ``TakenOut``.
+Both therefore learn of a rejection before the connection closes. Both raise ``Refused`` with a
+string that says what was found, what was expected and what to do. Two rejections between nodes have
+their own types, because nodes react to them: ``OtherCluster`` and ``TakenOut``.
 
 With a shared secret, each reply contains a proof: a keyed hash over both hellos, whose
 ``challenge`` is new on every connection. The secret itself is never sent, and a proof is valid for
@@ -92,7 +92,7 @@ def with_facts(hello: Hello, **facts: str | int) -> Hello:
 
 
 def facts_of(hello: Hello) -> dict[str, str]:
-    """The facts that the other side added to its hello. Empty for the first release."""
+    """The entries that the other side added to its hello. Empty for the first release."""
     pairs = map(_PAIR.fullmatch, hello.challenge.split(_SAID)[1:])
     return {pair[1]: pair[2] for pair in pairs if pair is not None}
 

@@ -1,8 +1,8 @@
 """WebSocket frames (RFC 6455, section 5), without I/O.
 
-Optimised for what two flowactor processes exchange: unfragmented binary messages. All other parts
-of the protocol (fragments, pings, masks) are supported too, so that programs in other
-languages can use any WebSocket library.
+Optimized for what two flowactor processes exchange: unfragmented binary messages. All other parts
+of the protocol (fragments, pings, masks) are supported too, so that programs in other languages can
+use any WebSocket library.
 
 A client must mask each frame with an unpredictable key (5.3), so that the author of a payload
 cannot choose the bytes that a proxy sees (10.3). The caller supplies that key. A key of zero leaves

@@ -1,5 +1,6 @@
-"""What visitors can do to runs. To add an action, name it in ``ACTIONS``: the page of a run and the
-list of runs then offer it. Requests of ``machine.requests.control`` are there on their own.
+"""The actions that visitors can apply to runs. To add an action, name it in ``ACTIONS``: the page
+of a run and the list of runs then offer it. Requests of ``machine.requests.control`` are there on
+their own.
 """
 
 import re

@@ -24,13 +24,13 @@ Arguments = bytes | str
 
 @frozen
 class Result:
-    """What an update or a query has returned, as a payload."""
+    """The result of an update or a query, as a payload."""
 
     payload: bytes
 
 
 class FormCall(Protocol):
-    """What a form sends."""
+    """The call that a form sends."""
 
     def type_request(self, arguments: str, /) -> ReadCallType | ReadPromiseType:
         """The request for its type, which also converts ``arguments``."""

@@ -30,8 +30,8 @@ class Period:
     tick: timedelta
 
     def start(self, now_ns: int) -> datetime:
-        """When the first bucket begins. Buckets begin at round times, so all nodes draw the same
-        chart. The last one contains the present.
+        """The time at which the first bucket begins. Buckets begin at round times, so all nodes
+        draw the same chart. The last one contains the present.
         """
         current = timedelta(microseconds=now_ns // 1000) // self.bucket
         return _EPOCH + (current - self.buckets + 1) * self.bucket

@@ -163,7 +163,7 @@ def _certified(site: ASGIApp, stream: TlsStream) -> ASGIApp:
 
 
 class _Connection:
-    """What Hypercorn takes for a connection without TLS."""
+    """A connection that Hypercorn treats as one without TLS."""
 
     def __init__(self, stream: trio.abc.Stream, below: trio.socket.SocketType) -> None:
         self.socket: Final = below

@@ -1,4 +1,4 @@
-"""What a fork of a run would do, in the words of its button."""
+"""Describes the fork of a run, for the label of its button."""
 
 from collections.abc import Iterator
 

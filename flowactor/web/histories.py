@@ -31,7 +31,7 @@ _RUNS_MAX: Final = 8
 _EVENTS_MAX: Final = 200_000
 """The remembered histories together. The latest one is kept even if it is longer."""
 _PLACEHOLDER: Final = placeholder("")[:-1]
-"""How the payload begins that stands for an encrypted value."""
+"""The first bytes of the payload that stands for an encrypted value."""
 
 
 class _Reading:

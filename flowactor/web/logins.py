@@ -15,7 +15,7 @@ from flowactor.security import Account, TokenFile
 from flowactor.security.tokens import TOKEN_BYTES
 
 LOGIN_COOKIES: Final = "flowactor_login_"
-"""How the names of these cookies begin."""
+"""The prefix of the names of these cookies."""
 
 
 @frozen

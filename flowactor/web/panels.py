@@ -39,7 +39,7 @@ _LINES_SHOWN: Final = 15
 
 @frozen(eq=False)
 class RunPage:
-    """What is known of a run.
+    """The data for the page of a run.
 
     Attributes:
         ended: how it ended, if it has.

@@ -1,4 +1,4 @@
-"""What a reverse proxy reports about the address that the browser has used.
+"""Reads the address that the browser has used from the headers of a reverse proxy.
 
 Anybody can send these headers, so they never grant access. They only shape the links and cookies in
 the response to the same request.

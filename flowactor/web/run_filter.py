@@ -1,5 +1,5 @@
-"""Which runs a page is about, as it stands in its address. A field of ``RunFilter`` is a parameter
-of the list and of the actions on it.
+"""The filter that selects the runs of a page, as it appears in the page's URL. A field of
+``RunFilter`` is a parameter of the list and of the actions on it.
 """
 
 import re
@@ -29,7 +29,7 @@ PERIODS: Final = {
     "7d": ("last 7 days", timedelta(days=7)),
 }
 _TERM: Final = re.compile(r"[^\s=]+=|[A-Za-z_][\w.-]*\s*[<>]")
-"""How a search begins. Any other text is the beginning of an id."""
+"""The beginning of a search term. Any other text is the beginning of an id."""
 COLUMNS_MAX: Final = 8
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 

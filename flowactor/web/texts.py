@@ -137,7 +137,7 @@ def cut(text: str) -> str:
 
 
 def note(run: RunView) -> str:
-    """What is worth knowing of a run in a list: why it failed, or which step does."""
+    """A short note on a run in a list: why it failed, or which step is failing."""
     for step in run.steps:
         if step.last_failure is not None:
             return f"{step.key}, attempt {step.attempt}: {summary(step.last_failure)}"

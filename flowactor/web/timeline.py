@@ -32,7 +32,7 @@ _LEGEND: Final = {
 _IDLE: Final = frozenset({"backoff", "owner", "promise", "saga", "timer"})
 """Nothing happens during these bars, so they may be squeezed."""
 _LAYERS: Final = {"running": 1, "done": 2}
-"""Where the bars of a group overlap, these are drawn over the others."""
+"""The kinds of bars that are drawn over the others where the bars of a group overlap."""
 _CALLS: Final = frozenset({"signal", "update"})
 """These rows have no names of their own, so two are already a group."""
 

@@ -40,7 +40,7 @@ class MenuItem(Protocol):
 
 @frozen(eq=False)
 class Site:
-    """What all pages share."""
+    """The state that all pages share."""
 
     visitors: Visitors
     menu: Sequence[MenuItem]

@@ -1,4 +1,4 @@
-"""Who visits the dashboard, and the client with the rights of each.
+"""Identifies the visitors of the dashboard, and gives each a client with their rights.
 
 Pages need not check roles to be safe: each request of ``Visit.client`` passes the same ``Access``
 as a request from a client on the network, which also writes the audit log.
@@ -28,7 +28,7 @@ _CLIENTS_MAX: Final = 256
 
 
 def remote_of(request: Request, through: str = "dashboard") -> str:
-    """Where a request comes from, for the audit log."""
+    """The remote address of a request, for the audit log."""
     return f"{request.client.host if request.client else 'unknown'} ({through})"
 
 
@@ -40,7 +40,7 @@ class Visitors(Protocol):
         """None if there are no tokens to log in with."""
 
     def account_of(self, request: Request, /) -> Account | None:
-        """Who asks, or None for somebody who must log in."""
+        """The account of the caller, or None if the caller must log in."""
 
     def caller_of(self, request: Request, /) -> Account | None:
         """The same for the HTTP API, where a cookie never counts."""

@@ -27,7 +27,7 @@ from flowactor.workflow import Cancelled, decode_failure
 _PAUSE_SECONDS: Final = 0.1
 """Heartbeats and log lines are sent at most this often, however often a body produces them."""
 _VALUE_BYTES: Final = 128
-"""What a stream value counts beside its payload."""
+"""The size that a stream value counts in addition to its payload."""
 _OVER: Final = "the attempt was cancelled, or has timed out"
 
 Message = Callable[..., object]

@@ -1,4 +1,4 @@
-"""What a worker takes from its process: its default name, and the log lines of its bodies."""
+"""A worker's access to its process: its default name, and the log lines of its bodies."""
 
 import logging
 import os

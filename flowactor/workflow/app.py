@@ -64,7 +64,7 @@ def _declare_values(values: object) -> None:
 
 @runtime_checkable
 class ScheduledBackups(Protocol):
-    """What an app needs of ``Backups``, which belongs to a higher layer."""
+    """The part of ``Backups`` that an app uses. ``Backups`` belongs to a higher layer."""
 
     @property
     def workflow(self) -> WorkflowType: ...

@@ -78,4 +78,4 @@ class WorkflowFunction(Generic[P, R]):
 
 
 WorkflowType: TypeAlias = type[object] | WorkflowFunction[..., Any]
-"""What ``@workflow`` returns: a class or a function."""
+"""The result of ``@workflow``: a class or a function."""

@@ -1,4 +1,4 @@
-"""What a handler does to its own actor: ``remind`` and ``delete_actor``."""
+"""The functions with which a handler acts on its own actor: ``remind`` and ``delete_actor``."""
 
 from collections.abc import Callable
 from contextvars import ContextVar

@@ -139,8 +139,8 @@ class CancelScope:
 
     @property
     def deadline(self) -> dt.datetime | None:
-        """When the block will be cancelled. You can assign a new deadline. None means that there
-        is no deadline, or that it is after the year 9999.
+        """The time at which the block will be cancelled. You can assign a new deadline. None means
+        that there is no deadline, or that it is after the year 9999.
         """
         if self._due_ns is None:
             return None

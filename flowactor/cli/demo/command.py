@@ -292,7 +292,7 @@ class Demo:
 
 
 def describe_load() -> str:
-    """How busy this machine is, which is the usual reason for a slow demo."""
+    """Describe the load of this machine, which is the usual reason for a slow demo."""
     return f"load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} CPUs"
 
 

@@ -16,7 +16,7 @@ from flowactor.workflow.discovery import collect_app
 
 @frozen
 class Target:
-    """What to run.
+    """The file or module to run.
 
     Attributes:
         module: the dotted name of the module.

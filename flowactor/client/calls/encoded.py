@@ -97,7 +97,7 @@ class EncodedCalls:
         return expect(await self._sender.read(asked), CallType)
 
     async def status(self, run: Run, seconds: float) -> Ended:
-        """How the run has ended, or after ``seconds`` that it is still open."""
+        """Wait for the run to end, for ``seconds`` at most, and return its status."""
         body = GetResult(*run, int(seconds * 1000))
         return expect(await self._sender.read(body, wait_seconds=seconds), Ended)
 

@@ -25,7 +25,7 @@ def update_id(given: object, entropy: Entropy) -> str:
     """The id that the caller gave, or a random one.
 
     Raises:
-        InvalidInput: it is not a text, or empty.
+        InvalidInput: it is not a string, or it is empty.
     """
     if given is None:
         return UNIQUE_ID_PREFIX + entropy.token_hex(12)

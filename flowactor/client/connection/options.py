@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 @frozen
 class ConnectOptions:
-    """Where and how a client connects. The timeouts are in seconds."""
+    """The addresses, credentials and timeouts of a client. The timeouts are in seconds."""
 
     addresses: tuple[str, ...]
     connect_timeout: float

@@ -1,5 +1,5 @@
-"""What a fork inherits for the steps that it resumes, so that they do not repeat their effects:
-their checkpoints, and their original keys.
+"""The checkpoints and original keys that a fork inherits, so that the steps which it resumes do not
+repeat their effects.
 """
 
 from collections.abc import Iterable, Sequence

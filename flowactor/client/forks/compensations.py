@@ -80,7 +80,7 @@ class Compensations:
         return max((saga.failed for saga in self._sagas if saga.mark.error in errors), default=None)
 
     def restart(self, kept: int, failed: int) -> tuple[int, tuple[StepKey, ...]] | None:
-        """Where a fork must start instead of keeping ``kept`` activations.
+        """The point at which a fork must start instead of keeping ``kept`` activations.
 
         A saga is relevant if it had not finished compensating when the run's failure arrived in
         activation ``failed``. A saga whose error the code had already handled is left alone.

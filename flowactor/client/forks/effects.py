@@ -37,7 +37,7 @@ class Effect(NamedTuple):
 
 
 class ForkPoint(NamedTuple):
-    """Where a fork begins.
+    """The point in a history at which a fork begins.
 
     Attributes:
         position: how many activations it keeps.

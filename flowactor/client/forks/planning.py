@@ -346,7 +346,7 @@ def _with_answers(
 
 
 def _delayed_until_ns(origin: ExportedHistory) -> int:
-    """When the delay of the origin ends. 0 if it had none, or the delay is over."""
+    """The time at which the delay of the origin ends. 0 if it had none, or the delay is over."""
     until_ns = 0
     for row in origin.rows:
         if isinstance(row, Held) and row.until_ns:

@@ -62,7 +62,7 @@ def failure(value: Failure | None) -> Json | None:
 
 
 def ended(workflow_id: str, view: Ended) -> Json:
-    """How a run ended, or that it is open."""
+    """The outcome of a run, or the status of an open run."""
     fields = shape(view, without=("withheld",))
     return {"id": workflow_id} | fields | {"failure": failure(view.failure)}
 

@@ -132,7 +132,7 @@ def _outcome_of(answer: Answer) -> str:
 
 @cache
 def _name_of(kind: str) -> str:
-    """What the request does, for people: ``signal run``."""
+    """A readable name for the request, such as ``signal run``."""
     if kind == OpenSession.__name__:
         return "changing anything"
     if kind == backups.FindLeader.__name__:  # the first request of a backup

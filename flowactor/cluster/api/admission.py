@@ -45,7 +45,7 @@ REASONS: Final = {
     "bytes": f"{CHANGES_WAITING_BYTES_MAX // 2**20} MiB of changes are waiting",
     "timeout": "changes arrive faster than it can record them",
 }
-"""Why a change was refused, by the label of its metric."""
+"""The reasons for refusing a change, by the label of their metric."""
 
 
 class Admission:

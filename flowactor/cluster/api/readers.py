@@ -1,4 +1,4 @@
-"""What a node with keys refuses to tell an account that has only the role ``reader``."""
+"""The requests that a node with keys refuses to an account that has only the role ``reader``."""
 
 from typing import Final
 

@@ -56,14 +56,14 @@ _SUSPECT: Final = 16
 """Plus its weight: an entry that an earlier process left, and that is not reported yet."""
 
 NOT, HARDLY, PERHAPS, PROBABLY = 0, 1, 2, 4
-"""How likely a run killed a process, as ``Suspect.weight``. ``SUSPICION_MAX`` is three times the
-last.
+"""The likelihood that a run killed a process, as ``Suspect.weight``. ``SUSPICION_MAX`` is three
+times the last.
 """
 assert 3 * PROBABLY == SUSPICION_MAX
 
 
 class Work:
-    """What a piece of user code is doing, as stored in its entry."""
+    """The activity of a piece of user code, as stored in its entry."""
 
     WAITING: Final = 1
     """An async body waits. Only tasks or threads that it left in the background could kill the

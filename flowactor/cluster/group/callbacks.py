@@ -1,4 +1,4 @@
-"""How a group's actor reaches the actors on top of it."""
+"""The callbacks through which a group's actor reaches the actors on top of it."""
 
 from collections.abc import Callable
 

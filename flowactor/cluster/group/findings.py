@@ -133,7 +133,7 @@ def _stalled_queues(machine: Machine, now_ns: int) -> Iterator[Finding]:
 def _why_stalled(
     machine: Machine, shard: RunId, running: int, now_ns: int
 ) -> tuple[Cause, str] | None:
-    """Why the waiting runs of a queue do not begin. None if the queue is only busy."""
+    """The reason why the waiting runs of a queue do not begin. None if the queue is only busy."""
     rows = machine.actors.rows
     if (note := _read(rows, shard, ATTRIBUTE + b"pause_note", str | None)) is not None:
         return Cause.QUEUE_PAUSED, note

@@ -1,4 +1,4 @@
-"""When a group writes its applied state to the state file, and who waits for that.
+"""Decides when a group writes its applied state to the state file, and tracks who waits for that.
 
 A flush costs by the pages that it touches, and most of them are touched by the next one again. So
 flushes are rare. Whoever reads the file with SQL asks for one, and they are frequent while somebody

@@ -60,7 +60,8 @@ AttachRuntime = Callable[["Replica"], object]
 
 @frozen
 class NodeContext:
-    """What all replicas of a node share. The callbacks run on the event loop and must not block.
+    """The parts that all replicas of a node share. The callbacks run on the event loop and must not
+    block.
 
     Attributes:
         confirmed_ns: returns the time that the wall clocks of a majority of these voters reached.

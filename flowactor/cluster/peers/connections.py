@@ -4,8 +4,8 @@ The node with the lower id dials. If the other node has no connection for a whil
 connects, learns whether it is still a member, and hangs up.
 
 A connection sends all queued messages in one frame, drops the oldest beyond its limit, and
-reconnects forever with back-off. It never blocks anything else: a failure only loses messages,
-from which every protocol above recovers (rule *transport_error_is_local*).
+reconnects forever with backoff. It never blocks anything else: a failure only loses messages, from
+which every protocol above recovers (rule *transport_error_is_local*).
 
 **Why only one side dials.** If both nodes connected, they would have to agree on which connection
 to keep. The usual rules for that lose messages or flap.
@@ -114,7 +114,7 @@ class PeerConnections:
         node: the id of this node.
         hello: makes the hello of this node for a new connection.
         transport: dials addresses.
-        random: randomises the back-off; seeded by the caller.
+        random: randomises the backoff; seeded by the caller.
         receive: handles messages of groups.
         failure_detector: is told about connections, messages and heartbeats.
         clocks: records the wall clocks of peers and adds this node's own to heartbeats.

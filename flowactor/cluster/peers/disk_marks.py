@@ -8,9 +8,9 @@ So a node writes a mark into its directory at each start, and every ``MARK_SECON
 synced anything since. A mark is an increasing count and a random word chosen at each start. The
 node states its mark in every hello and sends each new one to its connected peers, which store the
 latest. A node with a lower count, or with the same count and another word, is refused before any
-Raft message. It is told the expected mark, and stops for good if it has never had that one. A copy
-passes if no mark was written after it was taken. A hello that the network has delayed is refused in
-the same way, so only the node itself ever reports an old copy.
+Raft message. It is told the expected mark, and stops permanently if it has never had that one. A
+copy passes if no mark was written after it was taken. A hello that the network has delayed is
+refused in the same way, so only the node itself ever reports an old copy.
 
 The peers that know the latest mark may be down when an old copy starts, and others let it in. So
 each new mark is sent together with all known marks of other nodes. A node that finds a mark of its
@@ -19,7 +19,7 @@ own there which it has never had stops too. Nodes of level 1 have no marks and a
 **Why marks.** A copy has the same directory id as the original. Terms and commit indexes cannot
 reveal it either, because a follower that was merely down also has lower ones. The random word
 distinguishes two copies that have both continued from the same point. A copy that is refused must
-stop for good, because each restart would raise its count until it was accepted.
+stop permanently, because each restart would raise its count until it was accepted.
 
 **Costs.** A busy node needs one extra sync every 10 seconds, and one for each mark that it
 receives. A copy that is newer than the last mark is not detected. Closing that gap would take an

@@ -69,7 +69,7 @@ class CodeClient(Protocol):
 
     @property
     def waits_for_code(self) -> bool:
-        """True if the actor can go on now that the code has answered."""
+        """True if the actor can continue now that the code has answered."""
 
     def on_activated(self, ticket: Ticket, request: Activate, outcome: Activated) -> None:
         """The code has handled new events."""
@@ -88,7 +88,7 @@ class CodeSession:
     """At most one interpreter of a run, and what it is doing.
 
     Attributes:
-        continues: the last activation was cut short and needs no event to go on.
+        continues: the last activation was cut short and needs no event to continue.
         calls: how to execute steps that have not begun yet.
         activating: the activation in progress.
         activations_max: at least the number of activations in the history.

@@ -45,7 +45,7 @@ def next_activation(
         group: has the run.
         run: an open run.
         results: of its steps. Those that were recorded are removed.
-        continues: the code needs no event to go on.
+        continues: the code needs no event to continue.
         singly: the code has blocked or killed a process. A keyed actor then gets one message at a
             time, so that it is parked at the message that is to blame.
         may_take: asked before a large number of bytes is passed to the code.

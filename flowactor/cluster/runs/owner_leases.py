@@ -175,7 +175,7 @@ class OwnerLeases:
                 self._observer(DeclarationIgnored(ours.actor, reason))
 
     def _awaits_level(self) -> bool:
-        """Called in each tick in which this process could go on, but for the level of the group.
+        """Called in each tick in which this process could continue, but for the level of the group.
 
         It serves once the group has its level: a run keeps the level at which it starts. The nodes
         of a new cluster may come up one after another, so wait for a lease.
@@ -188,7 +188,7 @@ class OwnerLeases:
         """Check after each log entry whether the group knows this node's suspects. Called before
         any run continues: one of them could kill this process, and all would be reported again.
 
-        Runs that have waited for the level of queues go on now, so theirs are declared first.
+        Runs that have waited for the level of queues continue now, so theirs are declared first.
         """
         if not self._has_queues and self._group.machine.level >= KEYED_ACTORS:
             self._has_queues = True

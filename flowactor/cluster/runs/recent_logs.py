@@ -16,7 +16,7 @@ from flowactor.workflow.logs import calling_type
 
 
 class RecentLogs:
-    """A ring of texts in memory. It needs no lock, which interrupted workflow code could keep."""
+    """A ring of strings in memory. It needs no lock, which interrupted workflow code could keep."""
 
     def __init__(self, node: NodeId) -> None:
         self.node: Final = node

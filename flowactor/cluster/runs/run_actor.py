@@ -380,7 +380,7 @@ class RunActor:
         if proposed is not None:
             if proposed is committed.advance or proposed == committed.advance:
                 return
-            # Another owner's activation was committed in place of ours, which is void.
+            # Another owner's activation was committed in place of ours, so ours is obsolete.
             self._discard_code()
             return
         if committed.advance.loop_turns:

@@ -1,4 +1,4 @@
-"""What the request handlers of a group have in common.
+"""The context that all request handlers of a group share.
 
 A handler is a function ``async def name(context, request, body) -> Answer``. The annotation of
 ``body`` says which requests it answers, and ``handler_table`` collects the handlers of a module.

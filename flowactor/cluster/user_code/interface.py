@@ -2,7 +2,7 @@
 
 The engine opens the code of a run, sends it requests, and gets answers. Requests to one run are
 handled in order, one at a time. Answers may be late. Each carries the ticket of its request, so
-that the engine recognises those that it must discard.
+that the engine recognizes those that it must discard.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -109,7 +109,7 @@ class CaughtUp:
     """The code has followed the history.
 
     Attributes:
-        continues: the last activation was cut short, and needs no event to go on.
+        continues: the last activation was cut short, and needs no event to continue.
     """
 
     continues: bool
@@ -137,7 +137,7 @@ class Diverged:
 
 @frozen
 class StepsFound:
-    """How to execute pending steps, and ``continues`` as in ``CaughtUp``."""
+    """The calls that execute the pending steps, and ``continues`` as in ``CaughtUp``."""
 
     calls: Mapping[StepKey, StepCall]
     continues: bool
@@ -203,7 +203,7 @@ OnAnswer = Callable[[Ticket, Answer], None]
 
 @fast_frozen
 class CodeSource:
-    """What the workflow side needs to interpret a run. ``call`` calls the code, and
+    """Everything that the workflow side needs to interpret a run. ``call`` calls the code, and
     ``read_state`` reads the rows of a keyed actor. Requests and answers have values in their stored
     form, and ``sealer`` converts them for the interpreter.
     """

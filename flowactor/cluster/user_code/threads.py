@@ -6,7 +6,7 @@ continues alone, and ends when its code does. ``watch`` finds such threads, and 
 runs for too long.
 
 The engine hands over what it has collected in one pass of its event loop, when it is about to wait
-and the interpreter's lock is free. Answers come back in bursts, too.
+and the GIL is free. Answers come back in bursts, too.
 """
 
 import threading

@@ -1,10 +1,10 @@
-"""Finds code of workflows that blocks its thread, and gives it up after a while.
+"""Detects workflow code that blocks its thread, and abandons it after a timeout.
 
 The engine looks at the threads from outside. A loop in Python is interrupted by an exception. Code
 that waits in C cannot be: it is abandoned, and its thread ends when it returns.
 
-Each loop slows down all other threads. So only the oldest few go on. Others are postponed: they are
-interrupted at once, and tried again when there is room.
+Each loop slows down all other threads. So only the oldest few continue. Others are postponed: they
+are interrupted at once, and tried again when there is room.
 """
 
 import ctypes
@@ -65,7 +65,7 @@ class Interrupted(SystemExit):
 
 
 class Task(Protocol):
-    """What a thread is doing.
+    """The current work of a thread.
 
     Attributes:
         run_id: the run that the code belongs to, or empty.

@@ -31,7 +31,7 @@ _WIDENING: Final = 4
 
 
 class StepKind(NamedTuple):
-    """What decides whether a worker can execute an attempt."""
+    """The properties of an attempt that decide whether a worker can execute it."""
 
     label: str
     step: str
@@ -56,7 +56,7 @@ class StepQueue(Generic[A]):
 
     @property
     def since(self) -> float:
-        """When the oldest attempt began to wait. There must be one."""
+        """The time at which the oldest attempt began to wait. There must be one."""
         return next(iter(self.waiting.values()))
 
 

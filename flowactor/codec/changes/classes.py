@@ -161,7 +161,7 @@ def _aliases(info: Any) -> set[str]:
 
 @frozen
 class Match:
-    """How the fields of two versions of a class correspond.
+    """The correspondence between the fields of two versions of a class.
 
     Attributes:
         renamed: the current name of each stored field that has another name now.

@@ -328,7 +328,7 @@ def stored_types(tail: bytes) -> StoredTypes:
 
 
 def excess_in_description(tail: bytes) -> str:
-    """Why a caller's description is too expensive to parse, or ""."""
+    """The reason why a caller's description is too expensive to parse, or ""."""
     return (_excess_cached if len(tail) <= _SMALL_BYTES else _excess_cached.__wrapped__)(tail)
 
 

@@ -30,8 +30,8 @@ _PLAIN: Final = frozenset({str, int, bytes, tuple})
 
 
 def changed_keys(tail: bytes, hint: Any) -> str:
-    """Why keys with the description ``tail`` would mean something else as ``hint``. Empty if they
-    keep their meaning.
+    """The reason why keys with the description ``tail`` would mean something else as ``hint``.
+    Empty if they keep their meaning.
     """
     if not tail or tail == description_of(hint).tail:
         return ""

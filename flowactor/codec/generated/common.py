@@ -1,4 +1,4 @@
-"""What the generated writers and readers of payloads have in common.
+"""Code that the generated writers and readers of payloads share.
 
 ``payloads.encoder`` and ``payloads.decoder`` are the *reference*: they define the format and every
 error. Generated code is only a shortcut for ordinary values. It hands any unusual part to the

@@ -123,8 +123,8 @@ def _with_bytes(keys: Sequence[Any]) -> list[tuple[bytes, Any]]:
 
 
 _Frame = tuple[bytes, list[tuple[bytes, Any]], bytes]
-"""What all dicts with the same keys share: the bytes before the items, each key with its bytes in
-the order in which it is written, and the bytes after the items.
+"""The parts that all dicts with the same keys share: the bytes before the items, each key with its
+bytes in the order in which it is written, and the bytes after the items.
 """
 
 

@@ -1,4 +1,4 @@
-"""What the codec knows about the call in progress.
+"""The codec's state for the call in progress.
 
 Hooks are built once for each type and take only a value. The few that depend on the caller look
 here, and only for unusual values, so that ordinary ones pay nothing.

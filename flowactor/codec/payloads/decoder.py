@@ -183,7 +183,7 @@ class Reader:
     """The cattrs hooks whose behaviour depends on the source.
 
     Args:
-        json: numbers as keys are texts, bytes are base64.
+        json: numbers as keys are strings, bytes are base64.
         strict: refuse fields that a class does not have. Recorded values may have fields that their
             class has lost since.
     """

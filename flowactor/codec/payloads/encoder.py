@@ -364,7 +364,7 @@ def _sorted(items: list[Any]) -> list[Any]:
 
 
 def _content(value: Any) -> Any:
-    """What a collection holds, which is what its copy is filled with. A subclass may show something
+    """The contents of a collection, from which its copy is filled. A subclass may show something
     else: Django's ``QueryDict`` holds lists, and its ``items()`` are their last elements.
     """
     if type(value) in _STANDARD or not _is_faithful():

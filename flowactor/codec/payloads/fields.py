@@ -1,4 +1,4 @@
-"""How instances of classes with fields are taken apart and rebuilt: attrs classes, dataclasses and
+"""Takes apart and rebuilds instances of classes with fields: attrs classes, dataclasses and
 Pydantic models.
 
 A class is *plain* if its constructor, called with the fields, gives an equal object. Objects of
@@ -34,7 +34,7 @@ from flowactor.codec.payloads.types import (
 from flowactor.codec.payloads.value_classes import announce
 
 _GENERATED: Final = ("<attrs generated", "<string>")
-"""Where the code of generated constructors claims to be."""
+"""The file names that the code of generated constructors has."""
 _HASH: Final = "_attrs_cached_hash"
 
 
@@ -308,7 +308,7 @@ def _has_text(hint: Any) -> bool:
 
 
 def _variables(hint: Any) -> dict[Any, Any]:
-    """What the type variables stand for in a generic class and its bases."""
+    """The values of the type variables in a generic class and its bases."""
     cls = origin_of(hint)
     found: dict[Any, Any] = {}
     parameters = getattr(cls, "__parameters__", ())

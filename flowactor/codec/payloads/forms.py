@@ -94,7 +94,7 @@ def is_annotated(plain: Any) -> bool:
 
 
 def may_be_annotated(data: bytes) -> bool:
-    """False if a payload has no annotation. Bytes and texts in it can look like one."""
+    """False if a payload has no annotation. Bytes and strings in it can look like one."""
     return _ANNOTATION in data
 
 
@@ -242,6 +242,6 @@ def _key_order(key: Any) -> tuple[int, bytes]:
 
 
 def _text_order(key: str) -> tuple[int, bytes]:
-    """The same order among texts, three times as fast."""
+    """The same order among strings, three times as fast."""
     data = key.encode("utf-8", "surrogatepass")
     return len(data), data

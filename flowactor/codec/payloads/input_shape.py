@@ -134,7 +134,9 @@ def _weight(heads: bytes | bytearray) -> int:
 
 
 def excess_in_payload(data: bytes, items_max: int | None = None) -> str:
-    """Why a payload is too expensive to decode, or "". The decoder refuses malformed bytes."""
+    """The reason why a payload is too expensive to decode, or "". The decoder refuses malformed
+    bytes.
+    """
     if len(data) <= HARMLESS_BYTES:
         return ""
     items_max = len(data) if items_max is None else items_max

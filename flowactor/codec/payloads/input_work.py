@@ -39,7 +39,9 @@ class WorkExceeded(BaseException):
 
 
 class Work:
-    """What reading ``given`` has cost so far. Its methods raise ``WorkExceeded`` beyond a limit."""
+    """The work that reading ``given`` has cost so far. Its methods raise ``WorkExceeded`` beyond a
+    limit.
+    """
 
     __slots__ = ("_fields", "_given", "_keys", "_left")
 

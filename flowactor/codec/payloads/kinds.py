@@ -140,8 +140,8 @@ KINDS: Final[dict[type, Kind]] = {
 
 
 def zone_of(value: Any) -> list[Any] | None:
-    """What ISO 8601 text lacks of a ``datetime`` or ``time``: the key of its zone, and ``fold``.
-    None if it lacks nothing, and for other values.
+    """The parts of a ``datetime`` or ``time`` that ISO 8601 lacks: the key of its zone, and
+    ``fold``. None if it lacks nothing, and for other values.
 
     Raises:
         TypeMismatch: the zone is of a foreign type, which other processes may not have.

@@ -10,7 +10,7 @@ from typing import Annotated
 
 
 class Mark(enum.Enum):
-    """What a field holds. The aliases below explain each kind."""
+    """The kind of data in a field. The aliases below explain each kind."""
 
     PAYLOAD = enum.auto()
     START_INPUT = enum.auto()

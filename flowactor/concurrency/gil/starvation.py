@@ -24,7 +24,7 @@ _PAUSE_SECONDS_MAX: Final = 0.5
 
 
 class Usage(NamedTuple):
-    """What the watchdog reads before and after it sleeps.
+    """The counters that the watchdog reads before and after it sleeps.
 
     Attributes:
         time: monotonic time in seconds.

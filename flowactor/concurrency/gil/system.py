@@ -1,4 +1,4 @@
-"""What the watchdog needs from the system: real time, CPU usage, and a hook on another thread.
+"""The watchdog's access to the system: real time, CPU usage, and a hook on another thread.
 
 Python 3.12 has ``sys.monitoring`` for such hooks. Python 3.11 has only a function in its C API.
 """

@@ -32,7 +32,7 @@ class Job:
 
 @dataclass
 class Progress:
-    """What is known about the execution of a job. The fields are as in Django's ``TaskResult``."""
+    """The progress of a job's execution. The fields are as in Django's ``TaskResult``."""
 
     status: TaskResultStatus = TaskResultStatus.READY
     started_at: datetime | None = None

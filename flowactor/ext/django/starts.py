@@ -20,7 +20,7 @@ _PATIENCE_SECONDS: Final = 2
 _BYPASS_SECONDS: Final = 10
 """For this long afterwards, starts go straight to the outbox, so an outage slows few requests."""
 _LAST_OUTAGE: Final[dict[str, float]] = {}
-"""When a start last failed to reach the cluster, by its addresses."""
+"""The time at which a start last failed to reach the cluster, by its addresses."""
 
 
 def start(

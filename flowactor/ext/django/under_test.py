@@ -1,5 +1,5 @@
-"""What is different while Django's tests run. The settings name the developer's own cluster, whose
-nodes use the real database, so a test must not send work there.
+"""The state that applies only while Django's tests run. The settings name the developer's own
+cluster, whose nodes use the real database, so a test must not send work there.
 """
 
 import sys

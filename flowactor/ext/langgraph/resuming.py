@@ -191,7 +191,7 @@ def _includes(nodes: Any, state: StateSnapshot) -> bool:
 
 
 def _output_of(graph: _Graph, state: StateSnapshot) -> Any:
-    """What ``ainvoke`` returns at a breakpoint."""
+    """The value that ``ainvoke`` returns at a breakpoint."""
     if isinstance(graph.output_channels, str):
         return state.values
     return {key: value for key, value in state.values.items() if key in graph.output_channels}

@@ -81,7 +81,8 @@ class Batch:
 
 @frozen
 class Outcome:
-    """What has happened to a row. An ``error`` means that it stays, and is skipped until ``due``.
+    """The outcome of delivering a row. An ``error`` means that it stays, and is skipped until
+    ``due``.
 
     Attributes:
         is_sent: False if it stays because of an earlier row of its sequence.

@@ -40,7 +40,7 @@ class Lease:
 
 @frozen
 class Watch:
-    """What a cluster knows about the holder of a lease that it does not have.
+    """A cluster's observations of another cluster that holds the lease.
 
     Attributes:
         watcher: that cluster. A cluster that is restored from its backup knows nothing.

@@ -86,7 +86,7 @@ def relay_of(
 
 @frozen
 class State:
-    """What a relay keeps in the cluster, and therefore in its backups.
+    """The state that a relay keeps in the cluster, and therefore in its backups.
 
     Attributes:
         counter: see ``journal``.

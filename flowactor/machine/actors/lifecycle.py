@@ -195,7 +195,7 @@ class KeyedActors:
 
     @property
     def next_due_ns(self) -> int | None:
-        """When the next reminder falls due, or the next actor becomes idle."""
+        """The time at which the next reminder falls due, or the next actor becomes idle."""
         due_ns, clock_ns = self._reminders.next_ns, self._live.clock_ns
         if due_ns is not None and due_ns <= clock_ns:
             due_ns = clock_ns + REMINDER_PAUSE_NS

@@ -1,4 +1,4 @@
-"""Why a keyed actor refuses a request that is meant for a workflow."""
+"""The messages with which a keyed actor refuses a request that is meant for a workflow."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""What a client sends to import a run. ``imports`` has the rules."""
+"""The records that a client sends to import a run. ``imports`` has the rules."""
 
 from attrs import frozen
 
@@ -13,7 +13,7 @@ from flowactor.machine.retention.attributes import Filing
 @record(800)
 @frozen
 class RunDetails:
-    """What a group knows about a closed run in addition to its history."""
+    """The data that a group keeps about a closed run in addition to its history."""
 
     closed_ns: int
     epoch: int

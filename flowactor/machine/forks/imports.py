@@ -126,7 +126,7 @@ class Imports:
 
     @property
     def next_due_ns(self) -> int | None:
-        """When the next unfinished import expires."""
+        """The time at which the next unfinished import expires."""
         if not self.unfinished:
             return None
         return min(each.expires_ns for each in self.unfinished.values())

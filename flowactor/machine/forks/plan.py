@@ -1,4 +1,6 @@
-"""What a fork inherits from the run that it was forked from, its *origin*. Since level 4."""
+"""The records that a fork inherits from the run that it was forked from, its *origin*. Since level
+4.
+"""
 
 from attrs import frozen
 

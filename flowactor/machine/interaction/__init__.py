@@ -1,1 +1,1 @@
-"""What open runs exchange with clients: updates, signal ids, promises, streams, heartbeats."""
+"""The interaction of open runs with clients: updates, signal ids, promises, streams, heartbeats."""

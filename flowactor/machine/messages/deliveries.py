@@ -1,5 +1,5 @@
-"""What the leader of a sender's group sends to one other group next. Nothing here is replicated: a
-new leader begins without it and sends everything again.
+"""Chooses the messages that the leader of a sender's group sends to one other group next. Nothing
+here is replicated: a new leader begins without it and sends everything again.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,4 +1,6 @@
-"""How messages reach their targets: at once within a group, else by ``Deliver`` and ``Settle``."""
+"""Delivers messages to their targets: at once within a group, and otherwise by ``Deliver`` and
+``Settle``.
+"""
 
 from typing import Final
 

@@ -38,7 +38,7 @@ class Address:
 
 
 class ParentClose(enum.Enum):
-    """What happens to a child that is open when its parent ends."""
+    """The policy for a child that is open when its parent ends."""
 
     CANCEL = "cancel"
     TERMINATE = "terminate"
@@ -46,7 +46,7 @@ class ParentClose(enum.Enum):
 
 
 class Wanted(enum.Enum):
-    """Which answers are delivered to the sender's inbox, where each costs an activation."""
+    """The answers that are delivered to the sender's inbox, where each costs an activation."""
 
     NONE = 0
     REFUSAL = 1

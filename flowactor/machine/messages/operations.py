@@ -1,7 +1,7 @@
 """The operations that carry messages to another group, and their answers back.
 
 Each may arrive late, twice or never. Like a client's request it has a reply, which the proposer
-finds by ``session``: a text that it never uses again. No session is stored.
+finds by ``session``: a string that it never uses again. No session is stored.
 """
 
 from bisect import bisect_right

@@ -47,7 +47,7 @@ class Waiting(NamedTuple):
 
 
 def outcome_of(run: RunState | RunSummary) -> Outcome:
-    """How a closed run has ended."""
+    """The outcome of a closed run."""
     return Outcome(run.status, run.result or b"", run.failure, run.reason)
 
 

@@ -94,7 +94,7 @@ def _instead(
 def _choice_of_fork(
     state: MachineState, fork: Address, start: StartChild, other: _Run
 ) -> IfTaken | Rejected | None:
-    """What a fork does with a child of its origin. None if it acts like any other parent."""
+    """The policy of a fork for a child of its origin. None if it acts like any other parent."""
     if not start.of_fork:
         return None
     parent, rerun = state.live.lineage.parent_of(other.workflow_id, other.run_id), start.rerun

@@ -1,1 +1,1 @@
-"""Which hash slots a group serves, and how slots migrate between groups."""
+"""The hash slots that a group serves, and their migration between groups."""

@@ -46,7 +46,7 @@ _SHOWN: Final = (SlotState.SERVED, SlotState.LEAVING)
 
 @frozen
 class SlotPlacement:
-    """What a group knows about a hash slot. ``move`` is the number of the slot's latest move, and
+    """The state of a hash slot in one group. ``move`` is the number of the slot's latest move, and
     ``group`` is the target of that move. A ``group`` of 0 means unknown, or this group.
     """
 

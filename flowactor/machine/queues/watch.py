@@ -54,7 +54,9 @@ class BuiltInWatch:
         self._admitted_ns[shard] = now_ns
 
     def last_admission_ns(self, shard: RunId) -> int:
-        """When a queue last let a run begin, or a later time if that was before ``reset``."""
+        """The time at which a queue last admitted a run, or a later time if that was before
+        ``reset``.
+        """
         return self._admitted_ns.get(shard, self._since_ns)
 
     def schedules(self) -> Mapping[RunId, str]:

@@ -170,7 +170,7 @@ class RetryRun(_Control):
     level = 2
 
     def change(self, run: RunState, state: MachineState) -> bool:
-        """End the back-off of every step. A parked run has no node that could run them."""
+        """End the backoff of every step. A parked run has no node that could run them."""
         if state.live.hold_of(run.run_id):
             return rules.holds.end_delay(state.live, run)
         waiting = [key for key, step in run.steps.items() if step.state is StepState.BACKING_OFF]

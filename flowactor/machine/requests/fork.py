@@ -60,7 +60,7 @@ class ForkRun:
 
     @property
     def feature(self) -> str:
-        """What a refusal names if the level is too low."""
+        """The feature that a refusal names if the level is too low."""
         return "a fork that waits for the delay of its origin" if self.plan.until_ns else "fork"
 
     def malformed(self) -> Rejected | None:

@@ -52,7 +52,7 @@ class SignalRun:
 
     @property
     def feature(self) -> str:
-        """What a refusal names if the level is too low."""
+        """The feature that a refusal names if the level is too low."""
         return "a signal with an id" if self.id else ""
 
     def apply(self, state: MachineState, cause: bytes = b"") -> Reply:

@@ -90,7 +90,9 @@ class Deletion:
 
     @property
     def next_due_ns(self) -> int | None:
-        """When the next log entry is needed. Runs that expire in the same second share an entry."""
+        """The time at which the next log entry is needed. Runs that expire in the same second share
+        an entry.
+        """
         clock_ns = self._live.clock_ns
         due_ns = clock_ns if self.unfinished else self._retention.expiries.next_ns
         if due_ns is None:

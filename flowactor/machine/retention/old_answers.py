@@ -33,7 +33,7 @@ class AnswerRange:
 @record(834)
 @frozen
 class AnswerAge:
-    """Where an answer is stored, and when it was given."""
+    """The location of an answer, and the time at which it was given."""
 
     table: str
     key: str

@@ -39,7 +39,7 @@ class Sweeper:
 
     @property
     def next_due_ns(self) -> int | None:
-        """When the next log entry is needed."""
+        """The time at which the next log entry is needed."""
         old, cleared = self._history.old, self._cleared.by_run
         has_rows = (old or cleared) and self._first((*old, *cleared))
         if has_rows or (self._failed.backlogs and self._first_backlog()):

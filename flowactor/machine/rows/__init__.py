@@ -1,1 +1,1 @@
-"""How replicated state is stored: the registry of tables, typed run records, and row access."""
+"""The storage of replicated state: the registry of tables, typed run records, and row access."""

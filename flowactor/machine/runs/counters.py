@@ -44,7 +44,7 @@ class RefusedEnds:
 
 
 class Suspicion:
-    """How strongly a run is suspected of killing node processes. Implements ``RunPart``."""
+    """The strength of the suspicion that a run kills node processes. Implements ``RunPart``."""
 
     table: Final = SUSPICION
 

@@ -81,7 +81,7 @@ class Undecided(CallerError):
 
 @frozen
 class LinearizabilityViolation:
-    """Why the calls on one key are not linearizable.
+    """The reason why the calls on one key are not linearizable.
 
     Attributes:
         key: the key.

@@ -106,7 +106,7 @@ class RunBook:
 
     @property
     def expires_ns(self) -> int:
-        """When its retention ends; 0 if that is never, or not known yet."""
+        """The time at which its retention ends; 0 if that is never, or not known yet."""
         keep = self.keep or Keep()
         span_ns = keep.completed_ns if self.status is RunStatus.COMPLETED else keep.failed_ns
         return self.closed_ns + span_ns if span_ns and self.closed_ns else 0
@@ -560,8 +560,8 @@ class RunsChecker:
             raise CheckFailed("I36", f"{where} {told}", [run.run_id])
 
     def place(self, run_id: RunId) -> str:
-        """Where the run's code waits, as ``file:line``. Empty if it has ended or does not match its
-        history.
+        """The line at which the run's code waits, as ``file:line``. Empty if it has ended or does
+        not match its history.
         """
         book = self.runs[run_id]
         definition = self._app.find(book.info.workflow_type, book.info.version)

@@ -28,7 +28,7 @@ class _StepBook:
     Attributes:
         rule: its retry policy; None if no run has requested it yet.
         attempts: attempt -> outcome of its body; empty while it runs.
-        retries: number of attempts made after a back-off.
+        retries: number of attempts made after a backoff.
         ended: True once the log records its outcome.
         is_remote: workers execute it.
         call: the command that requested it.
@@ -144,7 +144,7 @@ class StepsChecker:
             )
 
     def due(self, run_id: RunId, key: StepKey, last_failure: Failure | None) -> None:
-        """A back-off has ended. Each retry must follow a failed attempt and respect the retry
+        """A backoff has ended. Each retry must follow a failed attempt and respect the retry
         policy.
         """
         name = describe_key(key)

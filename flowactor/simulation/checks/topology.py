@@ -94,7 +94,7 @@ class TopologyChecker:
 
     def _lost_majorities(self, topology: Topology) -> Iterator[str]:
         """No node is declared gone if that costs the management group, or a group with slots, its
-        majority for good. The node's disk may still exist.
+        majority permanently. The node's disk may still exist.
         """
         if topology.feature_level == 1 and MANAGEMENT_GROUP not in topology.reports:
             return  # a known fault of that level

@@ -1,4 +1,4 @@
-"""What all node processes of a cluster share at core depth."""
+"""The context that all node processes of a cluster share at core depth."""
 
 from collections.abc import Callable, Mapping
 
@@ -18,7 +18,7 @@ from flowactor.workflow import App
 
 @frozen(kw_only=True)
 class ClusterContext:
-    """What all nodes of a cluster share.
+    """The parts that all nodes of a cluster share.
 
     Attributes:
         app: the workflows.

@@ -1,4 +1,4 @@
-"""What outlives the processes of a node at core depth."""
+"""The machine of a node at core depth, which outlives the node's processes."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final

@@ -67,7 +67,7 @@ class CoreLog:
         self._measured = (0, 0, 0)  # first index, last index, and the bytes between them
 
     def restored(self, applied: int, founding: Configuration) -> Restored:
-        """What a new process reads. ``founding`` is the group's first configuration."""
+        """The state that a new process reads. ``founding`` is the group's first configuration."""
         durable = self.durable
         return Restored(
             hard_state=durable.hard_state,

@@ -89,7 +89,7 @@ def draw_scenario(
     """Draw the scenario of a seed. Equal arguments give the same scenario in every process.
 
     After the fault phase a majority of the nodes can always work: only a minority may lose synced
-    data for good.
+    data permanently.
 
     Args:
         app: the workflows.
@@ -231,7 +231,7 @@ def draw_deviations(chance: Random) -> frozenset[int] | None:
 
 @frozen
 class FaultStyle:
-    """How skewed the faults of one run are.
+    """The skew of the faults in one run.
 
     Attributes:
         kinds: kinds of fault that occur.

@@ -184,7 +184,9 @@ def size_of(state: State, table: str) -> int:
 def describe_difference(
     expected: State, found: State, ignored: Ignored = frozenset(), cause: str = ""
 ) -> str:
-    """How ``found`` differs, as one line that mentions ``cause``. Empty if the states are equal."""
+    """Describe the difference in ``found``, in one line that mentions ``cause``. Empty if the
+    states are equal.
+    """
     differences = [
         difference
         for name in {**expected, **found}

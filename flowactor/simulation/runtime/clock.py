@@ -12,7 +12,7 @@ from flowactor.simulation.event_queue import EventQueue
 from flowactor.simulation.faults import ClockDrift, ClockJump, ClockOffset
 
 EPOCH_NS: Final = 1_700_000_000 * NANOSECONDS
-"""What a correct wall clock shows when a run begins."""
+"""The time that a correct wall clock shows when a run begins."""
 BILLION: Final = 1_000_000_000
 """Rates are stored in billionths, so that clocks are exact in every process."""
 
@@ -50,7 +50,7 @@ class NodeClock(Clock):
 
     @property
     def true_ns(self) -> int:
-        """What the wall clock would show if it were correct."""
+        """The time that the wall clock would show if it were correct."""
         return EPOCH_NS + self._agenda.now_ns
 
     @property

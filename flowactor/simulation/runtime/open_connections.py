@@ -32,7 +32,7 @@ PYTHON_ENTRIES: Final[dict[str, tuple[frozenset[str], Cure]]] = {
 }
 """By module, the Python functions through which every request of a library passes."""
 TARGETS: Final = {DATABASE: "a database", NETWORK: "a server", THREAD: "another thread or process"}
-"""What those functions reach, for messages. Their own names are private."""
+"""The systems that those functions reach, for messages. Their own names are private."""
 
 _SENDS: Final = frozenset({"send", "sendall", "sendto", "sendmsg"})
 _QUERIES: Final = frozenset(

@@ -1,5 +1,5 @@
-"""Maps virtual time to pixels, and estimates the width of texts. ``drawing.js`` implements the same
-rules.
+"""Maps virtual time to pixels, and estimates the width of strings. ``drawing.js`` implements the
+same rules.
 """
 
 from collections.abc import Iterator
@@ -37,7 +37,7 @@ IDEOGRAPHS_FIRST: Final = 0x2E80
 
 
 def text_width(text: str, size: float = 11) -> float:
-    """Approximate width of a text in pixels; rather too large than too small."""
+    """Approximate width of a string in pixels; rather too large than too small."""
     return size * sum(map(_share, text))
 
 

@@ -23,7 +23,7 @@ class Wording:
     Attributes:
         title: a description in one line.
         fields: names of the details; an empty name hides a detail.
-        labels: texts for a bar, from the longest to the shortest; the first that fits is used.
+        labels: strings for a bar, from the longest to the shortest; the first that fits is used.
     """
 
     title: str

@@ -77,7 +77,7 @@ class FleetPlan:
 
 @frozen
 class FleetSite:
-    """What the workers need of one depth.
+    """The interface that each depth provides to the workers.
 
     Attributes:
         network: connects workers and nodes.

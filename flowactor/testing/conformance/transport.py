@@ -195,7 +195,9 @@ class TransportConformance(_Suite):
             nursery.cancel_scope.cancel()
 
     async def test_both_sides_have_a_name_for_the_other(self, world: TransportWorld) -> None:
-        """``remote`` is a text for display. The dialling side sees the address that it dialled."""
+        """``remote`` is a string for display. The dialling side sees the address that it
+        dialled.
+        """
         names: list[str] = []
 
         async def note(connection: Connection) -> None:

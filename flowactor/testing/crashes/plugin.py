@@ -51,7 +51,7 @@ class _Options:
 
 @define
 class _Result:
-    """What the crash test has found in one test."""
+    """The findings of the crash test in one test."""
 
     faults: list[str] = field(factory=list)
     notes: list[str] = field(factory=list)

@@ -46,8 +46,9 @@ class Place(NamedTuple):
 
 
 class Point(NamedTuple):
-    """Where a fault can strike: after an effect, at the end of an attempt that has had none, or,
-    for an overlap, before a write. ``index`` counts the points of that kind in the attempt.
+    """A point at which a fault can be injected: after an effect, at the end of an attempt that has
+    had none, or, for an overlap, before a write. ``index`` counts the points of that kind in the
+    attempt.
     """
 
     place: Place
@@ -57,7 +58,7 @@ class Point(NamedTuple):
 
 @frozen
 class Site:
-    """What happens at a point, and the user's line."""
+    """The effect at a point, and the user's line."""
 
     what: str
     line: str

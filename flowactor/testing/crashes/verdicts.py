@@ -84,7 +84,7 @@ class Judge:
         self._previous = second.state
 
     def symptoms(self, trial: Trial) -> list[Symptom]:
-        """What is wrong after a fault. Call this for each trial, in order."""
+        """The symptoms that a fault has left. Call this for each trial, in order."""
         found = [*self._messages(trial), *self._stores(trial)]
         self._previous = trial.state
         if any(site.is_at_most_once for site in trial.struck.values()):

@@ -75,7 +75,7 @@ def _handle(visit: Visit) -> WorkflowHandle[Any]:
 
 
 def _said(visit: Visit, run: RunView) -> str:
-    """What an action did, after it has led back here."""
+    """The message about an action that has redirected back to this page."""
     name, _, changed = visit.asked("did").partition(":")
     if not name:
         return ""

@@ -34,7 +34,7 @@ _REFERENCES_MAX: Final = 16
 
 @frozen
 class Shape:
-    """What a value may be.
+    """One form that a value may have.
 
     Attributes:
         members: its alternatives other than None, without references. There is usually one.
@@ -111,7 +111,7 @@ def _flattened(schema: Any, definitions: Mapping[str, Schema], budget: int) -> I
 
 
 def name_of(member: Schema) -> str:
-    """What a menu calls a member of a union."""
+    """The name of a union's member in a menu."""
     if CLASS_KEYWORD in member:
         return str(member.get("title") or member[CLASS_KEYWORD].rpartition(".")[2])
     if "properties" in member and "title" in member:  # a ``TypedDict``

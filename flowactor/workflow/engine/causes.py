@@ -12,7 +12,7 @@ Message = SignalReceived | UpdateReceived | Reminder | ReplyReceived
 
 
 class Cause:
-    """What the tasks of one handler share. It costs little until they make a call.
+    """The cause that the tasks of one handler share. It costs little until they make a call.
 
     Args:
         parts, payload: identify the message.

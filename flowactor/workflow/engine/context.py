@@ -21,7 +21,8 @@ Ts = TypeVarTuple("Ts")
 
 
 class CallUserCode(Protocol):
-    """How a driver calls user code: it calls ``function`` and returns the result.
+    """The hook through which a driver calls user code: it calls ``function`` and returns the
+    result.
 
     A driver that runs in an event loop must hide the loop during the call, so that the code can
     neither use it nor leave anything open in it.

@@ -17,7 +17,7 @@ from flowactor.workflow.engine.failures import checked_failure, decode_failure, 
 
 @frozen
 class ErrorArgument:
-    """How to store an argument that is or contains an exception.
+    """The conversion that stores an argument that is or contains an exception.
 
     Attributes:
         hint: the type that is stored instead.
@@ -33,8 +33,8 @@ class ErrorArgument:
 
 
 def error_argument(hint: Any) -> ErrorArgument | None:
-    """How to store arguments of this type: an exception class, a union of them, or a tuple that
-    contains them. Returns None for all others.
+    """The conversion for arguments of this type: an exception class, a union of them, or a tuple
+    that contains them. Returns None for all others.
     """
     hint = bare(hint)
     if _is_error(hint) or (is_union(hint) and all(map(_is_error, typing.get_args(hint)))):

@@ -350,7 +350,8 @@ class Interpreter:
         return payloads.encode_exact(answer, handler.signature.returns, f"answer of {caller}")
 
     def call_of(self, step: StepKey) -> StepCall:
-        """How to execute a pending step or ``compute``. Each call decodes its arguments afresh.
+        """The call that executes a pending step or ``compute``. Each call decodes its arguments
+        afresh.
 
         Raises:
             NotFound: the code is not waiting for this step.

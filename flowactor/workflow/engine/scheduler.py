@@ -91,7 +91,7 @@ _PAUSE: Final = Yielded()
 
 
 class StopReason(enum.Enum):
-    """Why ``settle`` returned."""
+    """The reason why ``settle`` returned."""
 
     IDLE = enum.auto()
     """No task is ready, and no condition is true."""
@@ -251,7 +251,9 @@ class Scheduler:
         return digest_of(self.identity or self.info.run_id, *self._place_of(task), name, occurrence)
 
     def _place_of(self, task: Task) -> tuple[int | bytes, tuple[int, ...]]:
-        """What a task serves, and the part of its path that does not depend on timing."""
+        """The message that a task serves, and the part of its path that does not depend on
+        timing.
+        """
         if task.cause is None:
             return self.generation, task.path[len(self.root_path) :]
         return task.cause.identity, task.path[task.cause.depth :]

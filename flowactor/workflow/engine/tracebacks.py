@@ -52,7 +52,9 @@ def frames_of(error: BaseException) -> tuple[Frame, ...]:
 
 
 def stopped_at(error: BaseException) -> tuple[Frame, ...]:
-    """Where code was when it was cancelled with ``error``, without the event loop's own frames."""
+    """The frames in which code was when it was cancelled with ``error``, without the event loop's
+    own.
+    """
     frames = frames_of(error)
     users = [at for at, frame in enumerate(frames) if frame.file.partition("/")[0] not in _LOOPS]
     return frames[: users[-1] + 1] if users else ()

@@ -301,7 +301,9 @@ def _program_frames(frame: FrameType | None) -> Iterator[FrameType]:
 
 
 def _current() -> ForgottenAwaits | None:
-    """Where the running code reports its mistakes. Queries must not change their run."""
+    """The object to which the running code reports its mistakes. Queries must not change their
+    run.
+    """
     scheduler = ACTIVE.scheduler
     if scheduler is None:
         return _STEP_BODY.get(None)
@@ -322,7 +324,7 @@ def _guarded(body: Body, owner: ForgottenAwaits, text: str, use: Use | None) -> 
 
 
 def watched(body: Body, name: str, caller: FrameType, kind: str = "step ") -> Body:
-    """What workflow code gets for its call of ``name``, whose coroutine is ``body``.
+    """The value that workflow code gets for its call of ``name``, whose coroutine is ``body``.
 
     Raises:
         WorkflowMisuse: the caller is a query, a validator or a condition, which cannot await it.
@@ -424,7 +426,7 @@ class StepBody(ForgottenAwaits):
 
 
 def watched_in_step(body: Body, name: str, caller: FrameType, *, is_plain: bool) -> Body:
-    """What code outside workflows gets for its call of the step ``name``.
+    """The value that code outside workflows gets for its call of the step ``name``.
 
     Raises:
         WorkflowMisuse: the caller is a plain step, and discards or tests the value. Or the step

@@ -21,7 +21,7 @@ _AFTER_A_LOOP: Final = ("SWAP", "STORE_FAST", "POP_TOP", "POP_ITER")
 
 
 class Use(enum.Enum):
-    """What is certain about the value of a call."""
+    """The use of a call's value, as far as it is certain."""
 
     AWAITED = enum.auto()
     """It is awaited on the spot."""
@@ -34,7 +34,7 @@ class Use(enum.Enum):
 
 
 class _Analysis(NamedTuple):
-    """What ``use_at``, ``is_dropping`` and ``may_last`` return, by offset."""
+    """The results of ``use_at``, ``is_dropping`` and ``may_last``, by offset."""
 
     uses: Mapping[int, Use]
     drops: Container[int]

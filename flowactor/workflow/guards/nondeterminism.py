@@ -195,7 +195,7 @@ def _warn(frame: FrameType, name: str) -> None:
 
 
 def _replacement(name: str, shown: str) -> str:
-    """What to write instead of ``shown``, which has called the C function ``name``."""
+    """The replacement for ``shown``, which has called the C function ``name``."""
     library, _, function = shown.rpartition(".")
     if library == "random":
         return f"fa.random().{function}(...)"

@@ -59,7 +59,9 @@ _CALLS: Final = frozenset(_ITERATING.split())
 _ITERATING_INSTRUCTIONS: Final = frozenset({"GET_ITER", "LIST_EXTEND", "GET_YIELD_FROM_ITER"})
 _PYTHONS: Final = (type, types.BuiltinFunctionType, types.MethodDescriptorType)
 _ITERATED: Final = {"reduce": slice(1, 2), "fromkeys": slice(1), "sum": slice(1)}
-"""Which arguments these iterate over. They may return the others, which must not be copied."""
+"""The arguments that these functions iterate over. They may return the others, which must not be
+copied.
+"""
 
 
 # -- at run time ----------------------------------------------------------------------------------

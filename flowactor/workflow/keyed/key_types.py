@@ -40,7 +40,7 @@ class KeyType:
         return key
 
     def mismatch(self, key: Any) -> str:
-        """Why a plain key cannot be converted; empty if it can."""
+        """The reason why a plain key cannot be converted; empty if it can."""
         try:
             if not self.is_plain:
                 _typed(key, self.hint)

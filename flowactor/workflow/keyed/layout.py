@@ -29,7 +29,7 @@ _WHERE: Final = "the list of an actor's attributes"
 
 @frozen
 class Layout:
-    """Where the attributes of an actor are stored.
+    """The rows in which the attributes of an actor are stored.
 
     Attributes:
         row: the encoded layout, to be written with the changes of the next message.

@@ -8,7 +8,7 @@ from flowactor.limits import NAME_BYTES_MAX
 
 _END: Final = b"\x00"
 _ESCAPED: Final = b"\x00\x01"
-"""A zero byte within a text. Two zero bytes end the text, so a shorter text sorts first."""
+"""A zero byte within a string. Two zero bytes end the text, so a shorter text sorts first."""
 _INTEGER_BYTES: Final = 9
 _ZERO: Final = 1 << (8 * _INTEGER_BYTES - 1)
 _KINDS: Final = {str: b"s", bytes: b"b", int: b"i", UUID: b"u", tuple: b"t"}
@@ -47,8 +47,8 @@ def _pack(key: object) -> bytes:
 
 
 def key_mismatch(packed: bytes, hint: Any) -> str:
-    """Why a key does not fit the declared type; empty if it does. Unions and the items of tuples
-    are not checked.
+    """The reason why a key does not fit the declared type; empty if it does. Unions and the items
+    of tuples are not checked.
     """
     declared = get_origin(hint) or hint
     if declared in _KINDS and not packed.startswith(_KINDS[declared]):

@@ -30,7 +30,7 @@ class StateRows:
 
     Attributes:
         lost: the error with which a row could not be read. The code may have caught it, so
-            everything that the code did afterwards is void.
+            everything that the code did afterwards is obsolete.
         decoded: immutable values that messages share, each until its row changes.
     """
 

@@ -44,7 +44,7 @@ _NO_LAYOUT: Final = Layout(b"", {}, {})
 
 @frozen(kw_only=True)
 class _Attribute:
-    """How an attribute is stored.
+    """The stored form of an attribute.
 
     Attributes:
         where, loading: for error messages.
@@ -233,7 +233,7 @@ class ActorObject:
         return writes, cleared
 
     def _store(self, attribute: _Attribute, value: Any, writes: dict[bytes, bytes]) -> bool:
-        """Add the changed rows of an attribute. Return True if its old entries are void."""
+        """Add the changed rows of an attribute. Return True if its old entries are obsolete."""
         if attribute.plain and isinstance(value, attribute.plain):
             value = attribute.declared(value)
         plain, head, replaces = b"", b"", True

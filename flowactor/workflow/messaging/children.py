@@ -41,7 +41,7 @@ Ts = TypeVarTuple("Ts")
 
 
 class ChildOptions(RunOptions, total=False):
-    """How a child is started: ``RunOptions``, of which it inherits none, and these.
+    """The options of a child's start: ``RunOptions``, of which it inherits none, and these.
 
     Attributes:
         id: its workflow id. By default one is made that is the same in every replay.

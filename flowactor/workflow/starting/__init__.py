@@ -1,1 +1,1 @@
-"""How runs are started: options, queues and schedules, as users describe them."""
+"""The descriptions of starts that users write: options, queues and schedules."""

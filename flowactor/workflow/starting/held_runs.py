@@ -1,4 +1,4 @@
-"""What the actors of the library do to runs that have not begun."""
+"""Lets the actors of the library admit and postpone runs that have not begun."""
 
 from flowactor.errors import AlreadyClosed, NotFound
 from flowactor.machine.input_digests import digest_in_advance

@@ -58,7 +58,7 @@ DEFAULT_ZONE: Final[str] = _DefaultZone("UTC")
 
 
 class _Unstored:
-    """What a schedule knows besides its fields, which are stored and compared."""
+    """The attributes of a schedule that, unlike its fields, are neither stored nor compared."""
 
     __slots__ = ("_is_zone_omitted",)
 
@@ -168,7 +168,9 @@ class Schedule(_Unstored):
 
 @frozen
 class ScheduleEvent:
-    """What became of a time. ``detail`` is the id of its run, or the reason why it has none."""
+    """The outcome of a scheduled time. ``detail`` is the id of its run, or the reason why it has
+    none.
+    """
 
     time: dt.datetime
     what: Literal["started", "skipped", "missed", "refused"]

@@ -25,7 +25,7 @@ import cbor2
 from flowactor.codec.cbor import load_one
 
 POSITION_BYTES_MAX: Final = 16 * 1024
-"""What a position may add to the details of a heartbeat."""
+"""The size that a position may add to the details of a heartbeat."""
 
 _HEAD: Final = b"\xd8\x1b\x83" + cbor2.dumps("fa.position")
 _TAIL_BYTES: Final = 3

@@ -34,7 +34,7 @@ from flowactor.workflow.steps.graph_tasks import graph_task
 _LOGGER: Final = logging.getLogger("flowactor")
 _ESCAPES: Final = str.maketrans({"%": "%25", "/": "%2F", "#": "%23"})
 _NAME_BYTES: Final = 16
-"""What a count takes in a position, beside its name."""
+"""The size of a count in a position, in addition to its name."""
 
 
 class CheckpointStore(Protocol):
@@ -100,7 +100,8 @@ class _Name:
 
 
 class _Attempt:
-    """What all calls in one attempt share: the results, and the counts for its heartbeats.
+    """The state that all calls in one attempt share: the results, and the counts for its
+    heartbeats.
 
     Attributes:
         results: None until the first call has loaded them.

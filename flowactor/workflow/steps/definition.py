@@ -466,7 +466,9 @@ def call_of(
     context: Context,
     around: tuple[Hook, ...],
 ) -> StepCall:
-    """How a worker executes a step. The slots and the time limits come from the node."""
+    """The call with which a worker executes a step. The slots and the time limits come from the
+    node.
+    """
     plan = step._plan.declared or step._plan  # noqa: SLF001  # one module, one owner
     return StepCall(
         plan.name,
@@ -703,7 +705,7 @@ class AwaitedStep(Wait):
             self._first_arguments = command.arguments
 
     def call(self, run_id: str) -> StepCall:
-        """How this run executes the step, with its own copy of the arguments."""
+        """The call that executes the step in this run, with its own copy of the arguments."""
         plan, prefix = self.plan, ""
         if self._scheduler.level >= STABLE_KEYS:
             prefix = key_prefix(run_id, self.key, self._identity, self._first_arguments)

@@ -1,4 +1,4 @@
-"""What the steps of a node share: pools of connections, clients, models.
+"""The resources that the steps of a node share: connection pools, clients, models.
 
 The lifespan is entered in the loop of the async steps, because connection pools belong to one loop.
 Each additional Trio loop opens its own resources, and plain functions use the first loop's.
@@ -20,7 +20,7 @@ Lifespan = Callable[[], AbstractAsyncContextManager[object]]
 
 
 class Resources:
-    """What a ``Lifespan`` has yielded."""
+    """The object that a ``Lifespan`` has yielded."""
 
     value: Any = None
 

@@ -171,8 +171,9 @@ class QuietChecker:
                 )
 
     def _lost_since_ns(self, other: int, since_ns: int) -> int | None:
-        """When the process of ``other`` was lost, for a replica that is quiet since ``since_ns``.
-        None if the process is running, or was already replaced when the replica went quiet.
+        """The time at which the process of ``other`` was lost, for a replica that has been quiet
+        since ``since_ns``. None if the process is running, or was already replaced when the replica
+        went quiet.
         """
         if other in self._still_ns:
             return self._still_ns[other]

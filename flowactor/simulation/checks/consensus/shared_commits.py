@@ -26,7 +26,7 @@ from flowactor.simulation.failure import CheckFailed
 
 @define(eq=False)
 class _Shared:
-    """What a leader shares in one term, by peer.
+    """The commits that a leader shares in one term, by peer.
 
     Attributes:
         term: the leader's term.

@@ -73,7 +73,7 @@ Observed = ObservedUpdate | ObservedResolve | ObservedQuery | ObservedKey
 
 
 def heard_of(answer: AnswerUpdate) -> Heard:
-    """What a client makes of an answer."""
+    """A client's interpretation of an answer."""
     if answer.failure is None:
         return Heard("completed", payload_to_json(answer.result))
     return Heard("refused" if answer.refused else "failed")

@@ -26,7 +26,7 @@ DISTINCT_CALLS: Final = "distinct calls"
 
 @frozen
 class _Applied:
-    """What one entry of an execution group did.
+    """The effects of one entry of an execution group.
 
     Attributes:
         opened: the workflow id and run id of each run that it started.

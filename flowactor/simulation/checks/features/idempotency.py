@@ -25,7 +25,7 @@ class ObservedKey:
 
 
 def fingerprint_of_act(act: Keyed) -> bytes:
-    """What the HTTP API would send along with the key."""
+    """The fingerprint that the HTTP API would send along with the key."""
     return fingerprint_of(json.dumps(list(act.arguments)))
 
 

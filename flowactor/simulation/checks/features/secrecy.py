@@ -24,7 +24,7 @@ _MARKER: Final = re.compile(rb"MARKED:([a-z ]+);")
 _ZLIB_HEADER: Final = re.compile(rb"\x78[\x01\x5e\x9c\xda]")
 _INFLATE_STEP_BYTES: Final = 64
 _FILES: Final = {"log": "the log", "state-": "a row", "copy-": "a snapshot"}
-"""How the name of a file begins -> what the file holds."""
+"""The contents of each kind of file, by the prefix of its name."""
 
 
 def marker(kind: str) -> str:

@@ -1,4 +1,6 @@
-"""What a step tells flowactor itself: heartbeats, checkpoints, stream values and requests."""
+"""Observes the calls of a step to flowactor itself: heartbeats, checkpoints, stream values and
+requests.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -93,7 +93,7 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
 
 
 def _silence(reference: Callable[[], Any]) -> None:
-    """What a dead process has not flushed, or would write later, is lost."""
+    """Discard the data that a dead process has not flushed, or would write later."""
     if (file := reference()) is not None and not file.closed:
         nowhere = os.open(os.devnull, os.O_RDWR)
         os.dup2(nowhere, file.fileno(), inheritable=False)

@@ -1,4 +1,4 @@
-"""What the observers of HTTP clients share.
+"""Code that the observers of HTTP clients share.
 
 POST and PATCH are messages. PUT and DELETE are idempotent by definition, so they are only crash
 points. A server is trusted to honor an idempotency key.

@@ -1,4 +1,4 @@
-"""What the observers of SQL drivers share: it follows the transactions of a connection.
+"""Follows the transactions of a connection, for the observers of all SQL drivers.
 
 An effect is a commit of writes, or a write outside a transaction. A test may wrap everything in a
 transaction that it rolls back at its end. The step's outermost savepoint then counts as its
