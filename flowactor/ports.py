@@ -77,6 +77,9 @@ class File(Protocol):
             StoragePoisoned: the device has failed. A later sync cannot make up for it.
         """
 
+    def truncate(self, size_bytes: int) -> None:
+        """Shorten the file. Raises like ``write``."""
+
     def size_bytes(self) -> int: ...
 
     def close(self) -> None: ...
@@ -89,7 +92,9 @@ class Disk(Protocol):
         """Open or create the SQLite file ``name`` in the directory, as an ``apsw.Connection``."""
 
     def open(self, name: str) -> File:
-        """Open or create the file ``name`` for raw access. Nothing else may have it open."""
+        """Open or create the file ``name`` for raw access. If SQLite has it open too, only
+        ``sync`` is allowed, and the file must be closed after the connection.
+        """
 
     def exists(self, name: str) -> bool: ...
 

@@ -86,6 +86,11 @@ class SystemFile:
             # Even a lack of space is fatal here, because the kernel drops the unwritten data.
             raise self._poisoned(error) from error
 
+    def truncate(self, size_bytes: int) -> None:
+        """See ``ports.File``."""
+        with self._writing():
+            os.ftruncate(self._descriptor, size_bytes)
+
     def size_bytes(self) -> int:
         """See ``ports.File``."""
         with self._reading():
@@ -163,6 +168,11 @@ class VfsFile:
         """See ``ports.File``."""
         with translated(self._where):
             self._file.xSync(apsw.SQLITE_SYNC_NORMAL)
+
+    def truncate(self, size_bytes: int) -> None:
+        """See ``ports.File``."""
+        with translated(self._where):
+            self._file.xTruncate(size_bytes)
 
     def size_bytes(self) -> int:
         """See ``ports.File``."""

@@ -6,12 +6,16 @@ state as of the last flush, at exactly one log index.
 
 ``VACUUM INTO`` and a backup by a reader affect the latency of commits about equally
 (``benchmarks/bench_storage.py``). But they hold a long read transaction, which stalls checkpoints
-and compaction, and they need shared memory, which the simulated disk lacks. A copy is never synced,
-because it is useless after a crash.
+and compaction, and they need shared memory, which the simulated disk lacks.
+
+A copy is useless after a crash, but it is still written and deleted in synced slices. Otherwise the
+kernel would write or discard hundreds of megabytes at once, and syncs of the log would wait for
+that: half a second with a state of 1 GB.
 """
 
 from collections.abc import Callable
 from hashlib import blake2b
+from itertools import count
 from typing import Any, Final
 from zlib import crc32
 
@@ -20,7 +24,7 @@ from attrs import frozen
 
 from flowactor.errors import StorageCorrupt, WorldError
 from flowactor.ports import Disk, File, Worker
-from flowactor.storage.background_jobs import Work, ask
+from flowactor.storage.background_jobs import Slices, Work, ask
 from flowactor.storage.faults import KEEP, translated
 from flowactor.storage.file_names import remove_database
 
@@ -28,6 +32,7 @@ STEP_PAGES: Final = 256
 """The pages copied in one step (1 MiB). It takes about 1 ms, during which no flush can begin."""
 SLICE_BYTES: Final = 1024 * 1024
 """The bytes read in one step, for the same reason."""
+STEPS_PER_SYNC: Final = 8
 DIGEST_BYTES: Final = 32
 
 
@@ -85,15 +90,22 @@ class SnapshotFile:
         """
         if not self._discarded:
             self._discarded = True
-            ask(self._worker, self._delete, _ignore)
+            Slices(self._worker, self._delete(), _ignore).begin()
 
     def _read(self, offset: int, bytes_max: int) -> Chunk:
         data = self._file.read(offset, bytes_max)
         return Chunk(offset, data, crc32(data))
 
-    def _delete(self) -> None:
-        self._file.close()
-        self._disk.remove(self.name)
+    def _delete(self) -> Work[None]:
+        step_bytes = STEPS_PER_SYNC * SLICE_BYTES
+        try:
+            for size_bytes in range(self.image.size_bytes - step_bytes, 0, -step_bytes):
+                self._file.truncate(size_bytes)
+                self._file.sync()
+                yield
+        finally:
+            self._file.close()
+            self._disk.remove(self.name)
 
 
 def copy_state(
@@ -109,21 +121,24 @@ def copy_state(
     """
     remove_database(disk, name)
     where = f"{disk.describe()}/{name}"
-    file = None
+    file: File | None = None
     try:
         target: apsw.Connection = disk.connect(name)
         try:
             with translated(where, target):
-                # The copy is useless after a crash, so it needs no journal and no sync.
                 for pragma in ("locking_mode = EXCLUSIVE", "journal_mode = OFF", "synchronous = 0"):
                     target.execute(f"PRAGMA {pragma}").fetchall()
                 with target.backup("main", source, "main") as backup:
+                    steps = count(1)
                     while not backup.step(STEP_PAGES):
+                        if next(steps) % STEPS_PER_SYNC == 0:
+                            file = file or disk.open(name)
+                            file.sync()
                         yield
                 index = applied_index_of(target, where)
         finally:
             target.close()
-        file = disk.open(name)
+        file = file or disk.open(name)
         size_bytes = file.size_bytes()
         digest = yield from digest_of(file, size_bytes)
     except BaseException:

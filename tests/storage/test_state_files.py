@@ -1,9 +1,12 @@
 """The state files of a group."""
 
+from itertools import pairwise
+
 import pytest
 
 from flowactor.ports import RowWrite, Table
 from flowactor.storage import DirectoryDisk, InlineWorker, SnapshotFile, StateFiles, StateStore
+from flowactor.storage.plain_files import SystemFile
 
 ROWS = Table("rows", (("name", "TEXT"),), (("value", "INTEGER"),))
 
@@ -77,3 +80,21 @@ def test_requested_checkpoint_makes_rows_durable(disk):
     state.checkpoint()
     assert state.durable_index == 7
     state.close()
+
+
+def test_a_large_copy_is_written_and_deleted_in_synced_slices(disk, monkeypatch):
+    """The kernel never has much to write or discard at once, which would delay the log's syncs."""
+    sizes, sync = [0], SystemFile.sync
+    monkeypatch.setattr(
+        SystemFile, "sync", lambda file: (sizes.append(file.size_bytes()), sync(file))
+    )
+    states, copies = files(disk), []
+    rows = [RowWrite("rows", (f"{n}{'x' * 100_000}",), (n,)) for n in range(300)]
+    states.current.write(rows, 1)
+    states.current.flush(lambda: None)
+    states.current.snapshot(copies.append)
+    copies[0].discard()
+    states.close()
+    assert max(sizes) > 20_000_000
+    assert max(abs(a - b) for a, b in pairwise([*sizes, 0])) < 10_000_000
+    assert not disk.exists(copies[0].name)

@@ -51,6 +51,7 @@ def small_steps(monkeypatch):
     monkeypatch.setattr(log_module, "SLICE_ROWS", 7)
     monkeypatch.setattr(snapshot_import, "SYNC_BYTES", 10_000)
     monkeypatch.setattr(snapshots_module, "STEP_PAGES", 2)
+    monkeypatch.setattr(snapshots_module, "STEPS_PER_SYNC", 2)
 
 
 @pytest.fixture(scope="module")
