@@ -3,6 +3,7 @@
 import gc
 import logging
 import os
+import re
 import signal
 import socket
 import sys
@@ -16,9 +17,6 @@ from trio._core import _run
 from flowactor._support.lazy_names import import_everything
 from tests.processes.warm import warm_starter
 from tests.soak import is_soak
-
-# A module that is first imported during a monkey patch would keep the replacement.
-import_everything()
 
 settings.register_profile(
     "fast",
@@ -51,6 +49,8 @@ SHARING = frozenset(
 )
 LASTING_SECONDS = frozenset({"simulation", "testing", "workflow"})
 LONG_SECONDS_MAX = 400
+A_TEST = re.compile(r"^(?:async def test|def test|class Test|Test\w* =)", re.MULTILINE)
+ALL_LONG = re.compile(r"^pytestmark = .*pytest\.mark\.long", re.MULTILINE)
 
 # A shell starts background jobs with Ctrl-C ignored, and processes of tests would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -94,6 +94,33 @@ def engine_logger():
     logger.handlers[:], logger.propagate = handlers, propagate
     if logger.level != level:
         logger.setLevel(level)
+
+
+def pytest_sessionstart(session):
+    """A module that is first imported during a monkey patch would keep the replacement."""
+    if not session.config.pluginmanager.has_plugin("dsession"):  # which only directs the workers
+        import_everything()
+
+
+def pytest_ignore_collect(collection_path, config):
+    """The default run does not import files that have only long tests, a fifth of all code here."""
+    if config.option.markexpr != "not long" or not collection_path.match("test_*.py"):
+        return None
+    text = collection_path.read_text()
+    marked = ["@pytest.mark.long\n" in each for each in text.split("\n\n\n") if A_TEST.search(each)]
+    return True if ALL_LONG.search(text) or (marked and all(marked)) else None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector):
+    """Every second worker starts with the last folder. In a fresh checkout, each worker then compiles
+    only half of the files, and finds the others in the bytecode cache.
+    """
+    report = yield
+    is_odd = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % 2
+    if is_odd and isinstance(collector, pytest.Directory) and collector.nodeid == "tests":
+        report.result.reverse()
+    return report
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by markers
@@ -158,7 +185,7 @@ def pytest_runtest_logfinish():
 
 def urgency(item):
     folder = folder_of(item)
-    return (folder not in STARTING_PROCESSES, folder not in LASTING_SECONDS)
+    return (folder not in STARTING_PROCESSES, folder not in LASTING_SECONDS, item.path.parts)
 
 
 def folder_of(item):

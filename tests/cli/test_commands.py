@@ -194,7 +194,9 @@ def test_status_shows_nodes_and_groups(run, node):
     assert "GROUP" in run("status").stdout
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize(
+    "number", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.long)]
+)
 def test_signals_stop_a_node_cleanly(start_node, make_commands, number):
     """SIGTERM and Ctrl-C end a node with code 0. Acknowledged data is there after a restart."""
     first = start_node("--bootstrap", "--data", f"stopped-{number}")

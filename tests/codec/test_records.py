@@ -50,6 +50,7 @@ def all_layouts() -> list[Any]:
     return [layout for _, layout in sorted(record_layouts.BY_TAG.items())]
 
 
+@pytest.mark.long
 def test_every_record_of_flowactor_has_a_layout():
     """The codec supports every field of every record; tags are below 9000."""
     for layout in all_layouts():

@@ -6,7 +6,7 @@ import flowactor as fa
 from tests.features.search.workflows import Parcel, Shelf, app
 from tests.processes.tab import Tab, needs_browser
 
-pytestmark = [pytest.mark.processes, needs_browser]
+pytestmark = [pytest.mark.long, pytest.mark.processes, needs_browser]
 
 
 def test_columns_ranges_and_actors_in_a_browser(tmp_path):

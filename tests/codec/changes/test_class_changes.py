@@ -59,7 +59,7 @@ def check_edit(seed: int, monkeypatch) -> bool:
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(60), pytest.param(range(60, 500), marks=pytest.mark.long)], ids=["few", "many"]
+    "seeds", [range(25), pytest.param(range(25, 500), marks=pytest.mark.long)], ids=["few", "many"]
 )
 def test_random_edits_keep_the_meaning_or_are_refused(seeds, monkeypatch):
     """A value follows one or two edits of its class, and a rollback of them, unless they are

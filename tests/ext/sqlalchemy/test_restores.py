@@ -85,9 +85,10 @@ def test_a_restore_under_load_keeps_the_ledger(postgres, tmp_path):
                 shop.db.send(session, fa.Message.signal(f"order-{order}", Purchase.approve))
 
         def web():
-            approved = 0
-            for order in itertools.takewhile(lambda _: not stop.wait(0.03), range(2000)):
-                place(order)
+            approved, orders = 0, itertools.count()
+            while not stop.wait(0.03):
+                if len(committed) < len(charges) + 40:  # a busy machine would never catch up
+                    place(next(orders))
                 if len(committed) > approved + 5:  # so some are approved after the backup
                     approve(committed[approved])
                     approved += 1
