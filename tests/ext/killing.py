@@ -1,5 +1,6 @@
 """Kills a process before each of its SQL statements in turn."""
 
+import gc
 import itertools
 import os
 import signal
@@ -28,6 +29,7 @@ def is_killed(number, function, watch):
     if child == 0:
         code = 1
         try:
+            gc.disable()  # a collection would copy the parent's memory
             signal.signal(signal.SIGALRM, signal.SIG_DFL)
             signal.alarm(60)
             watch(tick)
