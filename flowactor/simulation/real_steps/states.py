@@ -1,4 +1,4 @@
-"""Compares what a state function read from the outside world after two runs.
+"""Compares the outside world after two runs, for ``--real-steps`` and for ``pytest --crash-test``.
 
 A state is a set of named *tables*, such as the rows of a query, and named single values. Rows are
 compared in any order. Generated ids and timestamps differ between correct runs, so they are left
@@ -8,7 +8,7 @@ out: some are recognized by their form, and the others by comparing two runs wit
 import dataclasses
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
 from decimal import Decimal
 from enum import Enum
@@ -29,8 +29,9 @@ _TIME: Final = re.compile(r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d
 _ID: Final = re.compile(
     r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|(?<![0-9a-f])[0-9a-f]{16,}", re.IGNORECASE
 )
-_SERIAL: Final = re.compile(r"(^|[._])(id|pk)$|^0$")
-"""Columns that may hold numbers from a sequence. Column 0 is the first of a row without names."""
+_UNIX_TIME: Final = re.compile(r"(?<![\w.])\d{10}(\d{3}){0,3}(\.\d+)?(?!\w)")
+_KEY: Final = re.compile(r"(^|[._])(?i:id|pk)$|[a-z]I[dD]$")
+"""The names of columns that usually hold numbers from a sequence."""
 
 
 @frozen
@@ -85,11 +86,14 @@ class _Reader:
         if isinstance(value, datetime) or (is_number and self._is_recent(value)):
             return _Cell("<time>")
         shown = bytes(value) if isinstance(value, memoryview) else value
-        return _Cell(_TIME.sub("<time>", repr(shown)), is_number)
+        text = _TIME.sub("<time>", repr(shown))
+        text = _UNIX_TIME.sub(lambda x: "<time>" if self._is_recent(float(x[0])) else x[0], text)
+        return _Cell(text, is_number)
 
     def _is_recent(self, number: float | Decimal) -> bool:
-        now = self._now_seconds
-        return now - RECENT_SECONDS < float(number) < now + 60
+        """In seconds, milliseconds, microseconds or nanoseconds."""
+        now, units = self._now_seconds, (1, 1e3, 1e6, 1e9)
+        return any(now - RECENT_SECONDS < float(number) / unit < now + 60 for unit in units)
 
 
 def read_state(name: str, value: object, now_seconds: float) -> State:
@@ -166,7 +170,7 @@ def varying_columns(one: State, other: State) -> tuple[Ignored, Ignored]:
         is_number = any(cell.is_number for cell in (*cells[0], *cells[1]))
         is_single = isinstance(one[name], _Cell)
         is_alone = all(row.keys() == {"0"} for row in tables[0])  # such as a count
-        is_serial = _SERIAL.search(column or name) and not is_alone
+        is_serial = (column == "0" or _KEY.search(column or name)) and not is_alone
         (generated if is_serial or not (is_number or is_single) else measured).add((name, column))
     return frozenset(generated), frozenset(measured)
 
@@ -201,6 +205,62 @@ def describe_difference(
     return "; ".join((f"{summary} {cause}".rstrip(), *details))
 
 
+def describe_missing(expected: State, found: State, table: str, ignored: Ignored) -> str:
+    """Like ``describe_difference`` for one table, which may have any additional rows."""
+    before, after = _row_counts(table, expected.get(table), found.get(table), ignored)
+    missing, extra = Counter(before.keys() - after.keys()), Counter(after.keys() - before.keys())
+    return f"found {_listed(extra) or 'nothing'} instead of {_listed(missing)}" if missing else ""
+
+
+def row_texts(state: State, table: str) -> frozenset[str]:
+    """The rows of a table, in the form in which they are compared."""
+    return frozenset(_row_text(table, row, frozenset()) for row in _as_rows(state.get(table)))
+
+
+def only_rows(state: State, table: str, texts: frozenset[str]) -> State:
+    """The state with a placeholder for each row of the table that is not among these texts."""
+    other = {"": _Cell("<generated>")}
+    rows = _as_rows(state.get(table))
+    return state | {
+        table: [x if _row_text(table, x, frozenset()) in texts else other for x in rows]
+    }
+
+
+def merged(state: State, name_of: Callable[[str], str]) -> State:
+    """The state with renamed tables. Tables that get the same name are combined."""
+    tables: dict[str, list[_Row]] = {}
+    for name, entry in state.items():
+        tables.setdefault(name_of(name), []).extend(_as_rows(entry))
+    return dict(tables)
+
+
+def _row_counts(
+    table: str,
+    expected: list[_Row] | _Cell | None,
+    found: list[_Row] | _Cell | None,
+    ignored: Ignored,
+) -> tuple[Counter[str], Counter[str]]:
+    one, other = _as_rows(expected), _as_rows(found)
+    ignored |= {(table, column) for column in _renumbered(one, other)}
+    before, after = (Counter(_row_text(table, x, ignored) for x in rows) for rows in (one, other))
+    return before, after
+
+
+def _renumbered(expected: list[_Row], found: list[_Row]) -> Iterator[str]:
+    """The serial keys that have skipped numbers, because a repeated insert has used them up.
+
+    Without a schema, a serial key is a column with the numbers from 1 to n. It is either named like
+    a key, or it is the first of several columns and has a different number in each of several rows.
+    """
+    for place, column in enumerate(expected[0] if expected else ()):
+        texts = [[row[column].text for row in rows if column in row] for rows in (expected, found)]
+        before, after = ({int(x) for x in each if x.isdecimal()} for each in texts)
+        is_first = place == 0 and len(expected[0]) > 1 and len(before) == len(expected) > 1
+        counts_up = before == set(range(1, len(after) + 1)) and 0 not in after
+        if before != after and counts_up and (is_first or _KEY.search(column)):
+            yield column
+
+
 def _difference(
     name: str,
     expected: list[_Row] | _Cell | None,
@@ -208,10 +268,7 @@ def _difference(
     ignored: Ignored,
 ) -> tuple[str, str] | None:
     """A summary and the details, or None if there is no difference."""
-    before, after = (
-        Counter(_row_text(name, row, ignored) for row in _as_rows(entry))
-        for entry in (expected, found)
-    )
+    before, after = _row_counts(name, expected, found, ignored)
     if before == after:
         return None
     if isinstance(expected, _Cell) or isinstance(found, _Cell):

@@ -5,6 +5,7 @@ one, and its result is discarded. For the outside world that is the same as ``ki
 request before it can finish, so tests see no half-sent requests.
 """
 
+import asyncio
 import sys
 import sysconfig
 from collections.abc import Callable, Hashable, Iterator, Mapping
@@ -53,12 +54,16 @@ class Effect:
         is_message: it must happen as often as without a crash.
         key: the receiver ignores a message that repeats this key.
         store: what it writes to, which must end up as it does without a crash.
+        content: the fields of a message, which must be the same as without a crash.
+        unchecked: what the summary says that the step does, if the effect cannot be judged.
     """
 
     what: str
     is_message: bool = False
     key: Hashable = None
     store: Store | None = None
+    content: Mapping[str, Any] | None = None
+    unchecked: str = ""
 
 
 class Recorder(Protocol):
@@ -178,7 +183,25 @@ LINE: Final = ContextVar("user's line", default="")
 def current_attempt() -> Attempt | None:
     """The attempt whose code is executing, unless an observer already accounts for that code."""
     attempt = ATTEMPT.get()
-    return None if attempt is None or attempt.has_ended else attempt
+    if attempt is None or not attempt.has_ended:
+        return attempt
+    return attempt if attempt.is_dead and _is_users_task() else None
+
+
+def _is_users_task() -> bool:
+    """``asyncio.gather`` leaves its other tasks running when one of them crashes, and they must die
+    too. The background tasks of libraries must not, because the next attempt may depend on them.
+    """
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:  # there is no event loop
+        return False
+    code = getattr(task and task.get_coro(), "cr_code", None)
+    return code is not None and _is_users_file(code.co_filename)
+
+
+def _is_users_file(name: str) -> bool:
+    return not name.startswith(_LIBRARIES) and "-packages/" not in name
 
 
 @contextmanager
@@ -220,7 +243,7 @@ def user_line() -> str:
     lines = []
     for frame in callers():
         name = frame.f_code.co_filename
-        if not name.startswith(_LIBRARIES) and "-packages/" not in name:
+        if _is_users_file(name):
             lines.append(f"{name}:{frame.f_lineno}")
         if frame.f_globals.get("__name__") == "flowactor.workflow.steps.calls":
             break  # further out is the test, if it shares the step's event loop

@@ -29,7 +29,7 @@ class _Hosts:
         Raises:
             ConnectionRefusedError: the test is being repeated, and the host is not allowed.
         """
-        if not isinstance(host, str) or _is_local(host):
+        if not isinstance(host, str) or is_local(host):
             return
         names = [name] if name else sorted(self.names.get(host, ()))
         if any(each in self.allowed for each in (host, *names)):
@@ -47,7 +47,8 @@ class _Hosts:
 HOSTS: Final = _Hosts()
 
 
-def _is_local(host: str) -> bool:
+def is_local(host: str) -> bool:
+    """True for loopback and for Unix sockets."""
     try:
         address = ipaddress.ip_address(host)
     except ValueError:  # a name, or the directory of PostgreSQL's socket

@@ -219,20 +219,30 @@ class CrashTest:
             symptoms = judge.symptoms(trial)
             result.points["tested" if trial.struck else "not reached again"] += 1
             result.notes += trial.notes
-            if trial.struck and not HOSTS.remote:
-                result.steps.add(point.place.step)
-                subjects = {(point.place.step, each.subject) for each in symptoms if each.subject}
-                if subjects and not subjects <= reported:
-                    command = self._command(item, names[point])
-                    text = verdicts.report(point, trial.struck[point], symptoms, command)
-                    title = verdicts.title_of(point, trial.struck[point])
-                    where = self._reported.setdefault((title, frozenset(subjects)), item.nodeid)
-                    if wanted:
-                        text = f"{text}\n\n{trial.traceback}".strip()
-                    elif where != item.nodeid:
-                        text = f"{title}\n  the same fault as in {where}"
-                    result.faults.append(text)
-                    reported |= {*subjects, (point.place.step, "test")}
+            if not trial.struck or HOSTS.remote:
+                continue
+            step, line = point.place.step, trial.struck[point].line
+            result.steps.add(step)
+            if (step, line) in reported or _subjects(step, symptoms) <= reported:
+                continue
+            if all(each.is_doubtful for each in symptoms):  # a clock may have moved on meanwhile
+                judge.learn(self._repeat(item, Trial(clean=first), seconds))
+                symptoms = judge.differences(trial)
+            if symptoms:
+                result.faults.append(self._report(item, trial, names[point], symptoms))
+                reported |= {*_subjects(step, symptoms), (step, "test"), (step, line)}
+
+    def _report(
+        self, item: pytest.Item, trial: Trial, name: str, symptoms: list[verdicts.Symptom]
+    ) -> str:
+        [(point, site)] = trial.struck.items()
+        text = verdicts.report(point, site, symptoms, self._command(item, name))
+        if self._config.getoption("crash_point"):
+            return f"{text}\n\n{trial.traceback}".strip()
+        title = verdicts.title_of(point, site)
+        fault = title, _subjects(point.place.step, symptoms)
+        where = self._reported.setdefault(fault, item.nodeid)
+        return text if where == item.nodeid else f"{title}\n  the same fault as in {where}"
 
     def _eligible(self, first: Trial) -> list[Point]:
         overlaps = self._config.getoption("crash_overlap")
@@ -285,6 +295,10 @@ def _names_of(points: Sequence[Point] | dict[Point, Any]) -> dict[Point, str]:
         counts[prefix] += 1
         names[point] = f"{prefix}{counts[prefix]}"
     return names
+
+
+def _subjects(step: str, symptoms: list[verdicts.Symptom]) -> frozenset[tuple[str, str]]:
+    return frozenset((step, each.subject) for each in symptoms if each.subject)
 
 
 def _counted(count: int, noun: str) -> str:

@@ -14,7 +14,7 @@ from attrs import evolve, frozen
 
 from flowactor.cluster.attempts.step_probe import CRASHED, ProbedStep, RunBody
 from flowactor.cluster.system_clock import SystemClock
-from flowactor.errors import FlowactorError
+from flowactor.errors import ConfigurationError, FlowactorError
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus
 from flowactor.simulation.real_steps.states import State, read_state
@@ -86,6 +86,9 @@ class Trial:
         notes: what could not be observed or compared.
         stuck: why a step has kept failing after the fault, or a run did not end.
         state: the contents of the stores, once ``read_stores`` has been called.
+        contents: what the messages have said, as a table for each kind of message.
+        touched: (step, subject) for each kind of message that a step has sent, and for each table
+            of a store that it has written to.
         error: why the test has failed, if it has.
     """
 
@@ -97,6 +100,9 @@ class Trial:
         self.steps: Final[set[str]] = set()
         self.stuck = self.error = self.traceback = ""
         self.state: State = {}
+        self.contents: State = {}
+        self.touched: Final[set[tuple[str, str]]] = set()
+        self._writers: Final[dict[Hashable, set[str]]] = {}
         self._targets: Final = targets
         self._clean: Final = clean
         self._stores: Final[dict[Hashable, Store]] = {}
@@ -190,10 +196,14 @@ class Trial:
 
     def record(self, attempt: Attempt, effect: Effect, line: str) -> bool:
         """See ``Recorder``."""
+        if effect.unchecked:
+            self.note(f"{line}: step `{attempt.step}` {effect.unchecked}")
         if effect.is_message:
             self.sent.append(Sent(effect, attempt.step, line))
+            self.touched.add((attempt.step, effect.what))
         if effect.store is not None:
             self._stores[effect.store.identity] = effect.store
+            self._writers.setdefault(effect.store.identity, set()).add(attempt.step)
         return self._passes(attempt, "effect", effect.what, line)
 
     def before_write(self, attempt: Attempt, what: str, line: str) -> None:
@@ -228,10 +238,16 @@ class Trial:
             try:
                 for name, rows in store.read().items():
                     tables.setdefault(name, []).extend(rows)
+                    self.touched.update((step, name) for step in self._writers[store.identity])
             except Exception as error:  # noqa: BLE001  # the test may have stopped its server
                 self.note(f"a store could not be read, so it was not compared: {error!r:.200}")
+        now_seconds = SystemClock().now_ns() / 1e9
         for name, rows in tables.items():
-            self.state |= read_state(name, rows, SystemClock().now_ns() / 1e9)
+            self.state |= read_state(name, rows, now_seconds)
+        for what in {each.effect.what for each in self.sent}:
+            rows = [x.effect.content for x in self.sent if x.effect.what == what]
+            with suppress(ConfigurationError):  # it is nested too deeply
+                self.contents |= read_state(what, list(filter(None, rows)), now_seconds)
 
     def give_up(self, seconds: float) -> None:
         """End all runs, because the test is still waiting for them. Called in another thread."""

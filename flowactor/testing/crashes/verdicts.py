@@ -5,23 +5,31 @@ from collections.abc import Collection, Iterator
 from fnmatch import fnmatchcase
 from typing import Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from flowactor.simulation.real_steps import states
-from flowactor.testing.crashes.observers.files import is_file, is_leftover
+from flowactor.testing.crashes.observers.files import GeneratedFiles, is_file, is_leftover
+from flowactor.testing.crashes.observers.smtp import EMAIL
 from flowactor.testing.crashes.trial import Point, Site, Trial
 
 _KEY: Final = "fa.step_info().idempotency_key"
-_EMAIL: Final = "an email"
+SYMPTOMS_SHOWN_MAX: Final = 4
 
 
 @frozen
 class Symptom:
-    """One way in which a trial has gone wrong. ``subject`` is equal for the same fault."""
+    """One way in which a trial has gone wrong.
+
+    Attributes:
+        subject: equal for the same fault.
+        text, fixes: for the report.
+        is_doubtful: only a value differs, which may also come from a clock or from chance.
+    """
 
     subject: str
     text: str
     fixes: tuple[str, ...] = ()
+    is_doubtful: bool = False
 
 
 class NotRepeatableError(Exception):
@@ -44,16 +52,19 @@ class Judge:
         self.notes: Final[list[str]] = []
         self._first: Final = first
         self._harmless: Final = harmless
-        self._previous = self._expected = first.state
+        self._previous = first.state
+        self._files: Final = GeneratedFiles()
+        self._has_learned = False
+        self._unsteady: Final[set[str]] = set()
         self._growing: dict[str, int] = {}
         self._ignored = frozenset(
             (table, column)
-            for table, column in states.columns_of(first.state)
+            for table, column in states.columns_of(first.state) | states.columns_of(first.contents)
             if any(fnmatchcase(f"{table}.{column}", each) for each in ignored)
         )
 
     def learn(self, second: Trial) -> None:
-        """Find out from a second trial without faults what is generated or left over.
+        """Find out from another trial without faults what is generated or left over.
 
         Raises:
             NotRepeatableError: the trials differ in more than that.
@@ -69,40 +80,71 @@ class Judge:
                 raise NotRepeatableError(
                     f"{what} was sent {_times(before[what])}, and then {_times(after[what])}"
                 )
-        for name in first.state.keys() | second.state.keys():
-            growth = states.size_of(second.state, name) - states.size_of(first.state, name)
-            if growth > 0:
+        self._learn_stores(second.state)
+        self._ignored = self._ignored.union(
+            *states.varying_columns(first.contents, second.contents)
+        )
+        self._unsteady.update(
+            what
+            for what in first.contents
+            if states.describe_missing(first.contents, second.contents, what, self._ignored)
+        )
+
+    def _learn_stores(self, state: states.State) -> None:
+        self._files.learn_names(self._first.state, state)
+        one, other = self._files.masked(self._first.state), self._files.masked(state)
+        for name in () if self._has_learned else one.keys() | other.keys():
+            if (growth := states.size_of(other, name) - states.size_of(one, name)) > 0:
                 self._growing[name] = growth
                 self.notes.append(f"{name} is not reset, so only its number of rows was compared")
-        one, other = self._comparable(first.state), self._comparable(second.state)
+        self._files.learn_lines(self._comparable(self._first.state), self._comparable(state))
+        one, other = self._comparable(self._first.state), self._comparable(state)
         generated, measured = states.varying_columns(one, other)
         for table, column in sorted(measured - self._ignored):
             self.notes.append(f"{table}.{column} differs without any crash, so it was not compared")
         self._ignored |= generated | measured
         if difference := states.describe_difference(one, other, self._ignored):
             raise NotRepeatableError(f"a second run leaves other data: {difference}")
-        self._previous = second.state
+        self._previous, self._has_learned = state, True
 
     def symptoms(self, trial: Trial) -> list[Symptom]:
-        """The symptoms that a fault has left. Call this for each trial, in order."""
-        found = [*self._messages(trial), *self._stores(trial)]
+        """What is wrong after a fault, the most direct damage first. Call this once for each trial,
+        in order.
+        """
+        found = [*self._messages(trial), *self._growth(trial), *self.differences(trial)]
         self._previous = trial.state
         if any(site.is_at_most_once for site in trial.struck.values()):
             # It may have had its effect or not, and its workflow gets an error.
             is_waiting = trial.stuck.startswith("a run")
             return [Symptom("stuck", trial.stuck, (_FIX_OF_WAITING,))] if is_waiting else []
-        if trial.stuck:
-            found.insert(0, Symptom("stuck", trial.stuck, (_FIX_OF_FAILING,)))
+        if trial.stuck:  # whatever is missing is only a consequence
+            return [Symptom("stuck", trial.stuck, (_FIX_OF_FAILING,))]
         if trial.error:
             fixes = () if found else (_FIX_OF_ASSERTION, _FIX_OF_MOCK)
             found.append(Symptom("" if found else "test", f"the test failed: {trial.error}", fixes))
-        return found
+        return self._by_cause(trial, found)
+
+    def differences(self, trial: Trial) -> list[Symptom]:
+        """The symptoms in stores and in the contents of messages. Ask for them again
+        after more has been learned.
+        """
+        return self._by_cause(trial, [*self._stores(trial), *self._contents(trial)])
+
+    def _by_cause(self, trial: Trial, symptoms: list[Symptom]) -> list[Symptom]:
+        """Put the crashed step's own messages and stores first. Only their fixes fit."""
+        steps = {point.place.step for point in trial.struck}
+        touched = trial.touched | self._first.touched
+        subjects = {self._files.name_of(subject) for step, subject in touched if step in steps}
+        own = [each for each in symptoms if each.subject in subjects]
+        others = [each for each in symptoms if each.subject not in subjects]
+        return [*own, *(evolve(each, fixes=()) for each in others)] if own else others
 
     def _is_harmless(self, what: str) -> bool:
         return any(what == each or fnmatchcase(what, each) for each in self._harmless)
 
     def _comparable(self, state: states.State) -> states.State:
-        return {name: rows for name, rows in state.items() if name not in self._growing}
+        masked = self._files.masked(state)
+        return {name: rows for name, rows in masked.items() if name not in self._growing}
 
     def _messages(self, trial: Trial) -> Iterator[Symptom]:
         expected, found = _counts(self._first), _counts(trial)
@@ -114,18 +156,32 @@ class Judge:
                 fixes = (_FIX_OF_LOSS,) if is_lost else _fixes_of_repeated(sent[0].effect.key, what)
                 yield Symptom(what, f"{sent[0].line.partition(', called')[0]}: {text}", fixes)
 
+    def _contents(self, trial: Trial) -> Iterator[Symptom]:
+        first = self._first
+        expected, found = _counts(first), _counts(trial)
+        for what in sorted(first.contents.keys() - self._unsteady):
+            text = states.describe_missing(first.contents, trial.contents, what, self._ignored)
+            if text and found[what] == expected[what]:
+                fixes = _FIX_OF_ASSERTION, _ignore(f"{what}.*")
+                yield Symptom(what, f"{what} has other content; {text}", fixes, is_doubtful=True)
+
+    def _growth(self, trial: Trial) -> Iterator[Symptom]:
+        previous, state = self._files.masked(self._previous), self._files.masked(trial.state)
+        for name, expected in sorted(self._growing.items()):
+            found = states.size_of(state, name) - states.size_of(previous, name)
+            if found < expected or (found > expected and not self._is_harmless(name)):
+                text = f"{name} gained {found} rows instead of {expected}"
+                yield Symptom(name, text, _fixes_of_store(name, found - expected))
+
     def _stores(self, trial: Trial) -> Iterator[Symptom]:
-        for name in sorted(self._expected.keys() | trial.state.keys()):
-            before, after = (states.size_of(x, name) for x in (self._expected, trial.state))
-            if name in self._growing:
-                before, after = self._growing[name], after - states.size_of(self._previous, name)
-                text = f"{name} gained {after} rows instead of {before}" * (before != after)
-            else:
-                one, other = ({name: x.get(name, [])} for x in (self._expected, trial.state))
-                text = states.describe_difference(one, other, self._ignored)
-            is_excused = after >= before and self._is_harmless(name)
-            if text and not is_excused and not is_leftover(name, self._expected):
-                yield Symptom(name, text, _fixes_of_store(name, is_lost=after < before))
+        expected, found = self._comparable(self._first.state), self._comparable(trial.state)
+        for name in sorted(expected.keys() | found.keys()):
+            gain = states.size_of(found, name) - states.size_of(expected, name)
+            one, other = ({name: each.get(name, [])} for each in (expected, found))
+            text = states.describe_difference(one, other, self._ignored)
+            is_excused = gain >= 0 and self._is_harmless(name)
+            if text and not is_excused and not is_leftover(name, expected):
+                yield Symptom(name, text, _fixes_of_store(name, gain), is_doubtful=not gain)
 
 
 def _counts(trial: Trial) -> Counter[str]:
@@ -144,6 +200,11 @@ def _times(count: int) -> str:
 def _may_repeat(what: str) -> str:
     marker = f'@pytest.mark.crash_test(may_repeat=["{what}"])'
     return f"if a repetition is harmless, mark the test with {marker}"
+
+
+def _ignore(columns: str) -> str:
+    marker = f'@pytest.mark.crash_test(ignore=["{columns}"])'
+    return f"if the difference is harmless, mark the test with {marker}"
 
 
 _AT_MOST_ONCE: Final = "if losing it is better than repeating it, use @fa.step(at_most_once=True)"
@@ -170,13 +231,13 @@ _FIX_OF_MOCK: Final = (
 def _fixes_of_repeated(key: object, what: str) -> tuple[str, ...]:
     if key is not None:
         return (f"its key differs in each attempt. Derive it from {_KEY}",)
-    if what == _EMAIL:
+    if what == EMAIL:
         return _AT_MOST_ONCE, _may_repeat(what)
     where = "in the header Idempotency-Key" if what.startswith(("POST", "PATCH")) else "as its id"
     return f"if the receiver supports it, send {_KEY} {where}", _AT_MOST_ONCE, _may_repeat(what)
 
 
-def _fixes_of_store(name: str, *, is_lost: bool) -> tuple[str, ...]:
+def _fixes_of_store(name: str, gain: int) -> tuple[str, ...]:
     if is_file(name):
         fix = "write a temporary file, and rename it when it is complete"
     elif name.startswith("Redis"):
@@ -186,7 +247,9 @@ def _fixes_of_store(name: str, *, is_lost: bool) -> tuple[str, ...]:
             "put @once (Django) or @db.once (SQLAlchemy) below @fa.step, or do all writes in one"
             f" transaction that stores {_KEY} in a unique column"
         )
-    return (fix, _FIX_OF_LOSS) if is_lost else (fix, _may_repeat(name))
+    if gain < 0:
+        return fix, _FIX_OF_LOSS
+    return fix, _may_repeat(name) if gain else _ignore(f"{name}.COLUMN")
 
 
 def title_of(point: Point, site: Site) -> str:
@@ -199,11 +262,13 @@ def title_of(point: Point, site: Site) -> str:
 
 def report(point: Point, site: Site, symptoms: list[Symptom], command: str) -> str:
     """Describe a fault, how to fix it, and how to see it again."""
-    fixes = dict.fromkeys(fix for each in symptoms for fix in each.fixes)
+    fixes = next((each.fixes for each in symptoms if each.fixes), ())
     if point.kind == "overlap":
-        fixes = {"let the database decide: use a unique constraint, a row lock or `once`": None}
+        fixes = ("let the database decide: use a unique constraint, a row lock or `once`",)
+    hidden = len(symptoms) - SYMPTOMS_SHOWN_MAX
     lines = [
-        *(each.text for each in symptoms),
+        *(each.text for each in symptoms[:SYMPTOMS_SHOWN_MAX]),
+        *[f"and {hidden} more"] * (hidden > 0),
         *(f"{'or:' if index else 'fix:':4} {fix}" for index, fix in enumerate(fixes)),
         f"to repeat it: {command}",
     ]

@@ -21,7 +21,11 @@ def check(result, others=()):
 def test_http_and_email(crash_test):
     """The report has the step, the effect, the line, the damage, the fix and a working command."""
     result = crash_test("--crash-test", app="messages")
-    assert check(result) == []
+    [note] = check(result)
+    assert note.endswith("`look_up` sends POST /orders/_search, which is assumed to only read")
+    assert "POST /late was sent 0 times" in result.failed["test_gather[bug]"]
+    assert "count=0" in result.failed["test_content[bug-json]"]
+    assert "an email has other content; found (subject=" in result.failed["test_content[bug-email]"]
     title, damage, fix, repeat = result.failed["test_http[bug-requests]"].splitlines()
     line = r"test_messages.py:\d+"
     assert re.fullmatch(
@@ -48,6 +52,7 @@ def test_sql(crash_test, postgres):
     reports = [text for name, text in result.failed.items() if "debit" in name]
     assert "found (cents=80, number='<id>') instead of (cents=90," in reports[0]
     assert any("the same fault as in test_databases.py::test_debit" in text for text in reports)
+    assert "accounts has 1 different row" in result.failed["test_stored_function[bug]"]
     race = result.failed["test_select_then_insert[race]"]
     assert race.startswith(
         "overlap in step `sign_up`: a second attempt ran before the write to done"
@@ -61,7 +66,7 @@ def test_redis(crash_test, redis_port):
     result = crash_test("--crash-test", "-n1", app="caches", **options)
     assert check(result) == []
     assert "visits=2" in result.failed["test_count[bug-async]"]
-    assert "12 crash points tested in 1 step" in result.output
+    assert "16 crash points tested in 2 steps" in result.output
 
 
 def test_files_and_limits(crash_test):
@@ -71,6 +76,7 @@ def test_files_and_limits(crash_test):
     assert [re.sub(r"^test_files.py:\d+: step (`\w+` \w+ \w+).*", r"\1", x) for x in notes] == [
         "`append` runs sh",
         "`speak` writes to",
+        "`in_pool` runs another",
         "`elsewhere` runs in",
     ]
     assert "after opening orders.csv" in result.failed["test_half_written_file[bug]"]

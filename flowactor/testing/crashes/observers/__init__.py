@@ -15,7 +15,7 @@ _OBSERVERS: Final = (
 )
 _NATIVE: Final = (
     *("MySQLdb", "confluent_kafka", "duckdb", "grpc", "oracledb", "pycurl", "pymssql", "pyodbc"),
-    *("uvloop", "zmq"),
+    *("curl_cffi", "h5py", "lmdb", "mariadb", "polars", "pyarrow", "pylibmc", "uvloop", "zmq"),
 )
 """Libraries that write without Python's sockets and files."""
 

@@ -14,10 +14,7 @@ from flowactor.testing.crashes.patching import cover, replace
 _METHODS: Final = ("executemany", "fetch", "fetchrow", "fetchval", "fetchmany")
 
 
-def _read(address: Any, given: Any) -> dict[str, Any]:
-    host, port = (address, None) if isinstance(address, str) else address
-    if port is None:  # the path of a socket
-        host, _, port = host.rpartition("/.s.PGSQL.")
+def _read(host: str, port: Any, given: Any) -> dict[str, Any]:
     options = {name: getattr(given, name) for name in ("user", "password", "database")}
 
     def read() -> dict[str, Any]:
@@ -37,7 +34,8 @@ def _read(address: Any, given: Any) -> dict[str, Any]:
 def _store(db: Any, _is_private: bool) -> Store:
     """The driver has no public names for the parameters of a connection."""
     address, given = db._addr, db._params  # noqa: SLF001
-    return Store((address, given.database), partial(_read, address, given))
+    host, port = address.split("/.s.PGSQL.") if isinstance(address, str) else address
+    return Store(postgres.identity(host, port, given.database), partial(_read, host, port, given))
 
 
 def _observing(describe: Callable[..., tuple[Any, str]]) -> Callable[[Any], Any]:

@@ -12,16 +12,17 @@ from typing import Any
 
 from flowactor.testing.crashes.effects import Attempt
 from flowactor.testing.crashes.observers import sql
-from flowactor.testing.crashes.observers.smtp import EMAIL
+from flowactor.testing.crashes.observers.smtp import EMAIL, an_email
 from flowactor.testing.crashes.patching import surround
 
 
 @contextmanager
 def _sending(attempt: Attempt, _backend: Any, messages: Any) -> Iterator[None]:
     with ExitStack() as stack:
-        attempt.before_write(EMAIL.what)
-        for _ in messages:
-            stack.enter_context(attempt.happening(EMAIL))
+        attempt.before_write(EMAIL)
+        for each in messages:
+            effect = an_email(", ".join(map(str, each.to)), each.subject, each.body)
+            stack.enter_context(attempt.happening(effect))
         yield
 
 

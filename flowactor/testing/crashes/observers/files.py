@@ -9,12 +9,18 @@ from pathlib import Path
 from typing import Any, Final
 from weakref import ref
 
-from flowactor.testing.crashes.effects import Effect, Store, callers, current_attempt
+from flowactor.simulation.real_steps import states
+from flowactor.testing.crashes.effects import Attempt, Effect, Store, callers, current_attempt
 from flowactor.testing.crashes.patching import replace
 
 _PREFIX: Final = "the file "
 _TEXT_BYTES_MAX: Final = 1 << 20
-_VERBS: Final = {"os.remove": "removing", "os.mkdir": "creating", "os.rmdir": "removing"}
+_VERBS: Final = {
+    "os.remove": "removing",
+    "os.mkdir": "creating",
+    "os.rmdir": "removing",
+    "os.truncate": "truncating",
+}
 _OWN_BUSINESS: Final = (
     "importlib.",
     "logging.",
@@ -23,7 +29,13 @@ _OWN_BUSINESS: Final = (
     "_pytest.",
 )
 """Modules whose files are not effects of the step that happens to call them."""
-_TEMPORARY: Final[set[str]] = set()
+_CREATIONS: Final = {
+    "os.rename": "renaming a file to",
+    "os.link": "linking a file to",
+    "os.symlink": "linking a file to",
+}
+_TEMPORARY: Final[dict[Path, Attempt]] = {}
+"""The files and directories that ``tempfile`` has created, and the attempts that asked for them."""
 
 
 def is_file(table: str) -> bool:
@@ -33,12 +45,47 @@ def is_file(table: str) -> bool:
 
 def is_leftover(table: str, expected: Mapping[str, Any]) -> bool:
     """True for a file with a generated name that a step normally renames or removes."""
-    return is_file(table) and "*" in table and not expected.get(table)
+    return is_file(table) and "*" in table and expected.get(table) == []
+
+
+class GeneratedFiles:
+    """Learns from trials without faults which names of files, and which lines, are generated."""
+
+    def __init__(self) -> None:
+        self._steady_names: set[str] | None = None
+        self._steady_lines: Final[dict[str, frozenset[str]]] = {}
+
+    def learn_names(self, one: states.State, other: states.State) -> None:
+        """From now on, the files that only one trial has are known by their suffix."""
+        if any(is_file(table) for table in one.keys() ^ other.keys()):
+            common = one.keys() & other.keys()
+            self._steady_names = common & (self._steady_names or common)
+
+    def learn_lines(self, one: states.State, other: states.State) -> None:
+        """From now on, the lines that only one trial has are merely counted."""
+        generated, _ = states.varying_columns(one, other)
+        for table in (table for table, _ in generated if is_file(table)):
+            self._steady_lines[table] = states.row_texts(one, table) & states.row_texts(
+                other, table
+            )
+
+    def name_of(self, table: str) -> str:
+        """The name that a table has in a masked state."""
+        if self._steady_names is None or table in self._steady_names or not is_file(table):
+            return table
+        return f"{_PREFIX}*{Path(table).suffix}"
+
+    def masked(self, state: states.State) -> states.State:
+        """The state without generated names and lines."""
+        state = states.merged(state, self.name_of)
+        for table, lines in self._steady_lines.items():
+            state = states.only_rows(state, table, lines)
+        return state
 
 
 def _name_of(path: Path) -> str:
     """The directory and any number in the name may differ each time the test runs."""
-    if str(path) in _TEMPORARY:
+    if path in _TEMPORARY:
         return f"*{path.suffix}"
     return re.sub(r"[0-9a-f]{8}[0-9a-f-]*|\d+", "*", path.name)
 
@@ -46,7 +93,8 @@ def _name_of(path: Path) -> str:
 def _read(path: Path) -> dict[str, list[dict[str, Any]]]:
     """Archives and images contain times, so only their size is compared."""
     rows: list[dict[str, Any]] = []
-    if path.is_file():
+    makers = (_TEMPORARY[each] for each in (path, *path.parents) if each in _TEMPORARY)
+    if path.is_file() and not any(maker.is_dead for maker in makers):  # litter does no harm
         size = path.stat().st_size
         text = path.read_text("utf-8", "replace") if 0 < size <= _TEXT_BYTES_MAX else "\0"
         is_text = "\0" not in text and "\ufffd" not in text
@@ -76,20 +124,21 @@ def _is_own_business() -> bool:
 def _audit(event: str, args: tuple[Any, ...]) -> None:
     if not event.startswith(("open", "os.", "tempfile.")) or (attempt := current_attempt()) is None:
         return
-    if event == "tempfile.mkstemp":
-        _TEMPORARY.add(os.fsdecode(args[0]))
+    if event in ("tempfile.mkstemp", "tempfile.mkdtemp"):
+        _TEMPORARY[Path(os.fsdecode(args[0])).absolute()] = attempt
     elif event == "open" and args[2] & (os.O_WRONLY | os.O_RDWR):
         is_folder = not isinstance(args[0], int) and Path(os.fsdecode(args[0])).is_dir()
         if not is_folder and (effect := _effect("opening", args[0])):
             attempt.happens(effect)
             attempt.lasts_until_next(Effect(effect.what.replace("opening", "writing", 1)))
-    elif event == "os.rename":
-        if effect := _effect("renaming a file to", args[1]):
+    elif event in _CREATIONS:
+        if effect := _effect(_CREATIONS[event], args[1]):
             attempt.happens(effect)
     elif event in _VERBS and (effect := _effect(_VERBS[event], args[0])):
         is_idle = event == "os.mkdir" and Path(os.fsdecode(args[0])).exists()
+        is_in_other_folder = event != "os.truncate" and args[-1] != -1  # as in shutil.rmtree
         if not is_idle:
-            attempt.happens(effect)
+            attempt.happens(Effect(effect.what) if is_in_other_folder else effect)
 
 
 def _silence(reference: Callable[[], Any]) -> None:

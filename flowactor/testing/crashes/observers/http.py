@@ -1,13 +1,15 @@
 """Code that the observers of HTTP clients share.
 
 POST and PATCH are messages. PUT and DELETE are idempotent by definition, so they are only crash
-points. A server is trusted to honor an idempotency key.
+points. A server is trusted to honor an idempotency key. Some POST requests only read: GraphQL
+queries, requests for a client's OAuth token, and, judging by their path, searches.
 """
 
+import json
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
-from urllib.parse import unquote_plus, urlsplit
+from urllib.parse import parse_qsl, unquote_plus, urlsplit
 
 from flowactor.testing.crashes.effects import Effect
 from flowactor.workflow.steps.calls import current_step
@@ -15,6 +17,9 @@ from flowactor.workflow.steps.calls import current_step
 _KEY_HEADER: Final = re.compile(r"idempoten|^(paypal|repeatability)-request-id$", re.IGNORECASE)
 _ID: Final = re.compile(r"(?!v\d+$)[\w.:%-]*\d[\w.:%-]*")
 """A part of a path that may differ each time the test runs."""
+_SEARCH: Final = re.compile(r".*/(_?search|_msearch|_mget|_count)/?")
+_GRAPHQL_QUERY: Final = re.compile(r"\s*(query\b[^{]*)?\{(?!.*\bmutation\b)", re.DOTALL)
+_CONTENT_BYTES_MAX: Final = 1 << 16
 
 
 def request(method: Any, url: Any, headers: Any, body: Any) -> Effect | None:
@@ -24,11 +29,34 @@ def request(method: Any, url: Any, headers: Any, body: Any) -> Effect | None:
         return None
     parts = urlsplit(_text(url)).path.split("/")
     path = "/".join("*" if _ID.fullmatch(part) else part for part in parts) or "/"
+    content = _fields_of(body)
+    if method == "POST" and _only_reads(path, content):
+        return None
+    if method == "POST" and _SEARCH.fullmatch(path):
+        return Effect(f"POST {path}", unchecked=f"sends POST {path}, which is assumed to only read")
     pairs: Iterable[Any] = headers.items() if isinstance(headers, Mapping) else headers or ()
     fields = {_text(name): _text(value) for name, value in pairs}
     key = next((value for name, value in fields.items() if _KEY_HEADER.search(name)), None)
     key = key or _own_key(f"{_text(url)} {' '.join(fields.values())} {_text(body)}")
-    return Effect(f"{method} {path}", is_message=method in ("POST", "PATCH"), key=key)
+    return Effect(f"{method} {path}", method in ("POST", "PATCH"), key, content=content)
+
+
+def _fields_of(body: Any) -> Mapping[str, Any]:
+    """The content of a request. Empty if it is large, streamed, or neither JSON nor a form."""
+    if isinstance(body, str | bytes) and len(body) <= _CONTENT_BYTES_MAX:
+        try:
+            body = json.loads(body)
+        except ValueError:
+            text = _text(body)
+            body = dict(parse_qsl(text)) if re.fullmatch(r"[!-~]*", text) else {}
+    if isinstance(body, list):
+        return {"items": body}
+    return dict(body) if isinstance(body, dict) else {}
+
+
+def _only_reads(path: str, content: Mapping[str, Any]) -> bool:
+    is_query = "graphql" in path.lower() and _GRAPHQL_QUERY.match(str(content.get("query")))
+    return bool(is_query) or content.get("grant_type") == "client_credentials"
 
 
 def _own_key(text: str) -> str | None:

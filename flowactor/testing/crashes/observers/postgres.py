@@ -1,9 +1,10 @@
 """Reads a PostgreSQL database with statements that return only text, so any driver will do."""
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from typing import Any, Final
 
+from flowactor.testing.crashes.hosts import is_local
 from flowactor.testing.crashes.observers import sql
 
 _TABLES: Final = """
@@ -25,6 +26,11 @@ _TABLES: Final = """
         AND has_schema_privilege(namespace.oid, 'USAGE')
         AND has_table_privilege(class.oid, 'SELECT')
 """
+
+
+def identity(host: str, port: int | str, database: str) -> Hashable:
+    """Equal for all drivers and addresses that reach the same local database."""
+    return "" if is_local(host) else host, int(port), database
 
 
 def read_tables(query: Callable[[str], Sequence[Sequence[str]]]) -> dict[str, list[Any]]:

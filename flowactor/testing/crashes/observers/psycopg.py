@@ -27,7 +27,7 @@ def _read(dsn: str, password: str) -> dict[str, Any]:
 
 
 def _store(db: Any, is_private: bool) -> Store:
-    identity = db.info.host, db.info.port, db.info.dbname
+    identity = postgres.identity(db.info.host, db.info.port, db.info.dbname)
     if is_private:
         return Store(
             identity, sql.Snapshot(lambda: postgres.read_tables(partial(_query, db.pgconn)))

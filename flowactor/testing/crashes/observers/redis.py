@@ -34,6 +34,8 @@ def _read(pool: Any) -> dict[str, list[dict[str, Any]]]:
     """Use a new connection, which needs no event loop and does not decode."""
     redis, given = import_module("redis"), pool.connection_kwargs
     options = {name: given[name] for name in _OPTIONS if name in given}
+    if hasattr(pool, "sentinel_manager"):  # it has no host, and the default is another server
+        raise LookupError("the address of a Redis server behind Sentinel is not known")
     if "server" in given:  # fakeredis
         client = import_module("fakeredis").FakeRedis(server=given["server"], **options)
     else:
@@ -57,7 +59,8 @@ def _rows(client: Any, key: bytes) -> list[dict[str, Any]]:
     }
     values = readers[kind]() if kind in readers else [kind]
     name = re.sub(r"[\w-]*\d[\w-]*", "*", key.decode(errors="replace"))
-    return [{name: _plain(value)} for value in values]
+    expiry = [{f"{name} expires": True}] if client.pttl(key) >= 0 else []
+    return [{name: _plain(value)} for value in values] + expiry
 
 
 def _plain(value: Any) -> Any:

@@ -1,15 +1,28 @@
 """Email through ``smtplib`` and aiosmtplib."""
 
+import email
+import email.policy
 from typing import Any, Final
 
 from flowactor.testing.crashes.effects import Effect
 from flowactor.testing.crashes.patching import cover, observe
 
-EMAIL: Final = Effect("an email", is_message=True)
+EMAIL: Final = "an email"
 
 
-def _data(*_: Any, **__: Any) -> Effect:
-    return EMAIL
+def an_email(to: object, subject: object, text: object) -> Effect:
+    """Describe an email. Its other headers are generated."""
+    content = {"to": str(to), "subject": str(subject), "text": str(text)}
+    return Effect(EMAIL, is_message=True, content=content)
+
+
+def _data(_client: Any, *args: Any, **options: Any) -> Effect:
+    data = next(iter(args), None) or options.get("msg") or options.get("message") or b""
+    data = data.encode(errors="replace") if isinstance(data, str) else data
+    message = email.message_from_bytes(data, policy=email.policy.default)
+    body: Any = message.get_body(("plain", "html"))
+    text = (body and body.get_payload(decode=True)) or b""
+    return an_email(message["To"], message["Subject"], text.decode(errors="replace").strip())
 
 
 def install() -> None:

@@ -6,10 +6,15 @@ from contextlib import suppress
 from typing import Any, Final
 from weakref import WeakSet
 
-from flowactor.testing.crashes.effects import IS_COVERED, Attempt, Effect, current_attempt
+from flowactor.testing.crashes.effects import IS_COVERED, Effect, current_attempt
 from flowactor.testing.crashes.hosts import HOSTS
 from flowactor.testing.crashes.patching import replace
 
+UNKNOWN: Final = Effect(
+    "a write to a socket",
+    unchecked="writes to a socket in a protocol that no observer knows, so only the test's"
+    " assertions can judge that. See flowactor.testing.observe",
+)
 _KNOWN: Final[WeakSet[socket.socket]] = WeakSet()
 """The sockets of observed libraries. They may also write when they close or read."""
 
@@ -21,14 +26,6 @@ def _peer_of(own: socket.socket, args: tuple[Any, ...]) -> Any:
     return args[-1] if args and isinstance(args[-1], tuple | str) else None
 
 
-def _unknown(attempt: Attempt) -> None:
-    attempt.happens(Effect("a write to a socket"))
-    attempt.recorder.note(
-        f"{attempt.here()}: step `{attempt.step}` writes to a socket in a protocol that no observer"
-        " knows, so only the test's assertions can judge that. See flowactor.testing.observe"
-    )
-
-
 def _sending(send: Callable[..., Any]) -> Callable[..., Any]:
     def observed(own: socket.socket, /, *args: Any, **kwargs: Any) -> Any:
         peer = _peer_of(own, args)
@@ -36,7 +33,7 @@ def _sending(send: Callable[..., Any]) -> Callable[..., Any]:
         if IS_COVERED.get():
             _KNOWN.add(own)
         elif peer and own not in _KNOWN and (attempt := current_attempt()) is not None:
-            _unknown(attempt)
+            attempt.happens(UNKNOWN)
         return send(own, *args, **kwargs)
 
     return observed

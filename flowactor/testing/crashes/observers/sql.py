@@ -21,6 +21,13 @@ _WRITES: Final = frozenset(
     | {"call", "do", "notify", "refresh"}
 )
 _NESTED_WRITE: Final = re.compile(r"(?i)\b(insert\s+into|delete\s+from|update\s+\S+\s+set)\b")
+_FUNCTION: Final = re.compile(
+    r'(?is)select\s+(?:.*\sfrom\s+)?(?:"?\w+"?\.)?"?(\w+)"?\s*\((?!.*\sfrom\s)'
+)
+_BUILT_IN: Final = re.compile(
+    r"(?i)(?!pg_notify)pg_\w+|current_\w+|set_config|version|now|cast|exists|unnest|generate_series"
+)
+"""Functions that change no data. Drivers call some of them only on new connections."""
 _TABLE: Final = re.compile(r"(?i)\b(?:into|update|from|table|copy)\s+(?:\"?\w+\"?\.)?\"?(\w+)")
 OWN_TABLES: Final = ("flowactor_", "sqlite_", "django_migrations", "alembic_version")
 """The beginnings of the names of tables that are not compared."""
@@ -67,6 +74,7 @@ class Connection:
         undo: executes a statement that rolls back.
         store: creates the ``Store``. Its argument is true if only this connection sees the writes.
         is_always_open: the driver keeps a transaction open, so that says nothing about its owner.
+        has_functions: ``SELECT function()`` may write.
     """
 
     raw: object
@@ -75,6 +83,7 @@ class Connection:
     undo: Callable[[str], object]
     store: Callable[[bool], Store]
     is_always_open: bool = False
+    has_functions: bool = True
 
 
 class _Transaction:
@@ -120,10 +129,10 @@ def mixed(ours: type, theirs: Any) -> Any:
 def statements(attempt: Attempt, connection: Connection, text: str) -> Iterator[None]:
     """Surround the execution of one or more statements."""
     parts = [each.strip() for each in _COMMENTS.sub(" ", text).split(";") if each.strip()] or [""]
-    writes = [each for each in parts if _is_write(each)]
+    writes = [each for each in parts if _is_write(each, connection)]
     sql = writes[0] if writes and len(parts) > 1 else parts[-1]
     work = attempt.kept(id(connection.raw), lambda: _Transaction(attempt, connection))
-    if _is_write(sql):
+    if _is_write(sql, connection):
         commits = _write(attempt, work, sql) or parts[-1].lower() == "commit"
     else:
         commits = _control(attempt, work, sql)
@@ -142,8 +151,10 @@ def statements(attempt: Attempt, connection: Connection, text: str) -> Iterator[
             store.read.take()
 
 
-def _is_write(sql: str) -> bool:
+def _is_write(sql: str, connection: Connection) -> bool:
     verb = sql.split(None, 1)[0].lower() if sql else ""
+    if verb == "select" and connection.has_functions:
+        return bool((found := _FUNCTION.match(sql)) and not _BUILT_IN.fullmatch(found[1]))
     if verb == "copy":
         return bool(re.search(r"\bfrom\s+stdin\b", sql, re.IGNORECASE))
     return verb in _WRITES or (verb == "with" and bool(_NESTED_WRITE.search(sql)))

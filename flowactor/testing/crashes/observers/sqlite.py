@@ -3,7 +3,7 @@
 import functools
 import re
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, closing, nullcontext
 from pathlib import Path
 from typing import Any, Final
@@ -14,6 +14,11 @@ from flowactor.testing.crashes.patching import replace
 
 _BEGINS_IMPLICITLY: Final = re.compile(r"(insert|update|delete|replace)\b", re.IGNORECASE)
 _FACTORY_INDEX: Final = 5
+_SHADOWS: Final = (
+    *("data", "idx", "content", "docsize", "config", "segments", "segdir", "stat"),
+    *("node", "parent", "rowid"),
+)
+"""The tables in which full-text and spatial indexes keep their pages, which depend on history."""
 
 
 def _query(db: sqlite3.Connection, text: str, *values: object) -> list[Any]:
@@ -23,9 +28,12 @@ def _query(db: sqlite3.Connection, text: str, *values: object) -> list[Any]:
 
 def _tables(db: sqlite3.Connection) -> dict[str, list[dict[str, Any]]]:
     """Serial keys, and the foreign keys that refer to them, are left out."""
-    listed = _query(db, "SELECT name FROM sqlite_master WHERE type = 'table'")
-    names = [name for (name,) in listed if not name.startswith(sql.OWN_TABLES)]
-    columns = {x: _query(db, "SELECT name, type, pk FROM pragma_table_info(?)", x) for x in names}
+    listed = _query(db, "SELECT name, rootpage FROM sqlite_master WHERE type = 'table'")
+    virtual = [name for name, page in listed if not page]
+    shadows = {f"{name}_{suffix}" for name in virtual for suffix in _SHADOWS}
+    names = [x for x, _ in listed if not x.startswith(sql.OWN_TABLES) and x not in shadows]
+    visible = "SELECT name, type, pk FROM pragma_table_xinfo(?) WHERE hidden <> 1"
+    columns = {name: _query(db, visible, name) for name in names}
     serials = {}
     for table, own in columns.items():
         keys = [(name, kind.upper()) for name, kind, is_key in own if is_key]
@@ -46,16 +54,22 @@ def _tables(db: sqlite3.Connection) -> dict[str, list[dict[str, Any]]]:
     return tables
 
 
-def _read_file(path: str) -> dict[str, list[dict[str, Any]]]:
-    with closing(sqlite3.Connection(f"{Path(path).as_uri()}?mode=rw", uri=True)) as db:
-        return _tables(db)
+def _read_files(paths: Mapping[str, str]) -> dict[str, list[dict[str, Any]]]:
+    """Read a database and those that are attached to it, given their paths by name."""
+    tables: dict[str, list[dict[str, Any]]] = {}
+    for name, path in paths.items():
+        prefix = "" if name == "main" else f"{name}."
+        with closing(sqlite3.Connection(f"{Path(path).as_uri()}?mode=rw", uri=True)) as db:
+            tables |= {prefix + table: rows for table, rows in _tables(db).items()}
+    return tables
 
 
 def _store(db: sqlite3.Connection, is_private: bool) -> Store:
-    path = _query(db, "PRAGMA database_list")[0][2]
-    if path and not is_private:
-        return Store(path, functools.partial(_read_file, path))
-    return Store(path or "SQLite in memory", sql.Snapshot(functools.partial(_tables, db)))
+    paths = {name: path for _, name, path in _query(db, "PRAGMA database_list") if path}
+    if "main" in paths and not is_private:
+        return Store(tuple(paths.values()), functools.partial(_read_files, paths))
+    identity = (paths.get("main", "SQLite in memory"),)
+    return Store(identity, sql.Snapshot(functools.partial(_tables, db)))
 
 
 def _autocommits(db: sqlite3.Connection, text: str) -> bool:
@@ -80,6 +94,7 @@ def _observed(db: sqlite3.Connection, text: object) -> AbstractContextManager[No
         functools.partial(_undo, db),
         functools.partial(_store, db),
         is_always_open=getattr(db, "autocommit", None) is False,
+        has_functions=False,
     )
     return sql.statements(attempt, connection, text)
 

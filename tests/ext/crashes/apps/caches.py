@@ -27,7 +27,21 @@ async def count(kind: str, bug: bool) -> None:
             _ = visit(cache.pipeline(), bug).execute() if "pipe" in kind else visit(cache, bug)
 
 
-WORKFLOWS = [count]
+@fa.step
+def lock(bug: bool) -> None:
+    with redis.Redis(host="127.0.0.1", port=PORT) as cache:
+        if cache.set("lock", 1, nx=True) or not bug:
+            cache.expire("lock", 600)
+
+
+WORKFLOWS = [count, lock]
+
+
+def test_expiry(client, bug):
+    """The bug leaves a key that never expires."""
+    with redis.Redis(host="127.0.0.1", port=PORT) as cache:
+        cache.flushdb()
+    client.execute(lock.run, bug)
 
 
 @pytest.mark.parametrize("kind", ["plain", "pipeline", "async", "async pipeline"])

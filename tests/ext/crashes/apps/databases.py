@@ -119,7 +119,41 @@ def sign_up(is_racy: bool) -> None:
         db.execute("insert into done (key) values ('bob') on conflict do nothing")
 
 
-WORKFLOWS = [debit, sign_up]
+@fa.step
+async def call_function(url: str, bug: bool) -> None:
+    with psycopg.connect(url, autocommit=True) as db:
+        db.execute("select * from debit(%s)", [bug])
+    await with_asyncpg(url, ["select version()", "select debit(false)"])
+
+
+@fa.step
+def index(bug: bool) -> None:
+    with closing(sqlite3.connect("shop.db")) as db, db:
+        db.execute("attach 'other.db' as other")
+        db.execute("create virtual table if not exists pages using fts5 (text)")
+        db.execute("create table if not exists other.log (one, twice as (2 * one), last)")
+        db.execute("delete from pages")
+        db.execute("insert into pages values ('a lamp')")
+        db.execute("insert into log select 1, 0 where not exists (select 1 from log)")
+        db.execute(f"update log set last = {'last + 1' if bug else '1'}")
+
+
+WORKFLOWS = [debit, sign_up, call_function, index]
+
+
+def test_stored_function(client, postgres_url, bug):
+    """A SELECT writes. Two drivers share the database, which is compared once."""
+    with psycopg.connect(postgres_url) as db:
+        db.execute("""
+            create or replace function debit(again bool) returns void language sql
+            as 'update accounts set cents = cents - 10 where again or cents = 100'
+        """)
+    client.execute(call_function.run, postgres_url, bug)
+
+
+def test_attached_database(client, bug):
+    """The bug is behind a generated column. The pages of a full-text index may differ."""
+    client.execute(index.run, bug)
 
 
 @pytest.fixture

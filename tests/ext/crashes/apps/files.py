@@ -1,10 +1,14 @@
 """Files, subprocesses, and what the crash test cannot observe."""
 
+import itertools
+import multiprocessing
 import os
+import secrets
 import socket
 import subprocess
 import sys
 import tempfile
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -13,6 +17,7 @@ import flowactor as fa
 from flowactor.testing import Effect, observe
 
 PUBLISHED = []
+EXECUTIONS = itertools.count()
 
 
 class Broker:
@@ -65,7 +70,52 @@ def elsewhere() -> int:
     return os.getpid()
 
 
-WORKFLOWS = [export, clean_up, append, publish, speak, elsewhere]
+@fa.step
+def report(bug: bool) -> None:
+    with tempfile.TemporaryDirectory(dir=".") as scratch:
+        draft = Path(scratch, "report.txt")
+        draft.write_text(f"token {secrets.token_urlsafe()}\n")
+        draft.replace("report.txt")
+    count = int(Path("count").read_text()) if bug and Path("count").exists() else 0
+    Path("count").write_text("1")
+    with Path("report.txt").open("a") as file:
+        file.write(f"reports {count + 1}\n")
+
+
+@fa.step
+def store(name: str, bug: bool) -> None:
+    path = Path(f"{name}.txt")
+    (path.with_stem(f"{name}_2") if bug and path.exists() else path).write_text("lamp\n")
+
+
+@fa.step
+def stamp() -> None:
+    Path("stamp").write_text("Monday" if next(EXECUTIONS) < 2 else "Tuesday")
+
+
+@fa.step
+def in_pool() -> None:
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        pool.submit(os.getpid).result()
+
+
+WORKFLOWS = [export, clean_up, append, publish, speak, elsewhere, report, store, stamp, in_pool]
+
+
+def test_scratch_folder(client, bug):
+    """The dead attempt leaves its folder behind. A random line does not hide the other lines."""
+    client.execute(report.run, bug)
+
+
+@pytest.mark.parametrize("name", ["fixed", "random"])
+def test_second_file(client, bug, name):
+    """The bug picks another name if the file exists, as Django's storage does."""
+    client.execute(store.run, secrets.token_urlsafe(16) if name == "random" else name, bug)
+
+
+def test_slow_clock(client):
+    """A value is the same in two executions, and then changes without any crash."""
+    client.execute(stamp.run)
 
 
 def test_half_written_file(client, bug):
@@ -94,6 +144,11 @@ def test_unknown_protocol(client):
     """It passes with a note."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         client.execute(speak.run, server.getsockname()[1])
+
+
+def test_process_pool(client):
+    """It passes with a note."""
+    client.execute(in_pool.run)
 
 
 def test_other_process(client):

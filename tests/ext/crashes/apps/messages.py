@@ -1,9 +1,13 @@
 """Each HTTP client sends a key that is random or stable, and each mail client may repeat."""
 
+import asyncio
+import secrets
 import smtplib
+import time
 import urllib.request
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from threading import Thread
 
 import aiohttp
@@ -62,9 +66,9 @@ def charge_with_field(url: str, bug: bool) -> None:
     requests.post(f"{url}/form", data={"reference": reference, "nonce": uuid.uuid4()}, timeout=30)
 
 
-def mail(port: int) -> None:
+def mail(port: int, text: str = "Hello") -> None:
     with smtplib.SMTP("127.0.0.1", port, "localhost") as server:
-        server.sendmail("shop@example.com", "ann@example.com", "Subject: welcome\n\nHello")
+        server.sendmail("shop@example.com", "ann@example.com", f"Subject: welcome\n\n{text}")
 
 
 welcome = fa.step(name="welcome")(mail)
@@ -81,7 +85,80 @@ def clean_up_in_finally(url: str) -> None:
             with_urllib(f"{url}/release", {})
 
 
-WORKFLOWS = [charge, charge_async, charge_with_field, welcome, welcome_once, clean_up_in_finally]
+@fa.step
+def take_orders(bug: bool) -> int:
+    taken = Path("taken")
+    count = 0 if bug and taken.exists() else 3
+    taken.touch()
+    return count
+
+
+@fa.step
+def announce(kind: str, url: str, port: int, count: int) -> None:
+    fields = {"count": count, "nonce": secrets.token_urlsafe(), "at": time.time_ns()}
+    if kind == "email":
+        mail(port, f"{count} orders")
+    else:
+        requests.post(f"{url}/reports", headers=headers(bug=False), timeout=30, **{kind: fields})
+
+
+@fa.workflow
+async def daily_report(kind: str, url: str, port: int, bug: bool) -> None:
+    await announce(kind, url, port, await take_orders(bug))
+
+
+@fa.step
+def look_up(url: str, bug: bool) -> None:
+    query = "mutation { pay }" if bug else "query Orders { orders { id } }"
+    requests.post(f"{url}/token", data={"grant_type": "client_credentials"}, timeout=30)
+    requests.post(f"{url}/orders/_search", timeout=30)
+    requests.post(f"{url}/graphql", json={"query": query}, timeout=30)
+
+
+@fa.step
+async def fan_out(url: str) -> None:
+    is_first, crashed = fa.step_info().attempt == 1, asyncio.Event()
+
+    async def early() -> None:
+        try:
+            with_urllib(f"{url}/hold", headers(bug=False))
+            with_urllib(f"{url}/book", headers(bug=False))
+        finally:
+            asyncio.current_task().add_done_callback(lambda _: crashed.set())
+
+    async def late() -> None:
+        await crashed.wait()
+        for _ in range(10):
+            await asyncio.sleep(0)
+        if is_first:
+            with_urllib(f"{url}/late", {})
+
+    await asyncio.gather(early(), late())
+
+
+WORKFLOWS = [
+    *(charge, charge_async, charge_with_field, welcome, welcome_once, clean_up_in_finally),
+    *(daily_report, look_up, fan_out),
+]
+
+
+@pytest.mark.crash_test(may_repeat=["an email"])
+@pytest.mark.parametrize("kind", ["json", "data", "email"])
+def test_content(client, provider, smtp_port, bug, kind):
+    """The bug returns another result in its second attempt, which a later step sends."""
+    client.execute(daily_report, kind, provider.url, smtp_port, bug)
+
+
+def test_posts_that_only_read(client, provider, bug):
+    """The bug also writes."""
+    client.execute(look_up.run, provider.url, bug)
+
+
+@pytest.mark.parametrize("kind", ["bug"])
+def test_gather(client, provider, kind):
+    """The other tasks of a dead attempt die too."""
+    client.execute(fan_out.run, provider.url)
+    assert "/late" in provider.accepted.values()
 
 
 @pytest.mark.parametrize("library", PLAIN)
