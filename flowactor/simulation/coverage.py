@@ -8,6 +8,9 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+OUTCOME_UNKNOWN: Final = "at-most-once step interrupted"
+"""The mark of a run in which a workflow got ``StepOutcomeUnknown``."""
+
 EXPECTED: Final = {
     "leader changed": "leadership moved to another node",
     "follower truncated": "a follower deleted uncommitted entries",

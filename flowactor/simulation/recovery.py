@@ -14,7 +14,7 @@ import trio
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec.payloads.api import decode_payload, payload_to_json
-from flowactor.identity import GroupId, NodeId, RunId, SessionId
+from flowactor.identity import GroupId, NodeId, RunId, SessionId, describe_key
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.events import is_actor_message
 from flowactor.machine.level import level_awaited
@@ -56,6 +56,12 @@ ROUNDS_MAX: Final = 100
 """An actor may remind itself forever, and a run continue as new. Time is no longer skipped once
 one of them has done so this often.
 """
+ATTEMPTS_MAX: Final = 300
+"""A step that has no limit and fails this often ends the simulation. It would otherwise be retried
+until the horizon. With the default backoff, these attempts last eight hours.
+"""
+ATTEMPTS_BEFORE_A_TIMER_MAX: Final = 1000
+"""The same, while some run has a timer or a timeout that may cancel the step."""
 
 
 class RecoveringCluster(Protocol):
@@ -289,7 +295,8 @@ class Recovery:
 
     def _skip(self) -> bool:
         """Skip to just before the next timer of a run. False if none is near enough."""
-        leading = filter(None, map(self._leading, self._cluster.replicas().values()))
+        leading = list(filter(None, map(self._leading, self._cluster.replicas().values())))
+        self._check_retries([run for group in leading for run in group.machine.runs.values()])
         left = [
             group.machine.next_due_ns - group.clock.now_ns()
             for group in leading
@@ -303,6 +310,21 @@ class Recovery:
         self._time.skip(left_ns - NEAR_NS)
         self.end_ns = self._time.now_ns + self._patience_ns
         return True
+
+    def _check_retries(self, runs: Sequence[RunState]) -> None:
+        has_timer = any(run.timers or run.deadline_ns for run in runs if run.status.is_open)
+        limit = ATTEMPTS_BEFORE_A_TIMER_MAX if has_timer else ATTEMPTS_MAX
+        for run in runs:
+            for key, step in run.steps.items():
+                is_endless = not (step.rule.attempts_max or step.deadline_ns)
+                if is_endless and step.attempt >= limit and step.last_failure is not None:
+                    failure = self._checkers.keys.opened(step.last_failure)
+                    said = (
+                        f"{describe_key(key)} has failed {limit} times, last with"
+                        f" {failure.error_type}: {failure.message}. Fix the step, or limit its"
+                        " attempts with fa.RetryPolicy(maximum_attempts=...)"
+                    )
+                    raise self.located(CheckFailed("step", said, [run.run_id]))
 
     # -- final checks -----------------------------------------------------------------------------
 

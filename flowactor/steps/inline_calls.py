@@ -32,6 +32,10 @@ _HAS_GREENLET: Final = find_spec("greenlet") is not None
 class OutsideBody(Protocol):
     """The body of a real step, for the code in it that has to wait for the simulation."""
 
+    @property
+    def simulation(self) -> str:
+        """Identifies this simulation. Run ids do not, because they repeat with the seed."""
+
     async def call(self, function: Callable[[], Awaitable[T]]) -> T:
         """Run a Trio function in the simulation, with a crash point before and after it."""
 

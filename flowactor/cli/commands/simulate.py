@@ -403,7 +403,7 @@ class _Session:
         if count := marks.get(NOT_COMPARED):
             self.output.text(
                 f"the state was not compared in {count} of the runs, because the timing of signals"
-                " or cancellations changed which steps ran"
+                " or cancellations changed which steps ran, or an at-most-once step was interrupted"
             )
 
     def _report_runs(

@@ -48,8 +48,8 @@ from flowactor.simulation.checks.features.admissions import AdmissionsChecker
 from flowactor.simulation.checks.features.messages import MessagesChecker
 from flowactor.simulation.checks.features.repairs import RepairsChecker, check_succession
 from flowactor.simulation.checks.features.schedules import SchedulesChecker
-from flowactor.simulation.checks.steps import StepsChecker
-from flowactor.simulation.coverage import Coverage
+from flowactor.simulation.checks.steps import UNKNOWN, StepsChecker
+from flowactor.simulation.coverage import OUTCOME_UNKNOWN, Coverage
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.sealing import ClusterKeys
 from flowactor.workflow import Activated, App, RunInfo, replay
@@ -494,6 +494,8 @@ class RunsChecker:
             match event:
                 case StepCompleted() | StepEnded():
                     self.books.steps.recorded(fact.run_id, event)
+                    if isinstance(event, StepEnded) and event.failure.error_type == UNKNOWN:
+                        self._marks[OUTCOME_UNKNOWN] += 1
                     book.steps.discard(event.step)
                 case Reminder():
                     book.rounds += 1

@@ -114,6 +114,7 @@ class RealBody:
     ) -> None:
         self.world: Final = place.world
         self.node: Final = place.node
+        self.simulation: Final = outside.id
         self.info: Final = info
         self.outcome: Outcome | None = None
         self.is_cancelled = False

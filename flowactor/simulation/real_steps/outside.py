@@ -52,6 +52,7 @@ class Outside:
         fault_seconds: virtual time until random faults end.
 
     Attributes:
+        id: differs in each simulated run, even with the same seed.
         held_seconds: the longest time for which a crash point has held a body.
         attempts: how many bodies of each step have begun.
         crashed: the names of the steps whose node died before their outcome was recorded, in order.
@@ -59,6 +60,7 @@ class Outside:
     """
 
     def __init__(self, app: App, worker_app: App | None, fault_seconds: float) -> None:
+        self.id: Final = str(_CLOCK.now_ns())
         self.held_seconds = 0.0
         self.attempts: Final = Counter[StepId]()
         self.crashed: Final[dict[str, None]] = {}

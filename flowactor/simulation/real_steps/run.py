@@ -1,5 +1,5 @@
-"""Runs a scenario with real steps, and compares the outside state with that of a run without
-faults.
+"""Runs a scenario with real steps, and compares the outside state and the outcomes of the workflows
+with those of a run without faults.
 
 If the requests only start runs, the reference starts them one after another on one node. It is made
 twice with different seeds, which shows which columns hold generated values. Invariants and the
@@ -7,14 +7,23 @@ state function run after the simulation has ended, in the caller's thread. The t
 out the contents of log entries, which contain real ids and times.
 """
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from attrs import evolve, frozen
 
 from flowactor.cluster.system_clock import SystemClock
-from flowactor.errors import ConfigurationError
+from flowactor.errors import (
+    ConfigurationError,
+    StepTimedOut,
+    TooSlowError,
+    WorkflowCancelled,
+    WorkflowTimedOut,
+    WorldError,
+)
 from flowactor.limits import NANOSECONDS
+from flowactor.simulation.coverage import OUTCOME_UNKNOWN
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.outcome import Failure, Outcome
 from flowactor.simulation.real_steps.outside import Outside, blaming, outside_world
@@ -40,6 +49,9 @@ from flowactor.simulation.world import World
 NOT_COMPARED: Final = "state not compared"
 """The mark of a run whose workflows took another path than without faults, for a valid reason."""
 
+_DELAYS: Final = StepTimedOut, TooSlowError, WorkflowCancelled, WorkflowTimedOut, WorldError
+"""Errors that a fault may cause in correct code, because it delays the run."""
+
 START_GAP_SECONDS: Final = 10.0
 """Virtual time between two starts in a run without faults."""
 
@@ -59,20 +71,37 @@ class _Played:
     state: State | None = None
 
     @property
-    def path(self) -> object:
+    def path(self) -> set[str]:
         """The steps that ran, and the runs that stayed open."""
         assert self.world is not None, "the run has passed"
-        return self.outside.attempts.keys(), self.world.unfinished.keys()
+        steps = {f"step {step} of {workflow_id!r}" for workflow_id, step in self.outside.attempts}
+        return steps | {f"the wait of {workflow_id!r}" for workflow_id in self.world.unfinished}
+
+    def mishaps(self) -> Iterator[tuple[str, str]]:
+        """The kind and the description of each run that has failed or is still waiting."""
+        assert self.world is not None, "the run has passed"
+        for workflow_id, result in self.world.results.items():
+            if isinstance(result, BaseException) and not _is_delay(result):
+                kind = type(result).__name__
+                yield kind, f"run {workflow_id!r} fails with {kind}: {result}"
+        for workflow_id, run in self.world.unfinished.items():
+            yield "", f"run {workflow_id!r} waits forever at {run.waits_at}"
 
 
 @frozen
 class Reference:
-    """A run without faults, and the parts of its state that are generated. ``ignored`` is None if
-    the workflows do not always take the same path.
+    """A run without faults.
+
+    Attributes:
+        played: the run.
+        ignored: the parts of its state that are generated; None if the state cannot be compared.
+        unsteady: the steps that only one of two such runs has called, and the workflows that have
+            stayed open in only one of them.
     """
 
     played: _Played
     ignored: Ignored | None
+    unsteady: tuple[str, ...] = ()
 
 
 References = dict[str, Reference]
@@ -94,30 +123,46 @@ def simulate_real(
         ConfigurationError: the setup function, the lifespan or the state function failed, or runs
             without faults leave different states.
     """
-    if scenario.state is None:
-        return _play(scenario, run).outcome
-    # First, so that the user can inspect what a failed run has left in the database.
-    reference = _reference(scenario, run_plainly, references)
+    if scenario.state is not None:  # first, so that the user can inspect what a failed run has left
+        _reference(scenario, run_plainly, references)
     played = _play(scenario, run)
-    outcome, world = played.outcome, played.world
+    outcome, world, outside = played.outcome, played.world, played.outside
     if outcome.failure is not None or world is None:
+        return outcome
+    has_suffered = bool(outside.crashed or outside.repeated) and any(played.mishaps())
+    if scenario.state is None and not has_suffered:
         return outcome
     known = world.results.keys() | world.unfinished.keys()
     lost = {act.id for act in scenario.acts if isinstance(act, Start)} - known
-    if lost:  # a client gave up before its run had started
-        acts = tuple(act for act in scenario.acts if getattr(act, "id", None) not in lost)
-        reference = _reference(evolve(scenario, acts=acts), run_plainly, references)
+    # A client may have given up before its run had started.
+    acts = tuple(act for act in scenario.acts if getattr(act, "id", None) not in lost)
+    reference = _reference(evolve(scenario, acts=acts), run_plainly, references)
     if (failure := reference.played.outcome.failure) is not None:
         return _failed(outcome, evolve(failure, message=f"without faults, {failure.message}"))
-    has_raced = bool(scenario.faults) and _may_race(scenario)
-    if reference.ignored is None or (has_raced and played.path != reference.played.path):
+    may_race = bool(scenario.faults) and _may_race(scenario)
+    has_raced = may_race and played.path != reference.played.path
+    if reference.ignored is None or has_raced or outcome.marks.get(OUTCOME_UNKNOWN):
         return evolve(outcome, marks={**outcome.marks, NOT_COMPARED: 1})
-    assert reference.played.state is not None and played.state is not None, "both have passed"  # noqa: PT018
-    cause = _cause(played.outside)
-    difference = describe_difference(reference.played.state, played.state, reference.ignored, cause)
-    if not difference:
+    cause, expected, found = _cause(outside), reference.played.state, played.state
+    if difference := describe_difference(expected or {}, found or {}, reference.ignored, cause):
+        error = CheckFailed("state", difference)
+    elif has_suffered and not may_race and (mishap := _new_mishap(reference.played, played)):
+        error = CheckFailed("outcome", f"{cause}, {mishap}")
+    else:
         return outcome
-    return _failed(outcome, Failure.of(CheckFailed("state", difference), outcome.virtual_seconds))
+    return _failed(outcome, Failure.of(error, outcome.virtual_seconds))
+
+
+def _new_mishap(expected: _Played, found: _Played) -> str:
+    """Runs that compete may swap their outcomes, so only the number of each kind counts."""
+    usual, extra = (Counter(kind for kind, _ in each.mishaps()) for each in (expected, found))
+    return next((text for kind, text in found.mishaps() if extra[kind] > usual[kind]), "")
+
+
+def _is_delay(error: BaseException) -> bool:
+    inner = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+    causes = filter(None, (*inner, error.__cause__))
+    return isinstance(error, _DELAYS) or any(map(_is_delay, causes))
 
 
 def _play(scenario: Scenario, run: Simulate) -> _Played:
@@ -157,18 +202,30 @@ def _reference(scenario: Scenario, run: Simulate, references: References) -> Ref
     if key in references:
         return references[key]
     first = _play(calm, run)
-    second = first if first.state is None else _play(evolve(calm, seed=calm.seed + 1), run)
-    if first.state is None:
+    second = first if first.world is None else _play(evolve(calm, seed=calm.seed + 1), run)
+    if first.world is None:
         reference = Reference(first, None)
-    elif second.state is None:
-        assert second.outcome.failure is not None, "only a failed run has no state"
+    elif second.outcome.failure is not None:
         raise not_reset(second.outcome.failure.message)
     elif first.path != second.path and _may_race(calm):
-        reference = Reference(first, None)
+        reference = Reference(first, None, _unsteady(first, second))
     else:
-        reference = Reference(first, generated_parts(first.state, second.state))
+        reference = Reference(first, _generated(first, second))
     references[key] = reference
     return reference
+
+
+def _unsteady(one: _Played, other: _Played) -> tuple[str, ...]:
+    return tuple(sorted(one.path ^ other.path))
+
+
+def _generated(one: _Played, other: _Played) -> Ignored:
+    try:
+        return generated_parts(one.state or {}, other.state or {})
+    except ConfigurationError as error:
+        if not (unsteady := _unsteady(one, other)):
+            raise
+        raise ConfigurationError(f"{error}. Only one run had {', '.join(unsteady)}") from None
 
 
 def _without_faults(scenario: Scenario) -> Scenario:

@@ -98,6 +98,34 @@ def test_a_state_that_was_not_reset_is_not_mistaken_for_generated(first, second)
         difference(first, second, first)
 
 
+@pytest.mark.parametrize(
+    ("column", "expected", "found", "is_equal"),
+    [
+        ("order_id", [1, 2], [1, 3], True),
+        ("orderId", [1, 1], [2, 2], True),
+        ("number", [1, 2], [2, 4], True),
+        ("order_id", [1, 2], [2, 2], False),
+        ("last_id", [5], [6], False),
+        ("visits", [1], [2], False),
+        ("cents", [10, 20], [10, 40], False),
+    ],
+)
+def test_only_serial_keys_may_skip_numbers(column, expected, found, is_equal):
+    """A repeated insert uses up a number, whatever the key is called. A counter must not move."""
+    expected, found = ([{column: x, "item": "lamp"} for x in each] for each in (expected, found))
+    assert (difference(expected, expected, found) == "") == is_equal
+
+
+def test_unix_times_are_recognized_in_any_unit_and_inside_text():
+    """They may be equal in two runs without faults, and must not hide the rest of the text."""
+
+    def rows(seconds, count):
+        return [{"ms": seconds * 1000, "json": f'{{"at": {seconds}.5, "count": {count}}}'}]
+
+    assert difference(rows(NOW, 1), rows(NOW, 1), rows(NOW + 1, 1)) == ""
+    assert '"count": 2' in difference(rows(NOW, 1), rows(NOW + 1, 1), rows(NOW + 2, 2))
+
+
 @dataclass
 class Plain:
     item: str
