@@ -12,6 +12,7 @@ from flowactor.errors import InvalidInput
 from flowactor.identity import UNIQUE_ID_PREFIX
 from flowactor.machine.level import CHECKPOINT_POSITIONS
 from flowactor.protocol import outboxes
+from flowactor.steps.inline_calls import OUTSIDE_BODY
 from flowactor.workflow.starting.calls import Call
 from flowactor.workflow.steps.calls import current_step, step_info
 from flowactor.workflow.steps.checkpoints import Checkpoints
@@ -32,6 +33,7 @@ __all__ = [
     "on_change",
     "repeatable",
     "report_outbox",
+    "result_key",
 ]
 
 
@@ -54,6 +56,19 @@ def decode_value(data: bytes, hint: Any = None, where: str = "value") -> Any:
         InvalidInput: the value does not fit ``hint``, or its class is unknown.
     """
     return payloads.decode_payload(data, hint, where)
+
+
+def result_key() -> str:
+    """The key under which to store the current step's result outside of flowactor.
+
+    It is the step's ``original_key``. In a simulation with real steps, it also identifies the
+    simulation, which must not find the results of an earlier one with the same seed.
+
+    Raises:
+        WorkflowMisuse: the caller is not a step.
+    """
+    body = OUTSIDE_BODY.get()
+    return (body.simulation if body else "") + step_info().original_key
 
 
 def repeatable(call: Call, key: str) -> Call:

@@ -31,8 +31,7 @@ from attrs import frozen
 
 import flowactor as fa
 from flowactor._support.lazy_annotations import read_signature
-from flowactor.extending import decode_value, encode_value
-from flowactor.steps.inline_calls import OUTSIDE_BODY
+from flowactor.extending import decode_value, encode_value, result_key
 
 _USED: Final[weakref.WeakValueDictionary[int, fa.StepInfo]] = weakref.WeakValueDictionary()
 """The attempts that have made their transactional call, by the ``id`` of their ``StepInfo``."""
@@ -82,9 +81,7 @@ class Once:
             )
         given = self._signature.bind(*args, **kwargs).arguments
         _USED[id(info)] = info
-        # A simulation must not find the rows that an earlier one with the same seed has left.
-        simulation = body.simulation if (body := OUTSIDE_BODY.get()) else ""
-        key = hashlib.sha256(f"{simulation}{info.original_key}".encode()).hexdigest()
+        key = hashlib.sha256(result_key().encode()).hexdigest()
         try:
             yield OnceCall(
                 key, info.workflow_id, info.run_id, info.name, self, info, _digest(given)

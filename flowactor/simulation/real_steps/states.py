@@ -234,6 +234,31 @@ def merged(state: State, name_of: Callable[[str], str]) -> State:
     return dict(tables)
 
 
+def without_ids(text: str) -> str:
+    """The text with a placeholder for each UUID and long hexadecimal id."""
+    return _ID.sub("<id>", text)
+
+
+def without_serials(state: State, sequences: Mapping[str, range]) -> State:
+    """The state with a placeholder for each number that may come from one of these sequences.
+
+    A counter can have such a value by coincidence. So a column of numbers counts only if it is
+    named like a key, or like the sequence.
+    """
+
+    def masked(column: str, cell: _Cell) -> _Cell:
+        word = column.rpartition(".")[2].lower()
+        is_any = not cell.is_number or _KEY.search(column) or word.endswith("number")
+        spans = [x for name, x in sequences.items() if is_any or (word and name.startswith(word))]
+        replaced = lambda x: "<id>" if any(int(x[0]) in span for span in spans) else x[0]  # noqa: E731
+        return _Cell(re.sub(r"\d{1,19}", replaced, _mask(cell)), cell.is_number)
+
+    return {
+        name: [{column: masked(column, row[column]) for column in row} for row in _as_rows(entry)]
+        for name, entry in state.items()
+    }
+
+
 def _row_counts(
     table: str,
     expected: list[_Row] | _Cell | None,
@@ -290,7 +315,7 @@ def _as_rows(entry: list[_Row] | _Cell | None) -> list[_Row]:
 
 
 def _mask(cell: _Cell) -> str:
-    return cell.text if cell.is_number else _ID.sub("<id>", cell.text)
+    return cell.text if cell.is_number else without_ids(cell.text)
 
 
 def _masked(cells: list[_Cell]) -> Counter[str]:

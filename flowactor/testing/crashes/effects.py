@@ -37,7 +37,8 @@ class Store:
     Attributes:
         identity: equal for all effects on this store.
         read: returns its tables by name, each as a list of dicts. It is called at the end of the
-            test, before the fixtures are torn down.
+            test, before the fixtures are torn down. None stands for a table that it cannot read,
+            and a ``range`` for a sequence that has handed out those numbers.
     """
 
     identity: Hashable
@@ -74,6 +75,9 @@ class Recorder(Protocol):
 
     def before_write(self, attempt: "Attempt", what: str, line: str) -> None:
         """Hold the attempt here, if a second attempt is meant to overtake it."""
+
+    def watch(self, attempt: "Attempt", store: Store) -> None:
+        """Compare this store, which the attempt may change without an observed effect."""
 
     def note(self, text: str) -> None:
         """Report something that the crash test cannot judge."""
@@ -178,6 +182,10 @@ ATTEMPT: Final[ContextVar[Attempt | None]] = ContextVar("observed attempt", defa
 IS_COVERED: Final = ContextVar("covered by an observer", default=False)
 LINE: Final = ContextVar("user's line", default="")
 """Set by an observer that hands work to a thread, whose stack does not have the user's code."""
+UNOBSERVED: Final[dict[str, None]] = {}
+"""Notes about ways in which any step of this process may have effects that nobody observes."""
+ON_BEGIN: Final[list[Callable[[Attempt], None]]] = []
+"""Observers add functions to call before the body of each attempt."""
 
 
 def current_attempt() -> Attempt | None:
@@ -197,10 +205,11 @@ def _is_users_task() -> bool:
     except RuntimeError:  # there is no event loop
         return False
     code = getattr(task and task.get_coro(), "cr_code", None)
-    return code is not None and _is_users_file(code.co_filename)
+    return code is not None and is_users_file(code.co_filename)
 
 
-def _is_users_file(name: str) -> bool:
+def is_users_file(name: str) -> bool:
+    """True for source code that belongs to no library."""
     return not name.startswith(_LIBRARIES) and "-packages/" not in name
 
 
@@ -243,7 +252,7 @@ def user_line() -> str:
     lines = []
     for frame in callers():
         name = frame.f_code.co_filename
-        if _is_users_file(name):
+        if is_users_file(name):
             lines.append(f"{name}:{frame.f_lineno}")
         if frame.f_globals.get("__name__") == "flowactor.workflow.steps.calls":
             break  # further out is the test, if it shares the step's event loop

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import chain, count
 from typing import Any, Final, Literal, NamedTuple
 
 import trio
@@ -17,9 +18,9 @@ from flowactor.cluster.system_clock import SystemClock
 from flowactor.errors import ConfigurationError, FlowactorError
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus
-from flowactor.simulation.real_steps.states import State, read_state
+from flowactor.simulation.real_steps.states import State, read_state, without_ids
 from flowactor.steps import Outcome
-from flowactor.testing.crashes.effects import Attempt, Effect, Store, observing
+from flowactor.testing.crashes.effects import ON_BEGIN, Attempt, Effect, Store, observing
 from flowactor.workflow import StepCall, StepInfo
 
 EXTRA_FAILURES_MAX: Final = 3
@@ -87,6 +88,7 @@ class Trial:
         stuck: why a step has kept failing after the fault, or a run did not end.
         state: the contents of the stores, once ``read_stores`` has been called.
         contents: what the messages have said, as a table for each kind of message.
+        sequences: the numbers that each sequence of a database has handed out.
         touched: (step, subject) for each kind of message that a step has sent, and for each table
             of a store that it has written to.
         error: why the test has failed, if it has.
@@ -101,12 +103,14 @@ class Trial:
         self.stuck = self.error = self.traceback = ""
         self.state: State = {}
         self.contents: State = {}
+        self.sequences: Final[dict[str, range]] = {}
         self.touched: Final[set[tuple[str, str]]] = set()
         self._writers: Final[dict[Hashable, set[str]]] = {}
         self._targets: Final = targets
         self._clean: Final = clean
         self._stores: Final[dict[Hashable, Store]] = {}
-        self._calls: Final[dict[Hashable, list[Hashable]]] = {}
+        self._calls: Final[dict[Hashable, dict[Hashable, int]]] = {}
+        self._callers: Final[dict[Hashable, list[int]]] = {}
         self._failures: Final = Counter[Hashable]()
         self._counts: Final = Counter[Hashable]()
         self._at_most_once: Final[set[Hashable]] = set()
@@ -161,11 +165,16 @@ class Trial:
     def _place_of(self, call: StepCall, info: StepInfo) -> Place:
         key = info.workflow_type, info.name
         with self._lock:
-            runs = self._calls.setdefault(key, [])
+            runs = self._calls.setdefault(key, {})
             if info.run_id not in runs:
-                runs.append(info.run_id)
+                # Concurrent runs arrive in any order, so each tries to get its earlier number.
+                caller = key, without_ids(info.workflow_id)
+                usual = self._clean._callers.get(caller, []) if self._clean else []  # noqa: SLF001
+                number = next(x for x in chain(usual, count()) if x not in runs.values())
+                runs[info.run_id] = number
+                self._callers.setdefault(caller, []).append(number)
             self.steps.add(call.name)
-            return Place(call.name, key, runs.index(info.run_id), info.attempt)
+            return Place(call.name, key, runs[info.run_id], info.attempt)
 
     def _judged(self, place: Place, failure: Failure) -> Failure:
         """A failure that only the fault has caused is retried at once, but not for long."""
@@ -202,9 +211,13 @@ class Trial:
             self.sent.append(Sent(effect, attempt.step, line))
             self.touched.add((attempt.step, effect.what))
         if effect.store is not None:
-            self._stores[effect.store.identity] = effect.store
-            self._writers.setdefault(effect.store.identity, set()).add(attempt.step)
+            self.watch(attempt, effect.store)
         return self._passes(attempt, "effect", effect.what, line)
+
+    def watch(self, attempt: Attempt, store: Store) -> None:
+        """See ``Recorder``."""
+        self._stores[store.identity] = store
+        self._writers.setdefault(store.identity, set()).add(attempt.step)
 
     def before_write(self, attempt: Attempt, what: str, line: str) -> None:
         """See ``Recorder``. Only a step with a thread of its own can be held."""
@@ -237,8 +250,13 @@ class Trial:
         for store in list(self._stores.values()):
             try:
                 for name, rows in store.read().items():
-                    tables.setdefault(name, []).extend(rows)
-                    self.touched.update((step, name) for step in self._writers[store.identity])
+                    if rows is None:
+                        self.note(f"the table {name} was not compared: its rows are not visible")
+                    elif isinstance(rows, range):
+                        self.sequences[name] = rows
+                    else:
+                        tables.setdefault(name, []).extend(rows)
+                        self.touched.update((x, name) for x in self._writers[store.identity])
             except Exception as error:  # noqa: BLE001  # the test may have stopped its server
                 self.note(f"a store could not be read, so it was not compared: {error!r:.200}")
         now_seconds = SystemClock().now_ns() / 1e9
@@ -269,6 +287,8 @@ class Trial:
 def _living(attempt: Attempt) -> Iterator[None]:
     """The outermost hook of a step."""
     try:
+        for begin in ON_BEGIN:
+            begin(attempt)
         with observing(attempt):
             yield
     finally:

@@ -1,8 +1,9 @@
 """Compares a trial that had a fault with the trials that had none, and words the report."""
 
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from fnmatch import fnmatchcase
+from functools import partial
 from typing import Final
 
 from attrs import evolve, frozen
@@ -14,6 +15,8 @@ from flowactor.testing.crashes.trial import Point, Site, Trial
 
 _KEY: Final = "fa.step_info().idempotency_key"
 SYMPTOMS_SHOWN_MAX: Final = 4
+
+_Describe = Callable[[states.State, states.State], str]
 
 
 @frozen
@@ -140,7 +143,26 @@ class Judge:
         return [*own, *(evolve(each, fixes=()) for each in others)] if own else others
 
     def _is_harmless(self, what: str) -> bool:
-        return any(what == each or fnmatchcase(what, each) for each in self._harmless)
+        patterns = "DELETE /*", *self._harmless
+        return any(what == each or fnmatchcase(what, each) for each in patterns)
+
+    def _describe(
+        self, describe: _Describe, trial: Trial, name: str, *compared: states.State
+    ) -> str:
+        """Like ``describe``, but a repeated insert may use up numbers that other values contain."""
+        usual = self._first.sequences
+        skipped = {x: span for x, span in trial.sequences.items() if span != usual.get(x, span)}
+        text = describe(*compared)
+        if (
+            text
+            and skipped
+            and not describe(*(states.without_serials(x, skipped) for x in compared))
+        ):
+            self.notes.append(
+                f"{name} differs after a crash only in numbers that a sequence may have skipped"
+            )
+            return ""
+        return text
 
     def _comparable(self, state: states.State) -> states.State:
         masked = self._files.masked(state)
@@ -160,7 +182,8 @@ class Judge:
         first = self._first
         expected, found = _counts(first), _counts(trial)
         for what in sorted(first.contents.keys() - self._unsteady):
-            text = states.describe_missing(first.contents, trial.contents, what, self._ignored)
+            describe = partial(states.describe_missing, table=what, ignored=self._ignored)
+            text = self._describe(describe, trial, what, first.contents, trial.contents)
             if text and found[what] == expected[what]:
                 fixes = _FIX_OF_ASSERTION, _ignore(f"{what}.*")
                 yield Symptom(what, f"{what} has other content; {text}", fixes, is_doubtful=True)
@@ -178,7 +201,8 @@ class Judge:
         for name in sorted(expected.keys() | found.keys()):
             gain = states.size_of(found, name) - states.size_of(expected, name)
             one, other = ({name: each.get(name, [])} for each in (expected, found))
-            text = states.describe_difference(one, other, self._ignored)
+            describe = partial(states.describe_difference, ignored=self._ignored)
+            text = self._describe(describe, trial, name, one, other)
             is_excused = gain >= 0 and self._is_harmless(name)
             if text and not is_excused and not is_leftover(name, expected):
                 yield Symptom(name, text, _fixes_of_store(name, gain), is_doubtful=not gain)
@@ -229,6 +253,8 @@ _FIX_OF_MOCK: Final = (
 
 
 def _fixes_of_repeated(key: object, what: str) -> tuple[str, ...]:
+    if what.startswith("PUT /"):
+        return f"its path differs in each attempt. Derive it from {_KEY}", _may_repeat(what)
     if key is not None:
         return (f"its key differs in each attempt. Derive it from {_KEY}",)
     if what == EMAIL:

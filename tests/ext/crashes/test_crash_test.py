@@ -48,7 +48,12 @@ def test_sql(crash_test, postgres):
     """Each driver, with serial keys that are never reset. Only an overlap finds the race."""
     url = postgres.url.replace("+psycopg", "")
     result = crash_test("--crash-overlap", app="databases", POSTGRES_URL=url)
-    assert check(result, ["test_select_then_insert[race]"]) == []
+    *skipped, direct, other_driver, hidden = check(result, ["test_select_then_insert[race]"])
+    assert len(skipped) == 4
+    assert all("done differs after a crash only in numbers that" in note for note in skipped)
+    assert "opens a connection without sqlite3.connect" in direct
+    assert "opens a connection with apsw" in other_driver
+    assert hidden.startswith("the table secrets was not compared")
     reports = [text for name, text in result.failed.items() if "debit" in name]
     assert "found (cents=80, number='<id>') instead of (cents=90," in reports[0]
     assert any("the same fault as in test_databases.py::test_debit" in text for text in reports)
@@ -74,6 +79,7 @@ def test_files_and_limits(crash_test):
     result = crash_test("--crash-test", "--crash-allow-host", "203.0.113.6", app="files")
     notes = check(result, ["test_host[remote]", "test_unrepeatable"])
     assert [re.sub(r"^test_files.py:\d+: step (`\w+` \w+ \w+).*", r"\1", x) for x in notes] == [
+        "broker writes to a socket in a thread or task of its own, which belongs to no step",
         "`append` runs sh",
         "`speak` writes to",
         "`in_pool` runs another",

@@ -7,6 +7,7 @@ from importlib import import_module
 from typing import Final
 
 from flowactor.testing.crashes import hosts, patching
+from flowactor.testing.crashes.effects import UNOBSERVED
 
 _OBSERVERS: Final = (
     *("aiohttp", "httpx", "requests", "urllib", "smtp", "redis"),
@@ -16,6 +17,7 @@ _OBSERVERS: Final = (
 _NATIVE: Final = (
     *("MySQLdb", "confluent_kafka", "duckdb", "grpc", "oracledb", "pycurl", "pymssql", "pyodbc"),
     *("curl_cffi", "h5py", "lmdb", "mariadb", "polars", "pyarrow", "pylibmc", "uvloop", "zmq"),
+    *("_dbm", "_gdbm", "adbc_driver_manager", "glide", "libsql", "plyvel", "pysqlite3"),
 )
 """Libraries that write without Python's sockets and files."""
 
@@ -31,6 +33,7 @@ def install() -> None:
 
 def unobservable_libraries() -> Iterator[str]:
     """Warn of libraries whose effects would otherwise be missed silently."""
+    yield from UNOBSERVED
     for name in _NATIVE:
         if name in sys.modules:
             yield f"{name} is imported, and its native code can write without being observed"

@@ -4,13 +4,23 @@ import os
 import re
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final
-from weakref import ref
+from weakref import WeakKeyDictionary, ref
 
 from flowactor.simulation.real_steps import states
-from flowactor.testing.crashes.effects import Attempt, Effect, Store, callers, current_attempt
+from flowactor.testing.crashes.effects import (
+    ON_BEGIN,
+    Attempt,
+    Effect,
+    Store,
+    callers,
+    current_attempt,
+    is_users_file,
+)
 from flowactor.testing.crashes.patching import replace
 
 _PREFIX: Final = "the file "
@@ -36,6 +46,10 @@ _CREATIONS: Final = {
 }
 _TEMPORARY: Final[dict[Path, Attempt]] = {}
 """The files and directories that ``tempfile`` has created, and the attempts that asked for them."""
+_CREATED: Final[set[Path]] = set()
+"""The directories that steps have created. They are part of the names of their files."""
+_OPEN: Final[WeakKeyDictionary[Any, Path]] = WeakKeyDictionary()
+"""The files that the user's code has opened for writing outside of steps."""
 
 
 def is_file(table: str) -> bool:
@@ -85,9 +99,10 @@ class GeneratedFiles:
 
 def _name_of(path: Path) -> str:
     """The directory and any number in the name may differ each time the test runs."""
+    folder = f"{_name_of(path.parent)}/" if path.parent in _CREATED else ""
     if path in _TEMPORARY:
-        return f"*{path.suffix}"
-    return re.sub(r"[0-9a-f]{8}[0-9a-f-]*|\d+", "*", path.name)
+        return f"{folder}*{path.suffix}"
+    return folder + re.sub(r"[0-9a-f]{8}[0-9a-f-]*|\d+", "*", path.name)
 
 
 def _read(path: Path) -> dict[str, list[dict[str, Any]]]:
@@ -108,7 +123,11 @@ def _effect(verb: str, given: Any) -> Effect | None:
     path = Path(os.fsdecode(given)).absolute()
     if str(path).startswith(("/dev/null", "/dev/std", "/dev/tty", "/proc/")):
         return None
-    return Effect(f"{verb} {_name_of(path)}", store=Store(path, partial(_read, path)))
+    return Effect(f"{verb} {_name_of(path)}", store=_store(path))
+
+
+def _store(path: Path) -> Store:
+    return Store(path, partial(_read, path))
 
 
 def _is_own_business() -> bool:
@@ -134,11 +153,16 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
     elif event in _CREATIONS:
         if effect := _effect(_CREATIONS[event], args[1]):
             attempt.happens(effect)
+            source, target = (Path(os.fsdecode(each)).absolute() for each in args[:2])
+            for path in source.rglob("*") if source.is_dir() else ():
+                attempt.recorder.watch(attempt, _store(target / path.relative_to(source)))
     elif event in _VERBS and (effect := _effect(_VERBS[event], args[0])):
         is_idle = event == "os.mkdir" and Path(os.fsdecode(args[0])).exists()
         is_in_other_folder = event != "os.truncate" and args[-1] != -1  # as in shutil.rmtree
         if not is_idle:
             attempt.happens(Effect(effect.what) if is_in_other_folder else effect)
+            if event == "os.mkdir":
+                _CREATED.add(Path(os.fsdecode(args[0])).absolute())
 
 
 def _silence(reference: Callable[[], Any]) -> None:
@@ -157,13 +181,42 @@ def _opening(original: Callable[..., Any]) -> Callable[..., Any]:
             attempt.on_death.append(partial(_silence, ref(file)))
             if attempt.is_dead:
                 attempt.die()
+        elif attempt is None and file.writable() and _is_users_own(file):
+            _OPEN[file] = Path(os.fsdecode(file.name)).absolute()
         return file
 
     return observed
 
 
+def _is_users_own(file: Any) -> bool:
+    """True for a regular file that the user's code is opening by its name."""
+    own = (__name__, "pathlib")
+    frames = (x for x in callers() if not str(x.f_globals.get("__name__")).startswith(own))
+    is_users = any(is_users_file(frame.f_code.co_filename) for frame in islice(frames, 1))
+    return is_users and file.seekable() and not isinstance(file.name, int)
+
+
+def _watch_open_files(attempt: Attempt) -> None:
+    """Writes to a file that is already open are no crash points, but its contents are compared."""
+
+    def measure() -> dict[Path, tuple[int, int]]:
+        found = {}
+        for file, path in list(_OPEN.items()):
+            with suppress(OSError, ValueError):  # it is closed
+                file.flush()
+                found[path] = (status := os.fstat(file.fileno())).st_size, status.st_mtime_ns
+        return found
+
+    def compare(before: dict[Path, tuple[int, int]]) -> None:
+        for path, _ in measure().items() - before.items():
+            attempt.recorder.watch(attempt, _store(path))
+
+    attempt.at_end.append(partial(compare, measure()))
+
+
 def install() -> None:
     """Register the patches."""
     sys.addaudithook(_audit)
+    ON_BEGIN.append(_watch_open_files)
     replace("builtins:open", _opening)
     replace("io:open", _opening)

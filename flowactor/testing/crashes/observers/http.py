@@ -1,7 +1,7 @@
 """Code that the observers of HTTP clients share.
 
-POST and PATCH are messages. PUT and DELETE are idempotent by definition, so they are only crash
-points. A server is trusted to honor an idempotency key. Some POST requests only read: GraphQL
+Each request that writes is a message. PUT and DELETE are idempotent by definition, so their path
+is their key. A server is trusted to honor an idempotency key. Some POST requests only read: GraphQL
 queries, requests for a client's OAuth token, and, judging by their path, searches.
 """
 
@@ -34,11 +34,14 @@ def request(method: Any, url: Any, headers: Any, body: Any) -> Effect | None:
         return None
     if method == "POST" and _SEARCH.fullmatch(path):
         return Effect(f"POST {path}", unchecked=f"sends POST {path}, which is assumed to only read")
+    if method not in ("POST", "PATCH"):
+        is_message = method in ("PUT", "DELETE")
+        return Effect(f"{method} {path}", is_message, tuple(parts), content=content)
     pairs: Iterable[Any] = headers.items() if isinstance(headers, Mapping) else headers or ()
     fields = {_text(name): _text(value) for name, value in pairs}
     key = next((value for name, value in fields.items() if _KEY_HEADER.search(name)), None)
     key = key or _own_key(f"{_text(url)} {' '.join(fields.values())} {_text(body)}")
-    return Effect(f"{method} {path}", method in ("POST", "PATCH"), key, content=content)
+    return Effect(f"{method} {path}", is_message=True, key=key, content=content)
 
 
 def _fields_of(body: Any) -> Mapping[str, Any]:

@@ -1,6 +1,7 @@
 """Reads a PostgreSQL database with statements that return only text, so any driver will do."""
 
 import json
+import re
 from collections.abc import Callable, Hashable, Sequence
 from typing import Any, Final
 
@@ -20,12 +21,18 @@ _TABLES: Final = """
     SELECT relname::text, nspname::text, quote_ident(nspname) || '.' || quote_ident(relname), (
         SELECT coalesce(json_agg(attname), '[]')::text
         FROM masked JOIN pg_attribute USING (attrelid, attnum) WHERE attrelid = class.oid
-    )
+    ), (has_table_privilege(class.oid, 'SELECT') AND NOT row_security_active(class.oid))::text
     FROM pg_class class JOIN pg_namespace namespace ON namespace.oid = relnamespace
     WHERE relkind = 'r' AND nspname !~ '^(pg_|information_schema)'
         AND has_schema_privilege(namespace.oid, 'USAGE')
-        AND has_table_privilege(class.oid, 'SELECT')
+        AND has_table_privilege(class.oid, 'SELECT, INSERT, UPDATE, DELETE')
 """
+_SEQUENCES: Final = """
+    SELECT sequencename::text, start_value::text, last_value::text FROM pg_sequences
+    WHERE last_value IS NOT NULL
+"""
+_GENERATED: Final = re.compile(r"(?=[a-f]*\d)[0-9a-f]{8}[0-9a-f_-]*")
+"""Some tests create a schema with a random name."""
 
 
 def identity(host: str, port: int | str, database: str) -> Hashable:
@@ -33,18 +40,23 @@ def identity(host: str, port: int | str, database: str) -> Hashable:
     return "" if is_local(host) else host, int(port), database
 
 
-def read_tables(query: Callable[[str], Sequence[Sequence[str]]]) -> dict[str, list[Any]]:
+def read_tables(query: Callable[[str], Sequence[Sequence[str]]]) -> dict[str, Any]:
     """All tables. Serial keys, and the foreign keys that refer to them, are left out."""
-    listed = [each for each in query(_TABLES) if not each[0].startswith(sql.OWN_TABLES)]
+    found = [each for each in query(_TABLES) if not each[0].startswith(sql.OWN_TABLES)]
+    listed = [each for each in found if each[4] == "true"]
     selects = [
         f"SELECT {index}, row_to_json(t.*)::text FROM {quoted} t"  # noqa: S608
-        for index, (_, _, quoted, _) in enumerate(listed)
+        for index, (_, _, quoted, *_) in enumerate(listed)
     ]
-    names = [name if schema == "public" else f"{schema}.{name}" for name, schema, _, _ in listed]
-    tables: dict[str, list[Any]] = {name: [] for name in names}
+    names = [_name_of(*each) for each in listed]
+    tables: dict[str, Any] = {_name_of(*each): None for each in found} | {x: [] for x in names}
     serials = [json.loads(each[3]) for each in listed]
     for index, text in query(" UNION ALL ".join(selects)) if selects else ():
         row = json.loads(text)
         masks = {name: sql.SERIAL for name in serials[int(index)] if row[name] is not None}
         tables[names[int(index)]].append(row | masks)
-    return tables
+    return tables | {x: range(int(first), int(last) + 1) for x, first, last in query(_SEQUENCES)}
+
+
+def _name_of(table: str, schema: str, *_: str) -> str:
+    return table if schema == "public" else f"{_GENERATED.sub('*', schema)}.{table}"

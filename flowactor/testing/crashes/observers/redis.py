@@ -57,7 +57,7 @@ def _rows(client: Any, key: bytes) -> list[dict[str, Any]]:
         "zset": lambda: client.zrange(key, 0, -1, withscores=True),
         "stream": lambda: [fields for _, fields in client.xrange(key)],
     }
-    values = readers[kind]() if kind in readers else [kind]
+    values = readers[kind]() if kind in readers else [client.dump(key)]
     name = re.sub(r"[\w-]*\d[\w-]*", "*", key.decode(errors="replace"))
     expiry = [{f"{name} expires": True}] if client.pttl(key) >= 0 else []
     return [{name: _plain(value)} for value in values] + expiry

@@ -1,12 +1,20 @@
 """Notices writes to sockets that no other observer accounts for."""
 
 import socket
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 from weakref import WeakSet
 
-from flowactor.testing.crashes.effects import IS_COVERED, Effect, current_attempt
+from flowactor.testing.crashes.effects import (
+    IS_COVERED,
+    UNOBSERVED,
+    Effect,
+    callers,
+    current_attempt,
+    is_users_file,
+)
 from flowactor.testing.crashes.hosts import HOSTS
 from flowactor.testing.crashes.patching import replace
 
@@ -17,6 +25,31 @@ UNKNOWN: Final = Effect(
 )
 _KNOWN: Final[WeakSet[socket.socket]] = WeakSet()
 """The sockets of observed libraries. They may also write when they close or read."""
+_CLIENTS: Final[WeakSet[socket.socket]] = WeakSet()
+"""The sockets that have connected. A mock server's sockets are not among them."""
+_ACCOUNTED_FOR: Final = ("flowactor", "trio_websocket", "aiohttp", "asyncpg", "redis", "_pytest")
+"""What these packages send in the background is not an effect of a step."""
+
+
+def _audit(event: str, args: tuple[Any, ...]) -> None:
+    if event == "socket.connect" and isinstance(args[0], socket.socket):
+        _CLIENTS.add(args[0])
+
+
+def _background_library() -> str:
+    """The library that is sending, if no code of the user or of flowactor has called it."""
+    library = ""
+    for frame in callers():
+        module = str(frame.f_globals.get("__name__"))
+        package = module.partition(".")[0]
+        if module in ("asyncio.events", "trio._core._run"):  # the task begins here
+            break
+        if module == __name__ or package in sys.stdlib_module_names:
+            continue
+        if package in _ACCOUNTED_FOR or is_users_file(frame.f_code.co_filename):
+            return ""
+        library = package
+    return library
 
 
 def _peer_of(own: socket.socket, args: tuple[Any, ...]) -> Any:
@@ -34,6 +67,11 @@ def _sending(send: Callable[..., Any]) -> Callable[..., Any]:
             _KNOWN.add(own)
         elif peer and own not in _KNOWN and (attempt := current_attempt()) is not None:
             attempt.happens(UNKNOWN)
+        elif own in _CLIENTS and own not in _KNOWN and (library := _background_library()):
+            UNOBSERVED[
+                f"{library} writes to a socket in a thread or task of its own, which belongs to no"
+                " step"
+            ] = None
         return send(own, *args, **kwargs)
 
     return observed
@@ -41,6 +79,7 @@ def _sending(send: Callable[..., Any]) -> Callable[..., Any]:
 
 def install() -> None:
     """Register the patches."""
+    sys.addaudithook(_audit)
     for name in ("send", "sendall", "sendto", "sendmsg"):
         replace(f"socket:socket.{name}", _sending, is_optional=True)
     replace("ssl:SSLSocket.send", _sending)

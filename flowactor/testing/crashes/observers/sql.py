@@ -20,7 +20,9 @@ _WRITES: Final = frozenset(
     {"insert", "update", "delete", "replace", "merge", "truncate", "create", "drop", "alter"}
     | {"call", "do", "notify", "refresh"}
 )
-_NESTED_WRITE: Final = re.compile(r"(?i)\b(insert\s+into|delete\s+from|update\s+\S+\s+set)\b")
+_NESTED_WRITE: Final = re.compile(
+    r"(?is)\b((insert|replace|merge)\s+(or\s+\w+\s+)?into|delete\s+from|update\s.+\sset)\b"
+)
 _FUNCTION: Final = re.compile(
     r'(?is)select\s+(?:.*\sfrom\s+)?(?:"?\w+"?\.)?"?(\w+)"?\s*\((?!.*\sfrom\s)'
 )
@@ -74,7 +76,7 @@ class Connection:
         undo: executes a statement that rolls back.
         store: creates the ``Store``. Its argument is true if only this connection sees the writes.
         is_always_open: the driver keeps a transaction open, so that says nothing about its owner.
-        has_functions: ``SELECT function()`` may write.
+        has_functions: a statement that looks like a query may write, by calling a function.
     """
 
     raw: object
@@ -139,6 +141,9 @@ def statements(attempt: Attempt, connection: Connection, text: str) -> Iterator[
     if not commits:
         with covered():
             yield
+            if connection.has_functions and not work.is_inherited:  # any statement may write
+                watch = lambda: attempt.recorder.watch(attempt, connection.store(False))  # noqa: E731
+                attempt.kept(("watched", id(connection.raw)), watch)
         return
     tables = [name for name in work.tables if name and not name.startswith(OWN_TABLES)]
     what = f"the commit to {', '.join(tables)}" if tables else "a commit"

@@ -3,14 +3,21 @@
 import functools
 import re
 import sqlite3
+import sys
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, closing, nullcontext
 from pathlib import Path
 from typing import Any, Final
 
-from flowactor.testing.crashes.effects import Store, current_attempt
+from flowactor.testing.crashes.effects import (
+    UNOBSERVED,
+    Store,
+    callers,
+    current_attempt,
+    is_users_file,
+)
 from flowactor.testing.crashes.observers import sql
-from flowactor.testing.crashes.patching import replace
+from flowactor.testing.crashes.patching import replace, when_imported
 
 _BEGINS_IMPLICITLY: Final = re.compile(r"(insert|update|delete|replace)\b", re.IGNORECASE)
 _FACTORY_INDEX: Final = 5
@@ -26,7 +33,7 @@ def _query(db: sqlite3.Connection, text: str, *values: object) -> list[Any]:
     return cursor.execute(text, values).fetchall()
 
 
-def _tables(db: sqlite3.Connection) -> dict[str, list[dict[str, Any]]]:
+def _tables(db: sqlite3.Connection) -> dict[str, Any]:
     """Serial keys, and the foreign keys that refer to them, are left out."""
     listed = _query(db, "SELECT name, rootpage FROM sqlite_master WHERE type = 'table'")
     virtual = [name for name, page in listed if not page]
@@ -39,7 +46,10 @@ def _tables(db: sqlite3.Connection) -> dict[str, list[dict[str, Any]]]:
         keys = [(name, kind.upper()) for name, kind, is_key in own if is_key]
         if len(keys) == 1 and keys[0][1] == "INTEGER":
             serials[table] = keys[0][0]
-    tables = {}
+    tables: dict[str, Any] = {}
+    if any(name == "sqlite_sequence" for name, _ in listed):
+        used = _query(db, "SELECT name, seq FROM sqlite_sequence")
+        tables |= {f"{name} (sequence)": range(1, last + 1) for name, last in used}
     for table, own in columns.items():
         links = _query(db, 'SELECT "from", "table" FROM pragma_foreign_key_list(?)', table)
         masked = {serials.get(table), *(name for name, target in links if target in serials)}
@@ -54,9 +64,9 @@ def _tables(db: sqlite3.Connection) -> dict[str, list[dict[str, Any]]]:
     return tables
 
 
-def _read_files(paths: Mapping[str, str]) -> dict[str, list[dict[str, Any]]]:
+def _read_files(paths: Mapping[str, str]) -> dict[str, Any]:
     """Read a database and those that are attached to it, given their paths by name."""
-    tables: dict[str, list[dict[str, Any]]] = {}
+    tables: dict[str, Any] = {}
     for name, path in paths.items():
         prefix = "" if name == "main" else f"{name}."
         with closing(sqlite3.Connection(f"{Path(path).as_uri()}?mode=rw", uri=True)) as db:
@@ -68,7 +78,7 @@ def _store(db: sqlite3.Connection, is_private: bool) -> Store:
     paths = {name: path for _, name, path in _query(db, "PRAGMA database_list") if path}
     if "main" in paths and not is_private:
         return Store(tuple(paths.values()), functools.partial(_read_files, paths))
-    identity = (paths.get("main", "SQLite in memory"),)
+    identity = (paths.get("main") or getattr(db, "flowactor_identity", None),)
     return Store(identity, sql.Snapshot(functools.partial(_tables, db)))
 
 
@@ -114,6 +124,10 @@ class _Cursor(sqlite3.Cursor):
 
 
 class _Connection(sqlite3.Connection):
+    def __init__(self, database: Any, *args: Any, **options: Any) -> None:
+        super().__init__(database, *args, **options)
+        self.flowactor_identity = database if "cache=shared" in str(database) else object()
+
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
         return super().cursor(sql.mixed(_Cursor, factory))
 
@@ -151,7 +165,23 @@ def _connecting(connect: Callable[..., Any]) -> Callable[..., Any]:
     return observed
 
 
+def _opened_unobserved(how: str) -> None:
+    """Called by the driver. Only the user's own connections count, and not those of flowactor."""
+    caller = next(x for x in callers() if x.f_globals.get("__name__") != __name__)
+    if is_users_file(caller.f_code.co_filename):
+        line = f"{caller.f_code.co_filename}:{caller.f_lineno}"
+        UNOBSERVED[f"{line}: the code opens a connection {how}, which cannot be observed"] = None
+
+
+def _audit(event: str, args: tuple[Any, ...]) -> None:
+    if event == "sqlite3.connect/handle" and not isinstance(args[0], _Connection):
+        _opened_unobserved("without sqlite3.connect")
+
+
 def install() -> None:
     """Register the patches."""
+    sys.addaudithook(_audit)
+    hook = lambda _: _opened_unobserved("with apsw")  # noqa: E731
+    when_imported("apsw", lambda apsw: apsw.connection_hooks.append(hook))
     replace("sqlite3:connect", _connecting)
     replace("sqlite3.dbapi2:connect", _connecting)

@@ -1,10 +1,13 @@
 """With each driver, a step debits an account and notes that it has, in one transaction or two."""
 
 import asyncio
+import os
 import sqlite3
+import uuid
 from contextlib import closing
 
 import aiosqlite
+import apsw
 import asyncpg
 import psycopg
 import psycopg2
@@ -138,7 +141,104 @@ def index(bug: bool) -> None:
         db.execute(f"update log set last = {'last + 1' if bug else '1'}")
 
 
-WORKFLOWS = [debit, sign_up, call_function, index]
+@fa.step
+def execute(url: str, statements: list[str]) -> None:
+    with closing(sqlite3.connect(url) if url.endswith(".db") else psycopg.connect(url)) as db:
+        for each in statements:
+            db.execute(each)
+            db.commit()
+
+
+@fa.step
+def in_memory(bug: bool) -> None:
+    with SHARED["one"] as one, SHARED["other"] as other:
+        one.execute(DEBIT if bug else "update accounts set cents = 90")
+        one.commit()
+        other.execute("update accounts set cents = 90")
+
+
+@fa.step
+def unobserved() -> None:
+    sqlite3.Connection("shop.db").close()
+    apsw.Connection("shop.db").close()
+
+
+WORKFLOWS = [debit, sign_up, call_function, index, execute, in_memory, unobserved]
+
+
+def test_a_write_that_looks_like_a_read(client, postgres_url, bug):
+    """The schema has another name in each execution."""
+    name = f"test_{uuid.uuid4().hex}"
+    with psycopg.connect(postgres_url, autocommit=True) as db:
+        db.execute(f"""
+            create schema {name};
+            create table {name}.sums as select 0 as cents;
+            create function {name}.add(more int) returns void language sql
+            as 'update {name}.sums set cents = {"cents + " * bug} more'
+        """)
+    SHARED["drop"] = f"drop schema {name} cascade"
+    client.execute(execute.run, postgres_url, [f"select 1, {name}.add(cents) from accounts"])
+
+
+@pytest.fixture(autouse=True)
+def _drop_afterwards():
+    yield
+    if "drop" in SHARED:
+        with_dbapi(psycopg.connect(os.environ["POSTGRES_URL"]), [SHARED.pop("drop")])
+
+
+def test_a_write_after_with(client, file, bug):
+    """SQLite has more verbs than PostgreSQL, and does not open a transaction for these."""
+    key = "null" if bug else "1"
+    statement = f"with a as (select {key}) insert or ignore into done (key) select * from a"
+    client.execute(execute.run, file, [statement])
+
+
+def test_two_databases_in_memory(client, bug):
+    """The bug is in the one that is written first."""
+    for name in ("one", "other"):
+        SHARED[name] = sqlite3.connect(":memory:", check_same_thread=False)
+        SHARED[name].executescript(SCHEMA)
+    client.execute(in_memory.run, bug)
+    SHARED["one"].close()
+    SHARED["other"].close()
+
+
+@pytest.mark.parametrize("kind", ["sqlite", "postgres"])
+def test_skipped_numbers(client, request, bug, kind):
+    """A serial key is part of a text. The bug's counter has the same value by coincidence."""
+    url = request.getfixturevalue("file" if kind == "sqlite" else "postgres_url")
+    if kind == "postgres":
+        with_dbapi(psycopg.connect(url), ["truncate accounts, done restart identity"])
+    statements = [
+        "insert into accounts (cents) select 1 where not exists (select 1 from accounts)",
+        "update accounts set cents = 1 where cents = 100",
+        "insert into done (key) values ('a') on conflict do nothing",
+        "insert into done (key) select 'b' where not exists (select 1 from done where key > 'a')",
+        "update done set key = 'b-' || number where key = 'b'",
+        f"update accounts set cents = {'cents + 1' if bug else '2'}",
+    ]
+    client.execute(execute.run, url, statements)
+
+
+def test_unobserved_connections(client):
+    """It passes with notes."""
+    client.execute(unobserved.run)
+
+
+def test_hidden_rows(client, postgres_url):
+    """It passes with a note, because the rows of a tenant cannot be read from outside."""
+    with psycopg.connect(postgres_url) as db:
+        db.execute("""
+            create role tenant login;
+            create table secrets (text text);
+            alter table secrets enable row level security;
+            create policy own on secrets using (current_setting('app.tenant', true) = 'a');
+            grant all on secrets to tenant
+        """)
+    SHARED["drop"] = "drop table secrets; drop role tenant"
+    statements = ["set app.tenant = 'a'", "insert into secrets values ('a')"]
+    client.execute(execute.run, f"{postgres_url}?user=tenant", statements)
 
 
 def test_stored_function(client, postgres_url, bug):

@@ -3,11 +3,14 @@
 import itertools
 import multiprocessing
 import os
+import queue
+import runpy
 import secrets
 import socket
 import subprocess
 import sys
 import tempfile
+import threading
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
@@ -17,6 +20,7 @@ import flowactor as fa
 from flowactor.testing import Effect, observe
 
 PUBLISHED = []
+SHARED = {}
 EXECUTIONS = itertools.count()
 
 
@@ -99,7 +103,60 @@ def in_pool() -> None:
         pool.submit(os.getpid).result()
 
 
-WORKFLOWS = [export, clean_up, append, publish, speak, elsewhere, report, store, stamp, in_pool]
+@fa.step
+def publish_folder(bug: bool) -> None:
+    count = int(Path("site/count").read_text()) if bug and Path("site/count").exists() else 0
+    (draft := Path(f"draft-{os.urandom(8).hex()}")).mkdir()
+    (draft / "count").write_text(str(count + 1))
+    Path("site/count").unlink(missing_ok=True)
+    draft.rename("site")
+
+
+@fa.step
+def use_open_file(bug: bool) -> None:
+    if not bug:
+        SHARED["journal"].truncate(SHARED["journal"].seek(0))
+    SHARED["journal"].write("lamp\n")
+
+
+@fa.step
+def hand_over() -> None:
+    if fa.step_info().attempt == 1:
+        SHARED["jobs"].put(b"hello")
+        SHARED["jobs"].join()
+
+
+WORKFLOWS = [
+    *(export, clean_up, append, publish, speak, elsewhere, report, store, stamp, in_pool),
+    *(publish_folder, use_open_file, hand_over),
+]
+
+
+def test_renamed_folder(client, bug):
+    """The bug is in a file that only the folder's rename publishes. A draft may stay behind."""
+    client.execute(publish_folder.run, bug)
+
+
+def test_open_file(client, bug):
+    """The file was opened before the step began, as in a lifespan."""
+    with Path("journal").open("w") as SHARED["journal"]:
+        client.execute(use_open_file.run, bug)
+
+
+def test_background_sender(client):
+    """It passes with a note. The library's own thread sends what the step has queued."""
+    (folder := Path("site-packages").absolute()).mkdir()
+    (folder / "broker.py").write_text(
+        "def send(jobs, connection):\n    connection.sendall(jobs.get())\n    jobs.task_done()\n"
+    )
+    send = runpy.run_path(folder / "broker.py", run_name="broker")["send"]
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname()) as connection,
+    ):
+        SHARED["jobs"] = queue.Queue()
+        threading.Thread(target=send, args=(SHARED["jobs"], connection)).start()
+        client.execute(hand_over.run)
 
 
 def test_scratch_folder(client, bug):

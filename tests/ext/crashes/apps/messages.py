@@ -136,10 +136,34 @@ async def fan_out(url: str) -> None:
     await asyncio.gather(early(), late())
 
 
+@fa.step
+def upload(url: str, bug: bool) -> None:
+    name = uuid.uuid4() if bug else fa.step_info().run_id
+    if fa.step_info().attempt > 1:
+        urllib3.request("DELETE", f"{url}/drafts/{name}")
+    urllib3.request("PUT", f"{url}/files/{name}?signature={uuid.uuid4()}", body=b"lamp")
+
+
+@fa.step
+def withdraw(url: str, bug: bool) -> None:
+    if take_orders.function(bug):
+        urllib3.request("DELETE", f"{url}/offers/1")
+
+
 WORKFLOWS = [
     *(charge, charge_async, charge_with_field, welcome, welcome_once, clean_up_in_finally),
-    *(daily_report, look_up, fan_out),
+    *(daily_report, look_up, fan_out, upload, withdraw),
 ]
+
+
+def test_put(client, provider, bug):
+    """The bug uploads under a new name in each attempt. An additional DELETE does no harm."""
+    client.execute(upload.run, provider.url, bug)
+
+
+def test_delete(client, provider, bug):
+    """The bug never sends it after a crash."""
+    client.execute(withdraw.run, provider.url, bug)
 
 
 @pytest.mark.crash_test(may_repeat=["an email"])
