@@ -127,14 +127,11 @@ def pytest_make_collect_report(collector):
 def pytest_collection_modifyitems(items):
     """What takes longest starts first, or one worker would end with it alone."""
     for item in items:
-        if item.get_closest_marker("long") is not None:
+        if item.get_closest_marker("long") is not None or folder_of(item) == "ext":
             item.add_marker(pytest.mark.timeout(LONG_SECONDS_MAX))
             if is_soak(item.nodeid):
+                item.add_marker(pytest.mark.long)
                 item.add_marker(pytest.mark.soak)
-        elif folder_of(item) == "ext" and is_soak(item.nodeid):
-            item.add_marker(pytest.mark.long)
-            item.add_marker(pytest.mark.timeout(LONG_SECONDS_MAX))
-            item.add_marker(pytest.mark.soak)
     items.sort(key=urgency)
 
 
