@@ -10,7 +10,7 @@ from typing import Any, Final, Self
 from cbor2 import CBORTag
 
 from flowactor.codec.payloads.fields import layout_of
-from flowactor.codec.payloads.types import BUILTIN, TypeMismatch, is_fielded, is_model
+from flowactor.codec.payloads.types import BUILTIN, TypeMismatch, is_fielded, is_flat, is_model
 
 _ARE_DECIMALS: Final = ContextVar("numbers are decimals", default=True)
 
@@ -69,7 +69,7 @@ def with_plain_floats(value: Any) -> Any:
     changed in place.
     """
     kind: Any = type(value)
-    if kind in BUILTIN:
+    if kind in BUILTIN or (kind is dict and is_flat(value.values())):
         return value
     if kind is JsonNumber:
         return float(value)
@@ -86,7 +86,8 @@ def with_plain_floats(value: Any) -> Any:
             return getattr(kind, "_make", kind)(items)
     elif is_model(kind):
         for name in ("__dict__", "__pydantic_extra__", "__pydantic_private__"):
-            with_plain_floats(getattr(value, name, None))
+            if part := getattr(value, name, None):
+                with_plain_floats(part)
     elif is_fielded(kind):
         for field in layout_of(kind).fields:
             item = getattr(value, field.name, None)

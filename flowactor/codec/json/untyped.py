@@ -26,6 +26,8 @@ def from_json_form(value: Any) -> Any:
     if isinstance(value, list):
         return list(value) if is_flat(value) else [from_json_form(item) for item in value]
     if isinstance(value, dict):
+        if _TYPE_KEY not in value and is_flat(value.values()):
+            return dict(value)
         inner = {key: from_json_form(item) for key, item in value.items() if key != _TYPE_KEY}
         if _TYPE_KEY not in value:
             return inner

@@ -41,7 +41,7 @@ def validate(cls: Any, value: Any, work: Work | None) -> Any:
             _by_any_name(_bounded_validator(cls).validate_python, value)
     elif size >= _LARGE_ITEMS or traits.has_recursive_union:
         return _by_any_name(_bounded_validator(cls).validate_python, value)
-    work.count_fields(MODEL_FIELDS + len(cls.model_fields))
+    work.count_fields(MODEL_FIELDS + traits.fields)
     return _by_any_name(cls.model_validate, value)
 
 
@@ -68,6 +68,7 @@ class _Traits:
 
     has_own_code: bool
     has_recursive_union: bool
+    fields: int
 
 
 @functools.cache
@@ -80,6 +81,7 @@ def _traits_of(cls: Any) -> _Traits:
     return _Traits(
         has_own_code=is_overridden or any(node.get("custom_init") for node in nodes),
         has_recursive_union=any(inner["type"] == "definition-ref" for inner in in_unions),
+        fields=len(cls.model_fields),
     )
 
 

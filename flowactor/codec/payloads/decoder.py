@@ -527,13 +527,18 @@ class Reader:
 
         def decode(value: Any, _: Any) -> Any:
             nonlocal hook
-            if is_annotated(value):
+            made = build
+            if type(value) is list:
+                _counted(value)
+            elif is_annotated(value):
                 return self.exact(value, hint)
+            else:
+                made = _tagged_collection(value, hint) or build
+                value = _items(untagged(value, made.__name__), hint)
             if hook is None:
                 hook = self.hook(element)
-            made = _tagged_collection(value, hint) or build
             result = []
-            for index, item in enumerate(_items(untagged(value, made.__name__), hint)):
+            for index, item in enumerate(value):
                 if type(item) is element and element in (str, int, float):
                     result.append(item)
                     continue

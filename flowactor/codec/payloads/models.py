@@ -219,7 +219,8 @@ def model_from_input(cls: Any, value: Any) -> Any:
     Raises:
         TypeMismatch: with the path of the first field that is invalid.
     """
-    declared_fields(cls)
+    if not getattr(cls, "__pydantic_complete__", False):
+        declared_fields(cls)
     if cls.__pydantic_root_model__ and isinstance(value, dict) and set(value) == {"root"}:
         value = value["root"]  # as it is shown
     value = with_current_names(value, cls)
