@@ -113,8 +113,8 @@ def pytest_ignore_collect(collection_path, config):
 
 @pytest.hookimpl(wrapper=True)
 def pytest_make_collect_report(collector):
-    """Every second worker starts with the last folder. In a fresh checkout, each worker then compiles
-    only half of the files, and finds the others in the bytecode cache.
+    """Every second worker starts with the last folder. In a fresh checkout, each worker then
+    compiles only half of the files, and finds the others in the bytecode cache.
     """
     report = yield
     is_odd = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % 2
