@@ -199,7 +199,9 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
         raise RunCalled(workflow, app)
     _check_caller()
     if if_running not in ("attach", "replace"):
-        raise InvalidInput(f"if_running is {if_running!r:.80}, it must be 'attach' or 'replace'")
+        raise InvalidInput(
+            f"if_running is {if_running!r:.80}, but it must be 'attach' or 'replace'"
+        )
     definition = definition_of(workflow)
     request = call(workflow, *args, **options)
     if app is None:

@@ -325,7 +325,7 @@ class Durable(BaseDurabilityCapability[Any]):
         name: the prefix of the recorded calls; defaults to the agent's name.
 
     Raises:
-        ConfigurationError: ``maximum_attempts`` is not a whole number from 0 up.
+        ConfigurationError: ``maximum_attempts`` is not a non-negative integer.
     """
 
     engine_spec = DurabilityEngineSpec(

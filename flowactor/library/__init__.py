@@ -14,7 +14,8 @@ library uses only names that users can import, and a test checks this. These are
   rules.
 - Signatures are read through ``lazy_annotations``, which hides the differences between Python
   versions.
-- Flows share the cron implementation of ``fa.Schedule``, and its error messages.
+- Flows share the cron implementation of ``fa.Schedule``.
+- Error messages keep their earlier wording in older runs (``worded``).
 """
 
 from typing import TYPE_CHECKING

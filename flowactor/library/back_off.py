@@ -17,6 +17,7 @@ from flowactor.workflow import (
     random,
     sleep,
     span_seconds,
+    worded,
 )
 
 P = ParamSpec("P")
@@ -124,7 +125,9 @@ def retry(
             unless ``function`` has called an at-most-once step.
     """
     if type(attempts) is not int or attempts < 1:
-        raise ConfigurationError(f"attempts is {attempts!r}, it must be a whole number from 1 up")
+        raise ConfigurationError(
+            f"attempts is {attempts!r}, {worded('but it must be a positive integer')}"
+        )
 
     @functools.wraps(function, updated=())
     async def call(*args: P.args, **kwargs: P.kwargs) -> R:

@@ -34,6 +34,7 @@ from flowactor.workflow import (
     signal,
     start_child,
     update,
+    worded,
 )
 
 RECENT_MAX: Final = 20
@@ -306,7 +307,7 @@ class ScheduleActor:
         try:
             await self._start(time)
         except AlreadyExists:
-            self._note(ScheduleEvent(time, "skipped", "this time has its run already"))
+            self._note(ScheduleEvent(time, "skipped", f"this time {worded('already has a run')}"))
         except FlowactorError as error:
             logger.error("schedule %s could not start its run: %s", self.name, error)
             self._note(ScheduleEvent(time, "refused", str(error)))

@@ -18,6 +18,7 @@ from flowactor.workflow import (
     now,
     start_child,
     wait_condition,
+    worded,
 )
 
 Strategy = Literal["one_for_one", "one_for_all", "rest_for_one"]
@@ -152,7 +153,8 @@ def _check(children: tuple[object, ...], strategy: object, max_restarts: object)
         raise InvalidInput(f"supervise: there is no strategy {strategy!r}; there are: {known}")
     if type(max_restarts) is not int or max_restarts < 0:
         raise InvalidInput(
-            f"supervise: max_restarts is {max_restarts!r}, it must be a whole number from 0 up"
+            f"supervise: max_restarts is {max_restarts!r},"
+            f" {worded('but it must be a non-negative integer')}"
         )
 
 

@@ -46,6 +46,7 @@ from flowactor.machine.notices import (
     RunOpened,
     StepsDue,
 )
+from flowactor.machine.old_wording import worded
 from flowactor.machine.queues.queued_runs import QueuedRuns
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.index import RetentionIndex
@@ -368,7 +369,7 @@ class LiveState:
         queued = self.queued.of(run)
         span_ns = queued.timeout_ns if queued else self.history.delayed_timeout_ns(run.run_id)
         seconds = (span_ns or run.deadline_ns - run.started_ns) / 1_000_000_000
-        reason = f"not done within its time-out of {seconds:g} s"
+        reason = f"{worded('not done within its timeout', self.level)} of {seconds:g} s"
         self.close_run(run, RunStatus.TIMED_OUT, reason=reason, closed_ns=run.deadline_ns)
 
     # -- migration --------------------------------------------------------------------------------

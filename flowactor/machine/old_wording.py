@@ -14,14 +14,20 @@ PLAIN_WORDING: Final = 7
 
 OLD_PHRASES: Final = {
     ", or it has finished": ", or no more",
+    "a timeout": "a time-out",
+    "already has a run": "has its run already",
+    "already has its arguments": "has its arguments already",
     "already holds the lock": "has the lock already",
     "at least one node must vote": "somebody has to vote",
+    "but it must be a finite, non-negative number": "it must be a finite number from 0 up",
+    "but it must be a non-negative integer": "it must be a whole number from 0 up",
+    "but it must be a positive integer": "it must be a whole number from 1 up",
     "is already being moved": "is on its way already",
-    "is not a valid": "is no",
     "is not a valid attribute name": "is no name for an attribute",
     "is not a valid name": "is no name",
     "is not a valid time of day": "is no time of day",
     "is not a valid workflow call": "is no call of a workflow of an app",
+    "is not a valid": "is no",
     "is not a workflow": "is no workflow",
     "is not an actor type": "is no actor type",
     "may only read it": "may only look at it",
@@ -29,8 +35,11 @@ OLD_PHRASES: Final = {
     "must be a string": "must be a text",
     "must be read-only": "may only look",
     "needs at least one awaitable": "needs something to run",
-    "to read the result, or None for no limit": "to read the result in, or None for ever",
+    "not done within its timeout": "not done within its time-out",
+    "the declared queues are": "declared are",
+    "the registered types are": "registered are",
     "the registered versions are": "versions there are",
+    "to read the result, or None for no limit": "to read the result in, or None for ever",
 }
 """The phrase that is used below ``PLAIN_WORDING``, by its current form."""
 

@@ -397,7 +397,7 @@ class Node:
         timeout = to_optional_seconds(timeout)
         if timeout is not None and not is_seconds(timeout):
             raise InvalidInput(
-                f"timeout is {timeout!r}, it must be a non-negative number of seconds"
+                f"timeout is {timeout!r}, but it must be a non-negative number of seconds"
             )
         return math.inf if timeout is None else timeout
 

@@ -203,7 +203,7 @@ def _check(name: str, value: Any, kind: type) -> None:
         size = len(value) if value.isascii() else _utf8_bytes(name, value)
         if size > limit:
             advice = blob_advice() if name == "arguments" else ""
-            raise InvalidInput(f"{name} has {size} bytes, {limit} are allowed{advice}")
+            raise InvalidInput(f"{name} has {size} bytes, but the limit is {limit}{advice}")
     elif isinstance(value, bytes):
         # The result of an imported run may be sealed, which adds some bytes.
         if (plain_size(value) if name == "result" else len(value)) > PAYLOAD_BYTES_MAX:

@@ -9,6 +9,7 @@ from flowactor._support.lazy_names import FIRST_USE, import_everything
 from flowactor.codec.payloads.declared_classes import declare
 from flowactor.errors import ConfigurationError, InvalidInput, UnknownWorkflowType
 from flowactor.identity import BACKUP_TYPE, BUILT_IN_TYPES, describe_types, describe_version
+from flowactor.machine.old_wording import worded
 from flowactor.workflow.attributes import Retention, encode_retention
 from flowactor.workflow.definition import WorkflowDefinition, definition_of
 from flowactor.workflow.functions import WorkflowType
@@ -240,5 +241,7 @@ class App:
         if found is None:
             known = describe_types(self._definitions) or "nothing"
             asked = f"{workflow_type!r} version {version}" if version else repr(workflow_type)
-            raise UnknownWorkflowType(f"{asked} is not registered; registered are: {known}")
+            raise UnknownWorkflowType(
+                f"{asked} is not registered; {worded('the registered types are')}: {known}"
+            )
         return found

@@ -74,7 +74,8 @@ class Semaphore(_Guard):
     def __init__(self, value: int) -> None:
         if type(value) is not int or value < 0:
             raise WorkflowMisuse(
-                f"the value of a Semaphore is {value!r}, it must be a whole number from 0 up"
+                f"the value of a Semaphore is {value!r},"
+                f" {worded('but it must be a non-negative integer')}"
             )
         super().__init__("Semaphore")
         self._value = value

@@ -200,7 +200,9 @@ async def gather(
 
 def _slots(limit: int) -> Semaphore:
     if type(limit) is not int or limit < 1:
-        raise WorkflowMisuse(f"gather: limit is {limit!r}, it must be a whole number from 1 up")
+        raise WorkflowMisuse(
+            f"gather: limit is {limit!r}, {worded('but it must be a positive integer')}"
+        )
     return Semaphore(limit)
 
 

@@ -13,6 +13,7 @@ from flowactor.errors import InvalidInput, TooSlowError, WorkflowMisuse
 from flowactor.identity import TimerKey
 from flowactor.limits import ENDLESS_NS, NANOSECONDS
 from flowactor.machine.level import EDGE_DURATIONS
+from flowactor.machine.old_wording import worded
 from flowactor.workflow.cancellation import Cancelled, CancelStatus
 from flowactor.workflow.engine.context import ACTIVE, current
 from flowactor.workflow.engine.run_level import has_level
@@ -75,7 +76,7 @@ def timeout_ns(timeout: Span | None) -> int:
     if seconds * NANOSECONDS >= ENDLESS_NS:
         return 0
     if not seconds > 0:
-        raise InvalidInput(f"a time-out must be more than 0 seconds, not {seconds}")
+        raise InvalidInput(f"{worded('a timeout')} must be more than 0 seconds, not {seconds}")
     return max(1, round(seconds * NANOSECONDS))
 
 

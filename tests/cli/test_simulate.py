@@ -130,7 +130,7 @@ def simulator(monkeypatch):
         ((*BUY, "--input", '"much"'), Exit.REFUSED, "amount"),
         ((*BUY, "--input", '{"amount": 5}'), Exit.REFUSED, "amount"),
         ((*BUY, "--input", "[1, [], 3]"), Exit.REFUSED, "3 arguments given"),
-        ((*BUY[:2], "Sell"), Exit.REFUSED, "registered are: Buy v1, Wait v1"),
+        ((*BUY[:2], "Sell"), Exit.REFUSED, "the registered types are: Buy v1, Wait v1"),
         (("simulated_shop:app",), Exit.REFUSED, "--workflow; the app has: Buy, Wait"),
         (("simulated_shop",), Exit.REFUSED, "MODULE:APP 'simulated_shop': write MODULE:ATTR"),
         (("no_such_shop:app",), Exit.REFUSED, "no module 'no_such_shop'"),

@@ -538,6 +538,7 @@ def test_the_library_uses_public_names_only():
             "SCHEDULE_TYPE",
             "built_in",
             "ScheduleEvent",
+            "worded",
             "serve",
             "DUE_TIMES_STAY",
             "APP_ROLLBACKS",
@@ -555,6 +556,7 @@ def test_the_library_uses_public_names_only():
         "back_off": {
             "FAITHFUL_VALUES",
             "noting_at_most_once",
+            "worded",
             "has_level",
             "must_await",
             "span_seconds",
@@ -572,5 +574,5 @@ def test_the_library_uses_public_names_only():
             "undoing",
             "resuming_context",
         },
-        "supervisor": {"must_await"},
+        "supervisor": {"must_await", "worded"},
     }

@@ -96,12 +96,12 @@ def test_app_rejects_duplicates_and_lists_its_types():
     app = fa.App([HelloOne, Lonely])
     with pytest.raises(
         fa.UnknownWorkflowType,
-        match="'Nope' is not registered; registered are: Hello v1, Lonely v1",
+        match="'Nope' is not registered; the registered types are: Hello v1, Lonely v1",
     ):
         app.get("Nope")
     with pytest.raises(fa.UnknownWorkflowType, match="'Hello' version 7 is not registered"):
         app.get("Hello", 7)
-    with pytest.raises(fa.UnknownWorkflowType, match="registered are: nothing"):
+    with pytest.raises(fa.UnknownWorkflowType, match="the registered types are: nothing"):
         fa.App([]).get("Nope")
 
 

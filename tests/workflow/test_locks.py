@@ -150,8 +150,8 @@ class Shares:
 @pytest.mark.parametrize(
     ("how", "text"),
     [
-        ("value", "from 0 up"),
-        ("limit", "from 1 up"),
+        ("value", "non-negative integer"),
+        ("limit", "positive integer"),
         ("release", "only the branch that has a lock"),
         ("twice", "would wait for itself"),
         ("other run", "belongs to another run"),

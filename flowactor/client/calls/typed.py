@@ -163,7 +163,7 @@ def status_name(status: object) -> str:
     """
     if not isinstance(status, RunStatus):
         known = ", ".join(f"fa.RunStatus.{each.name}" for each in RunStatus)
-        raise InvalidInput(f"status is {status!r}, it must be one of {known}")
+        raise InvalidInput(f"status is {status!r}, but it must be one of {known}")
     return status.value
 
 

@@ -165,8 +165,8 @@ class OwnerLeases:
             is_other = known != ours and _undescribed(known) != _undescribed(ours)
             if is_other and not is_pending and machine.elsewhere(ours.actor) is None:
                 reason = (
-                    f"the cluster has that of release {known.release}; to change it, write"
-                    f" fa.App(..., release={known.release + 1})"
+                    f"the cluster has the declaration of release {known.release}; to change it,"
+                    f" write fa.App(..., release={known.release + 1})"
                 )
                 if known.release > ours.release and machine.level >= APP_ROLLBACKS:
                     reason += (

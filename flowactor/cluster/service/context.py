@@ -332,7 +332,7 @@ class RequestContext:
         if not versions:
             listed = describe_types(known) or "none"
             raise UnknownWorkflowType(
-                f"no node has registered {workflow_type!r}; registered are: {listed}"
+                f"no node has registered {workflow_type!r}; the registered types are: {listed}"
             )
         return max(versions)
 
@@ -363,7 +363,7 @@ class RequestContext:
             here = self.app.find(workflow_type, version)
             raise UnknownWorkflowType(
                 f"no {'other ' if here else ''}node has registered {workflow_type!r} "
-                f"{describe_version(version)}; registered are: {listed or 'none'}"
+                f"{describe_version(version)}; the registered types are: {listed or 'none'}"
             )
         unavailable = Unavailable(
             f"node {self.node} cannot reach the nodes that could answer: {candidates}"

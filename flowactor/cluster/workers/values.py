@@ -159,7 +159,9 @@ def _reported_payload(value: bytes | str, size_max: int, where: str) -> bytes:
 
 def _check_size(data: bytes | str, size_max: int, where: str) -> None:
     if len(data) > size_max:
-        raise InvalidInput(f"{where}: {len(data)} bytes, {size_max} are allowed{blob_advice()}")
+        raise InvalidInput(
+            f"{where}: {len(data)} bytes, but the limit is {size_max}{blob_advice()}"
+        )
 
 
 def checked_error(error: Raised | Failure, level: int) -> Failure:

@@ -207,8 +207,8 @@ def rebuild(cls: Any, values: Mapping[str, Any], *, initialize: bool) -> Any:
 
     Args:
         cls: an attrs class or a dataclass.
-        values: by field name. Names that are no fields are ignored: the class has lost them.
-        initialize: call the constructor first, for attributes that are no fields.
+        values: by field name. Names that are not fields are ignored: the class has lost them.
+        initialize: call the constructor first, for attributes that are not fields.
 
     Raises:
         TypeMismatch: a field without a default is missing.

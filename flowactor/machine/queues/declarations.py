@@ -24,6 +24,7 @@ from flowactor.machine.events import SignalReceived
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Address, TellQueue
 from flowactor.machine.migration.slots import Slots
+from flowactor.machine.old_wording import worded
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.queues.declared import Declaration
 from flowactor.machine.replies import Done, Rejected
@@ -211,7 +212,8 @@ class Declarations:
             return Rejected(
                 "NotFound",
                 f"no node has declared a queue {place.queue!r}: add it to fa.App(queues=[...]);"
-                f" declared are: {', '.join(names) or 'none'}",
+                f" {worded('the declared queues are', self._live.level)}:"
+                f" {', '.join(names) or 'none'}",
             )
         return None
 

@@ -222,7 +222,9 @@ class StartRun:
             types = (f"{known} {version_in_reply(version, level)}" for known, version in registered)
             names = ", ".join(types) or "none"
             return Rejected(
-                "UnknownWorkflowType", f"no node has registered {name!r}; registered are: {names}"
+                "UnknownWorkflowType",
+                f"no node has registered {name!r}; {worded('the registered types are', level)}:"
+                f" {names}",
             )
         version = self.version or max(versions)
         if not ownership.is_known(name, version):

@@ -21,6 +21,7 @@ from flowactor.machine.messages.kinds import (
     Wanted,
     id_of_message,
 )
+from flowactor.machine.old_wording import worded
 from flowactor.machine.start_policy import IfTaken
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.definition import definition_of
@@ -159,10 +160,10 @@ def _start_of(
             f"on_parent_close is {policy!r}, it must be 'cancel', 'terminate' or 'abandon'"
         )
     if type(version) is not int or not 0 <= version <= REQUEST_NUMBER_MAX:
-        raise InvalidInput(f"version is {version!r}, it must be a whole number from 1 up")
+        raise InvalidInput(f"version is {version!r}, {worded('but it must be a positive integer')}")
     if isinstance(workflow, Call):
         if args:
-            raise InvalidInput(f"{what}: a fa.call has its arguments already")
+            raise InvalidInput(f"{what}: a fa.call {worded('already has its arguments')}")
         workflow = workflow.in_current_context()
         call = Encoded(workflow.name, workflow.arguments, None)
     elif isinstance(workflow, str):

@@ -47,6 +47,7 @@ from flowactor.machine.call_identities import STABLE_KEYS, key_prefix
 from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import ONLY_FAILURES_COUNT
+from flowactor.machine.old_wording import worded
 from flowactor.workflow.definition import single_step
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import ACTIVE, current
@@ -71,7 +72,8 @@ def _positive(_: Any, attribute: Any, value: Any) -> None:
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
     if not (is_number and 0 <= value < math.inf):
         raise ConfigurationError(
-            f"RetryPolicy.{attribute.name} is {value!r}, it must be a finite number from 0 up"
+            f"RetryPolicy.{attribute.name} is {value!r},"
+            f" {worded('but it must be a finite, non-negative number')}"
         )
 
 
@@ -83,7 +85,8 @@ def _positive_or_infinite(instance: Any, attribute: Any, value: Any) -> None:
 def _whole(_: Any, attribute: Any, value: int) -> None:
     if type(value) is not int or value < 0:
         raise ConfigurationError(
-            f"RetryPolicy.{attribute.name} is {value!r}, it must be a whole number from 0 up"
+            f"RetryPolicy.{attribute.name} is {value!r},"
+            f" {worded('but it must be a non-negative integer')}"
         )
 
 
@@ -200,7 +203,7 @@ def _limit_ns(where: str, name: str, seconds: Span | None) -> int:
 def _slots(where: str, slots: object) -> int:
     if type(slots) is not int or slots < 1:
         raise ConfigurationError(
-            f"{where}: slots is {slots!r}, it must be a whole number from 1 up"
+            f"{where}: slots is {slots!r}, {worded('but it must be a positive integer')}"
         )
     return slots
 

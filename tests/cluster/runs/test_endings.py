@@ -62,7 +62,7 @@ async def test_workflow_timeout(tmp_path, autojump_clock):
         await c.dead(leader)
         for number in c.running:
             seen = c.client(number).get_handle(run.id)
-            with pytest.raises(fa.WorkflowTimedOut, match="within its time-out of 30 s"):
+            with pytest.raises(fa.WorkflowTimedOut, match="within its timeout of 30 s"):
                 await seen.result()
             view = await seen.describe()
             assert view.status is RunStatus.TIMED_OUT

@@ -260,9 +260,11 @@ def test_an_actor_expires_in_a_simulation():
 async def test_errors_name_actor_types(autojump_clock, tmp_path):
     """They have no version."""
     async with cluster(tmp_path, fa.App([Shelf, Desk]), 1) as c:
-        with pytest.raises(fa.UnknownWorkflowType, match=r"registered are: Desk v1, Shelf actor$"):
+        with pytest.raises(
+            fa.UnknownWorkflowType, match=r"the registered types are: Desk v1, Shelf actor$"
+        ):
             await c.client(1).start("Nothing")
-        with pytest.raises(fa.UpdateFailed, match="registered are: Desk v1, Shelf actor"):
+        with pytest.raises(fa.UpdateFailed, match="the registered types are: Desk v1, Shelf actor"):
             await c.client(1).get_actor(Shelf, "a").update(Shelf.lend, 0)
         with pytest.raises(fa.AlreadyExists, match="Shelf actor, running"):
             await c.client(1).start(Desk.run, id="Shelf/a")
