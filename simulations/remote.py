@@ -14,7 +14,7 @@ from attrs import evolve
 import flowactor as fa
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.faults import WORKER_KINDS
-from flowactor.simulation.generate.worker_faults import draw_worker_faults
+from flowactor.simulation.generate.scenarios import draw_worker_faults
 from flowactor.simulation.scenario import Act, Cancel, Depth, Scenario, Start
 from flowactor.simulation.workers.labels import worker_names
 from flowactor.simulation.world import World, current_world

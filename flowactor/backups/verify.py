@@ -5,21 +5,26 @@ some group and is served by at most one.
 """
 
 from collections import Counter
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from typing import Any, Final
 
 from attrs import frozen
 
+from flowactor.backups.cells import cells_with
 from flowactor.backups.manifest import Backup
+from flowactor.backups.parts import read_part
 from flowactor.backups.restore import Progress, restore_backup
 from flowactor.cluster.restoring_copies import copy_name
 from flowactor.cluster.stored_group import StoredGroup, open_log
-from flowactor.errors import MalformedDataError, StorageCorrupt
+from flowactor.codec.sealing import HEAD, Sealer, envelopes_in
+from flowactor.errors import MalformedDataError, StorageCorrupt, UnsealError
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, GroupId, Slot
 from flowactor.machine.migration.slots import ALL_SLOTS, SlotState
 from flowactor.machine.replies import RunStatus
 from flowactor.placement import MANAGEMENT_GROUP
 from flowactor.ports import Disk
+from flowactor.security.keys import KeyRing, Keys
 from flowactor.storage.faults import translated
 from flowactor.stores import Store
 
@@ -127,3 +132,35 @@ def _home_of(backup: Backup, slot: Slot, slots: dict[GroupId, list[SlotState]]) 
 
 def _damaged(backup: Backup, problem: str) -> StorageCorrupt:
     return StorageCorrupt(f"the backup {backup.name} is damaged: {problem}. Use another backup")
+
+
+# -- keys ------------------------------------------------------------------------------------------
+
+
+def check_keys(store: Store, backups: Iterable[Backup], ring: KeyRing) -> None:
+    """Decrypt one value for each key that the backups need. This blocks.
+
+    Raises:
+        UnsealError: a key is missing, or the ring has a different key with its id.
+    """
+    sealer = Sealer(Keys(ring))
+    checked: set[tuple[str, bytes]] = set()
+    for backup in backups:
+        for data in _stored_data(store, backup):
+            for key_id, fingerprint, envelope in envelopes_in(data):
+                if (key_id, fingerprint) in checked:
+                    continue
+                try:
+                    sealer.open(envelope)
+                except UnsealError as error:
+                    raise type(error)(f"in the backup {backup.name}, {error}", key_id) from None
+                checked.add((key_id, fingerprint))
+
+
+def _stored_data(store: Store, backup: Backup) -> Iterator[bytes]:
+    if backup.keys == ():
+        return
+    for copy in backup.groups:
+        for part in copy.entries:  # a part has only whole entries
+            yield read_part(store, backup.name, part)
+        yield from cells_with(HEAD, store, backup.name, copy)

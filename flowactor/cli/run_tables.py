@@ -6,6 +6,7 @@ from textwrap import indent
 from typing import Final
 
 from flowactor.cli.output import Output
+from flowactor.client.views.family import Branch, tree_rows
 from flowactor.client.views.json_shapes import payload, time
 from flowactor.client.views.runs import failed_count, failure_line, sequel
 from flowactor.client.views.values import brief
@@ -201,3 +202,30 @@ def step_row(view: StepView) -> Sequence[object]:
     if view.label:
         state += f" on {view.worker}" if view.worker else f" with the label {view.label}"
     return view.key, view.attempt, state, day_and_time(view.due_ns), why
+
+
+# -- children and messages -------------------------------------------------------------------------
+
+
+def print_family(output: Output, run: RunView, tree: Sequence[Branch]) -> None:
+    """Print what there is."""
+    family = run.family
+    if tree:
+        rows = [_row(lines, branch) for lines, branch in tree_rows(run, tree)]
+        output.table("children", ("id", "type", "status", "on parent close"), rows)
+    if family.awaited:
+        rows = [(each.target, each.message, day_and_time(each.since_ns)) for each in family.awaited]
+        output.table("waits for other runs", ("run", "for", "since"), rows)
+    if family.messages:
+        rows = [
+            (each.target, each.message, day_and_time(each.since_ns)) for each in family.messages
+        ]
+        title = f"undelivered messages: {family.undelivered}, oldest first"
+        output.table(title, ("to", "message", "since"), rows)
+
+
+def _row(lines: str, branch: Branch | None) -> Sequence[object]:
+    if branch is None:
+        return lines, "", "", ""
+    kind = "?" if branch.run is None else branch.run.workflow_type
+    return lines + branch.child.workflow_id, kind, branch.status, branch.child.on_parent_close

@@ -18,10 +18,10 @@ Counting the open runs for each scrape would stop the engine for 10 ms with 100,
 
 import sys
 from collections import Counter as Multiset
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
 from importlib.metadata import version
-from itertools import islice
+from itertools import islice, product
 from pathlib import Path
 from typing import Final
 
@@ -38,12 +38,13 @@ from flowactor.cluster.user_code import UserCode
 from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.concurrency.bridge import Home
 from flowactor.concurrency.gil import GIL_WATCH
-from flowactor.identity import GroupId, NodeId
+from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, GroupId, NodeId
 from flowactor.limits import METRIC_SERIES_MAX, NANOSECONDS
 from flowactor.machine import Machine
 from flowactor.machine.interaction.promises import OPEN_PROMISES
 from flowactor.machine.interaction.updates import PENDING_UPDATES
 from flowactor.machine.queues.counts import queue_sizes
+from flowactor.machine.replies import RunStatus
 from flowactor.metrics.catalog import CATALOG
 from flowactor.metrics.exposition import (
     Counter,
@@ -54,7 +55,6 @@ from flowactor.metrics.exposition import (
 from flowactor.metrics.group_metrics import GroupMetrics, GroupTotals
 from flowactor.metrics.step_metrics import MeasuredSteps, StepTotals
 from flowactor.metrics.system import disk_readings, process_readings
-from flowactor.metrics.zero_series import zero_series
 from flowactor.observability.connection_events import CertificateChanged
 from flowactor.observability.event_log import EVENT_LEVELS
 from flowactor.observability.events import (
@@ -72,6 +72,7 @@ from flowactor.protocol.group_health import GroupHealth
 from flowactor.protocol.worker_views import WorkersView
 from flowactor.steps import StepExecutor
 from flowactor.workflow import StepCall, StepInfo
+from flowactor.workflow.steps.definition import STEP_NAMES
 
 Readings = Mapping[str, Sample]
 """Values by the name of their metric."""
@@ -382,3 +383,55 @@ def _group_readings(replica: Replica) -> Iterator[tuple[str, tuple[str, ...], fl
         for peer, known in status.peers:
             lag = max(0, status.last_index - known.match_index)
             yield "flowactor_log_lag_entries", (name, str(peer)), lag
+
+
+# -- series that start at 0 ------------------------------------------------------------------------
+#
+# The series of counters that are reported as 0 until something is counted.
+#
+# Prometheus computes an increase from two samples. If a series first appears with the value 1, its
+# first event is invisible to ``rate`` and ``increase``, and so to alerts.
+
+_ENDS: Final = tuple(status.value for status in RunStatus if not status.is_open)
+_ATTEMPTS: Final = ("completed", "failed", "timed_out", "cancelled")
+_MESSAGES: Final = (
+    *("start", "signal", "update", "cancel", "terminate", "wait", "reply"),
+    *("queue", "admit", "postpone"),
+)
+
+
+def zero_series(replicas: Iterable[Replica]) -> dict[str, Sample]:
+    """By metric, all series whose labels are known in advance. Every node reports them, because any
+    node may become the one that counts.
+    """
+    groups, schedules = [], set[str]()
+    registered = set(BUILT_IN_TYPES.items())
+    for replica in replicas:
+        groups.append(str(replica.group.group))
+        if isinstance(machine := replica.group.machine, Machine):
+            schedules.update(islice(machine.actors.watch.schedules().values(), METRIC_SERIES_MAX))
+            registered.update(each for node in machine.nodes.values() for each in node.workflows)
+    workflows = sorted({name for name, version in registered if version != ACTOR_VERSION})
+    actors = sorted({name for name, version in registered if version == ACTOR_VERSION})
+    steps = sorted(STEP_NAMES.copy())
+    labels: dict[str, tuple[Iterable[str], ...]] = {
+        "runs_started": (workflows,),
+        "runs_closed": (workflows, _ENDS),
+        "runs_deleted": (("retention", "request"),),
+        "runs_continued": (workflows,),
+        "actor_messages": (actors, ("completed", "failed")),
+        "messages": (_MESSAGES, ("accepted",)),
+        "schedule_times": (sorted(schedules), ("started", "skipped", "missed", "refused")),
+        "updates": (workflows + actors, ("completed", "failed", "refused")),
+        "promises": (("resolved", "rejected"),),
+        "stream_values": (),
+        "step_heartbeats": (),
+        "step_attempts": (steps, _ATTEMPTS),
+        "step_retries": (steps,),
+        "undo_attempts": (steps, _ATTEMPTS),
+        **dict.fromkeys(("proposals", "entries_applied", "elections", "leader_changes"), (groups,)),
+    }
+    return {
+        f"flowactor_{name}_total": dict.fromkeys(islice(product(*values), METRIC_SERIES_MAX), 0)
+        for name, values in labels.items()
+    }

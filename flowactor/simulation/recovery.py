@@ -7,17 +7,30 @@ still finishes.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, Protocol
 
 import trio
 
 from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.codec import records
+from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.api import decode_payload, payload_to_json
-from flowactor.identity import GroupId, NodeId, RunId, SessionId, describe_key
+from flowactor.identity import (
+    SCHEDULE_TYPE,
+    GroupId,
+    NodeId,
+    RunId,
+    SessionId,
+    actor_of,
+    describe_key,
+)
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.events import is_actor_message
 from flowactor.machine.level import level_awaited
+from flowactor.machine.queues.declarations import LAST_RELEASE, Declare
+from flowactor.machine.queues.declared import Declaration
+from flowactor.machine.queues.queued_runs import QUEUED_RUNS
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RunState, RunSummary, StepState
 from flowactor.simulation.checks.checkers import FIRST_GROUP, Checkers
@@ -42,7 +55,6 @@ from flowactor.simulation.checks.runs import RunsChecker
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Signal
 from flowactor.simulation.sealing import ClusterKeys
-from flowactor.simulation.winding_down import WindingDown
 from flowactor.simulation.world import Unfinished, World
 from flowactor.workflow import App, decode_failure
 from flowactor.workflow.keyed.message import object_at_rest
@@ -562,3 +574,41 @@ def _outcome(run: RunSummary, app: App, keys: ClusterKeys) -> Any:
         returns = app.get(run.workflow_type, run.version).run.returns
         return decode_payload(keys.opener.open(run.result or b""), returns, "result")
     return run.status
+
+
+# -- schedules and queues --------------------------------------------------------------------------
+
+RUNS_MIN: Final = 3
+
+
+class WindingDown:
+    """Pauses each schedule after a few runs, and watches the queues become shorter."""
+
+    def __init__(self) -> None:
+        self._paused: Final[set[str]] = set()
+        self._fewest: int | None = None
+
+    def go_on(
+        self, leaders: Sequence[ExecutionGroup], ids: Iterable[str], *, is_late: bool
+    ) -> bool:
+        """``ids`` are the ids of all runs. Returns True after progress that deserves new
+        patience.
+        """
+        names, before = list(ids), len(self._paused)
+        for actor in names:
+            kind, name = actor_of(actor)
+            if kind == SCHEDULE_TYPE and (
+                is_late or sum(each.startswith(f"{name}@") for each in names) >= RUNS_MIN
+            ):
+                self._paused.add(actor)
+        for actor in sorted(self._paused):
+            arguments = payloads.encode_payload([None, LAST_RELEASE], Any, "a pause")
+            pause = (Declaration(actor, LAST_RELEASE, arguments),)
+            for group in leaders:
+                if group.machine.declarations.new_among(pause):
+                    group.propose(records.encode(Declare(pause)))
+        queued = sum(len(group.machine.records.table(QUEUED_RUNS).by_run) for group in leaders)
+        if queued and (self._fewest is None or queued < self._fewest):
+            self._fewest = queued
+            return True
+        return len(self._paused) > before

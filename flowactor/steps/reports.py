@@ -186,11 +186,6 @@ class AttemptReports:
         holder, self._holder = self._holder, ""
         return holder
 
-    @property
-    def has_checkpoints(self) -> bool:
-        """True if ``load_checkpoints`` would return any."""
-        return bool(self.recorded)
-
     def _read(self, answer: _Answer, cursor: int | None) -> None:
         def done(page: CheckpointPage | UnsealError) -> None:
             if isinstance(page, UnsealError):

@@ -1,7 +1,7 @@
 """Replays the open runs of a cluster with new code, before that is deployed."""
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import islice
 from os import PathLike
@@ -10,6 +10,8 @@ from typing import Final
 from attrs import evolve, field, frozen
 
 from flowactor.client import Client
+from flowactor.client.connection.request_sender import expect
+from flowactor.codec import records
 from flowactor.codec.changes.classes import ADVICE, collecting_doubts
 from flowactor.codec.changes.envelope import only_value
 from flowactor.codec.escaping import escaped
@@ -17,13 +19,17 @@ from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import Forbidden, InvalidInput, NotFound, UnknownWorkflowType, UnsealError
 from flowactor.identity import ACTOR_VERSION, SCHEDULE_TYPE, describe_version
+from flowactor.machine.actors.rows import PAST_ALL, REMINDER, StatePage
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.sealed_records import opened
+from flowactor.protocol.calls import ActorRowsPage, ReadActorRows
 from flowactor.protocol.run_views import RunView
 from flowactor.testing.replay import Replayed, Verdict, replay_histories, sealer_of
-from flowactor.testing.stored_actors import check_actor, rows_of
 from flowactor.testing.stored_variables import VariableFindings, check_variables
-from flowactor.workflow import App
+from flowactor.workflow import App, RunInfo
+from flowactor.workflow.keyed.definition import ActorDefinition
+from flowactor.workflow.keyed.message import read_all
+from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.starting.schedules import ScheduleView
 
 _OPEN: Final = tuple(status for status in RunStatus if status.is_open)
@@ -228,3 +234,33 @@ def _unreadable_schedules(
             if only_value(call.arguments) != without_context(call.arguments):  # it is not hidden
                 unreadable[name] = str(error)
     return unreadable
+
+
+# -- keyed actors ----------------------------------------------------------------------------------
+
+
+def check_actor(app: App, run: RunView, rows: Sequence[tuple[bytes, bytes]]) -> Replayed:
+    """Read all attributes, entries and reminders of an actor with the types of ``app``."""
+    definition = app.get(run.workflow_type, run.version)
+    assert isinstance(definition, ActorDefinition)
+    info = RunInfo(run.workflow_id, run.run_id, run.workflow_type, run.version, run.started_ns)
+    whole = StatePage(tuple(rows))
+    try:
+        read_all(definition, info, StateRows(lambda _: whole, whole))
+        for reminder in (records.decode(row) for key, row in rows if key.startswith(REMINDER)):
+            if handler := definition.signals.get(reminder.name):
+                handler.signature.decode(reminder.arguments)
+    except InvalidInput as error:
+        return Replayed("", Verdict.MISMATCH, info, problem=str(error))
+    return Replayed("", Verdict.OK, info)
+
+
+async def rows_of(client: Client, run: RunView) -> Sequence[tuple[bytes, bytes]]:
+    """Read the stored state of an active or idle actor."""
+    rows, start = list[tuple[bytes, bytes]](), b""
+    while start < PAST_ALL:
+        body = ReadActorRows(run.workflow_id, run.run_id, start)
+        page = expect(await client._sender.read(body), ActorRowsPage)  # noqa: SLF001  # no public API
+        rows += page.rows
+        start = page.end
+    return rows

@@ -255,7 +255,7 @@ def test_a_follower_speaks_for_a_leader_that_reports_no_findings(applied, is_sho
 
 async def test_counters_start_at_zero(autojump_clock, tmp_path, monkeypatch):
     """Before anything has happened, each counter has its series, so ``increase`` sees an event."""
-    monkeypatch.setattr("flowactor.metrics.zero_series.STEP_NAMES", {"dispatch_parcel"})
+    monkeypatch.setattr("flowactor.metrics.node_metrics.STEP_NAMES", {"dispatch_parcel"})
     assert "dispatch_parcel" in STEP_NAMES
     schedules = [fa.Schedule("s", fa.call(Job.run), every=3600)]
     async with cluster(tmp_path, app(Shipment, schedules=schedules), 1) as c:

@@ -11,7 +11,7 @@ import pytest
 import flowactor as fa
 from flowactor.codec import records
 from flowactor.limits import NANOSECONDS
-from flowactor.steps.retry_after import with_retry_delay
+from flowactor.steps.outcomes import with_retry_delay
 from flowactor.testing import SimulatedCluster, simulate_test
 from flowactor.workflow import encode_failure
 

@@ -14,10 +14,9 @@ from rich.filesize import decimal
 from flowactor.backups.blob_collection import checked_grace
 from flowactor.backups.blob_search import check_blobs_exist
 from flowactor.backups.catalog import find_backup, list_backups, newest_backups
-from flowactor.backups.key_check import check_keys
 from flowactor.backups.manifest import Backup
 from flowactor.backups.restore import not_empty, restore_backup
-from flowactor.backups.verify import verify_backup
+from flowactor.backups.verify import check_keys, verify_backup
 from flowactor.cli.exit_codes import Exit
 from flowactor.cli.options import (
     DEFAULT_ADDRESS,

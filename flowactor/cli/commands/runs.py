@@ -1,5 +1,6 @@
 """Commands about runs: start, result, show, signal, query, and those that control a run."""
 
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, get_args
 
 import attrs
@@ -9,10 +10,9 @@ from flowactor.cli import run_tables
 from flowactor.cli.commands.bulk import act_on_all, one_or_all
 from flowactor.cli.commands.queues import place_options
 from flowactor.cli.exit_codes import Exit
-from flowactor.cli.family_tables import print_family
-from flowactor.cli.graph_drawing import draw_graph, graph_of
 from flowactor.cli.options import Seconds, arguments, client_command, run_option
 from flowactor.cli.output import Output, to_json
+from flowactor.cli.run_tables import print_family
 from flowactor.client import ActorHandle, Client, WorkflowHandle
 from flowactor.client.calls.results import check_readable
 from flowactor.client.calls.start_policy import IfClosed, IfRunning
@@ -20,7 +20,7 @@ from flowactor.client.family import read_tree
 from flowactor.client.search import parse_span
 from flowactor.client.views import runs as run_views
 from flowactor.client.views.json_shapes import payload
-from flowactor.errors import InvalidInput
+from flowactor.errors import InvalidInput, NotFound
 from flowactor.identity import ACTOR_VERSION, actor_of
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import DeleteRun, RunControl
@@ -346,3 +346,40 @@ def control_command(control: type[RunControl]) -> click.Command:
         made = message_number(made)
     made = one_or_all(reason(made) if takes_reason else made)
     return click.command(name=control.command, help=control.__doc__)(made)
+
+
+# -- the drawing of a graph ------------------------------------------------------------------------
+
+MARKS: Final = {"waiting": " ", "running": ">", "done": "x", "failed": "!", "stopped": "-"}
+"""The sign of each state. An unknown one is shown by its first letter."""
+
+
+async def graph_of(handle: WorkflowHandle[object]) -> list[dict[str, Any]]:
+    """The nodes of a run, from its query ``progress``.
+
+    Raises:
+        NotFound: the run is not one of a graph.
+    """
+    try:
+        nodes: list[dict[str, Any]] = await handle.query_json("progress", "[]")
+    except NotFound as error:
+        if "has no query" not in str(error):
+            raise
+        raise NotFound(f"{handle.id} is not the run of a graph: {error}") from None
+    return nodes
+
+
+def draw_graph(nodes: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+    """The lines of the drawing. Each node is to the right of those whose values it gets."""
+    depths: dict[str, int] = {}
+    for node in nodes:
+        depths[node["name"]] = 1 + max((depths.get(name, -1) for name in node["after"]), default=-1)
+    names = [f"{'  ' * depths[node['name']]}{node['name']}" for node in nodes]
+    sources = [", ".join(node["after"]) for node in nodes]
+    width, wide = max(map(len, names), default=0), max(map(len, sources), default=0)
+    for node, name, source in zip(nodes, names, sources, strict=True):
+        arrow = f"<- {source}" if source else ""
+        mark = MARKS.get(node["state"], node["state"][:1])
+        yield f"[{mark}] {name:{width}}  {arrow:{wide + 3}}  {node['note']}".rstrip()
+    done = sum(node["state"] == "done" for node in nodes)
+    yield f"{done} of {len(nodes)} nodes are done"

@@ -28,7 +28,6 @@ from flowactor.cluster.api.cluster_status import ClusterStatus
 from flowactor.cluster.api.direct import VariableChange, begin_change
 from flowactor.cluster.api.event_feed import EventFeed
 from flowactor.cluster.api.inspector import Inspector
-from flowactor.cluster.api.readers import check_reader
 from flowactor.cluster.api.run_lists import list_everywhere, select_everywhere
 from flowactor.cluster.api.statistics import statistics_everywhere
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
@@ -46,11 +45,20 @@ from flowactor.concurrency import Promise
 from flowactor.errors import (
     DeadlineExceeded,
     FlowactorError,
+    Forbidden,
     NotFound,
     Refused,
     Unavailable,
 )
-from flowactor.identity import GroupId, NodeId, SessionId, slot_of
+from flowactor.identity import (
+    QUEUE_TYPE,
+    SCHEDULE_TYPE,
+    GroupId,
+    NodeId,
+    SessionId,
+    actor_of,
+    slot_of,
+)
 from flowactor.limits import LOOK_SECONDS
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
@@ -66,9 +74,9 @@ from flowactor.observability.connection_events import ignore
 from flowactor.observability.events import Observer
 from flowactor.placement import MANAGEMENT_GROUP, Topology
 from flowactor.placement.operations import AdmitNode, ManagementBody, ManagementRequest
-from flowactor.protocol import requests, validation
+from flowactor.protocol import calls, requests, validation
 from flowactor.protocol.backups import BackupRequest
-from flowactor.protocol.inspection import Inspection
+from flowactor.protocol.inspection import Inspection, ReadLogs
 from flowactor.protocol.peers import Peers
 from flowactor.protocol.requests import Answer, ClusterRequest, Request, name_of
 from flowactor.protocol.run_views import RunView
@@ -433,3 +441,39 @@ class Router:
 
 def _names_only_a_run(body: requests.Body) -> bool:
     return bool(getattr(body, "run_id", "")) and not getattr(body, "workflow_id", "")
+
+
+# -- readers in a cluster with keys ----------------------------------------------------------------
+#
+# The requests that a node with keys refuses to an account that has only the role ``reader``.
+
+_VALUE_READS: Final[dict[type, str]] = {
+    requests.Query: "a query",
+    requests.QueryJson: "a query",
+    requests.ReadVariable: "reading a variable",
+    requests.WatchVariable: "watching a variable",
+    requests.ReadRunVariable: "reading a variable",
+    calls.GetUpdate: "reading the result of an update",
+    calls.ReadAnswers: "reading the results of updates",
+    calls.ReadStream: "reading a stream",
+    calls.ReadActorRows: "reading the state of an actor",
+    ReadLogs: "reading log lines",
+}
+"""The reads whose answers consist of users' values, and how an error names each of them."""
+
+
+def check_reader(body: requests.Body) -> None:
+    """Raise ``Forbidden`` if the request asks for values rather than for a view."""
+    what = _VALUE_READS.get(type(body))
+    if isinstance(body, requests.ExportHistory) and body.opened:
+        what = "a decrypted export"
+    elif isinstance(body, requests.Query) and _describes_queue_or_schedule(body):
+        what = None
+    if what:
+        raise Forbidden(f"{what} needs the role operator, because this cluster encrypts values")
+
+
+def _describes_queue_or_schedule(query: requests.Query) -> bool:
+    """The handler of the query removes the arguments of a schedule."""
+    actor_type, key = actor_of(query.workflow_id)
+    return bool(key) and actor_type in (QUEUE_TYPE, SCHEDULE_TYPE) and query.name == "view"

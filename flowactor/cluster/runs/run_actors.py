@@ -317,10 +317,6 @@ class RunActors:
             if not promise.done:
                 waiters.remove(promise)
 
-    def _workflow_of(self, run_id: RunId) -> str:
-        run = self._group.machine.find("", run_id)
-        return run.workflow_id if run is not None else ""
-
     def _tell(
         self,
         run_id: RunId,

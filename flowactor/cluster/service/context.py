@@ -26,7 +26,6 @@ from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.cluster.service.queries import RunQueries
-from flowactor.cluster.service.queued_starts import wait_until_queued
 from flowactor.cluster.service.revealing import Reveal, reveal_for
 from flowactor.cluster.user_code import UserCode, has_plain_types
 from flowactor.codec.payloads.api import at_level
@@ -47,11 +46,19 @@ from flowactor.identity import (
     describe_types,
     describe_version,
 )
-from flowactor.limits import LARGE_BYTES_MIN
+from flowactor.limits import (
+    LARGE_BYTES_MIN,
+    LOOK_SECONDS,
+    QUEUE_BACKLOG_MAX,
+    RESEND_SECONDS,
+    TICK_SECONDS,
+)
 from flowactor.machine.entries import ClientOperation
 from flowactor.machine.fingerprints import stored_form
 from flowactor.machine.level import CONTEXTS
+from flowactor.machine.messages.operations import Lane
 from flowactor.machine.operations import OpenSession
+from flowactor.machine.queues.queued_runs import QUEUED_RUNS
 from flowactor.machine.replies import (
     Done,
     Ending,
@@ -452,3 +459,35 @@ def explain_timeout(
         f"node {node} knows no leader of group {group.group}, although all members are alive; check"
         " whether their disks are full or their machines overloaded"
     )
+
+
+# -- starts in a queue -----------------------------------------------------------------------------
+
+
+async def wait_until_queued(group: ExecutionGroup, workflow_id: str) -> None:
+    """Wait until the run is in its queue. Otherwise the caller's next start could overtake it on
+    the way to a queue in another group.
+    """
+    run = group.machine.find(workflow_id, "")
+    if run is None:
+        return
+    queued = group.machine.records.table(QUEUED_RUNS).get(run.run_id)
+    if queued is not None:
+        lane, seconds = Lane(workflow_id, run.run_id, queued.actor), 0.002
+        while group.machine.outbox.is_waiting(lane):
+            await trio.sleep(seconds)
+            seconds = min(1.5 * seconds, TICK_SECONDS)
+        await _apply_backpressure(group, queued.actor)
+
+
+async def _apply_backpressure(group: ExecutionGroup, actor_id: str) -> None:
+    """Slow down callers that start runs faster than a queue of this group accepts them. The wait
+    is bounded, because the queue's actor may have no owner.
+    """
+    deadline = trio.current_time() + RESEND_SECONDS
+    while trio.current_time() < deadline:
+        found = group.machine.find(actor_id, "")
+        actor = None if found is None else group.machine.runs.get(found.run_id)
+        if actor is None or len(actor.inbox) <= QUEUE_BACKLOG_MAX:
+            return
+        await trio.sleep(LOOK_SECONDS)

@@ -10,7 +10,7 @@ Half of the runs use a special schedule instead, which keeps any leader from sta
 """
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from itertools import combinations
 from random import Random
 from typing import Any, Final
@@ -20,6 +20,7 @@ from attrs import frozen
 from flowactor.simulation.faults import (
     DOWN,
     KINDS,
+    WORKER_KINDS,
     BitFlip,
     Block,
     ClockDrift,
@@ -41,8 +42,11 @@ from flowactor.simulation.faults import (
     SlowLink,
     SyncError,
     Wipe,
+    WorkerFault,
+    WorkerPartition,
     end_of,
     nodes_of,
+    overlap_on_a_worker,
 )
 from flowactor.simulation.generate.client_load import draw_acts
 from flowactor.simulation.generate.impairments import draw_impairment, draw_wrong_clock
@@ -53,7 +57,6 @@ from flowactor.simulation.generate.leader_churn import (
     draw_traffic,
 )
 from flowactor.simulation.generate.limits import draw_idle_runs, draw_late_code, draw_warm_seconds
-from flowactor.simulation.generate.worker_faults import draw_worker_faults
 from flowactor.simulation.scenario import Act, Invariant, Scenario
 from flowactor.simulation.workers.labels import worker_names
 from flowactor.workflow import App
@@ -541,3 +544,40 @@ def _random(chance: Random, order: list[int]) -> Sides:
         return _isolated(order)
     alone = [(node,) for node in order if not any(node in pair for pair in pairs)]
     return (*pairs, *alone)
+
+
+# -- workers ---------------------------------------------------------------------------------------
+#
+# Random faults of workers. They have their own stream of randomness, so the faults that a seed
+# draws for the nodes do not depend on whether the app has workers.
+
+COUNTS: Final = (0, 1, 1, 2, 3, 6)
+SHORTEST_SECONDS: Final = 0.2
+
+
+def draw_worker_faults(
+    seed: int, workers: Sequence[str], *, nodes: int, kinds: Iterable[str], seconds: float
+) -> tuple[WorkerFault, ...]:
+    """Draw crashes, pauses and partitions of workers, sorted by time.
+
+    Args:
+        seed: source of randomness.
+        workers: the names of the workers.
+        nodes: number of nodes.
+        kinds: permitted kinds of fault. Kinds that cannot strike a worker are ignored.
+        seconds: length of the fault phase, in virtual time.
+    """
+    chance = Random(f"worker faults {seed}")
+    classes = [WORKER_KINDS[kind] for kind in kinds if kind in WORKER_KINDS]
+    faults: list[WorkerFault] = []
+    for _ in range(chance.choice(COUNTS) if workers and classes else 0):
+        cls, worker = chance.choice(classes), chance.choice(workers)
+        at = min(round(chance.uniform(0, seconds), 3), seconds)
+        until = round(at + SHORTEST_SECONDS * math.pow(50, chance.random()), 3)
+        fault = cls(worker, at, until if until < seconds else None)
+        if isinstance(fault, WorkerPartition) and nodes > 1 and chance.random() < 0.5:
+            some = chance.sample(range(1, nodes + 1), chance.randint(1, nodes - 1))
+            fault = WorkerPartition(worker, at, fault.until, tuple(sorted(some)))
+        if not any(overlap_on_a_worker(fault, other) for other in faults):
+            faults.append(fault)
+    return tuple(sorted(faults, key=lambda fault: fault.at))

@@ -1,20 +1,25 @@
 """The page of a run, and the actions on it."""
 
+from collections.abc import Iterator
 from typing import Any, Final
 
+from attrs import evolve
 from starlette.responses import Response
 
 from flowactor.client import WorkflowHandle
 from flowactor.errors import NotFound, PromiseRejected
+from flowactor.machine.failures import Failure
+from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import DeleteRun
-from flowactor.protocol.requests import EventView
+from flowactor.protocol.requests import Ended, EventView
 from flowactor.protocol.run_views import RunView
 from flowactor.security import Role
-from flowactor.web.actions import ACTIONS, FORK, SIGNAL, UPDATE, action_named
-from flowactor.web.fork_wording import fork_action
+from flowactor.web.actions import ACTIONS, FORK, SIGNAL, UPDATE, Action, Field, action_named
+from flowactor.web.history_rows import HistoryRows, Row
 from flowactor.web.pages.calls import handlers_of, kinds_of
 from flowactor.web.panels import PANELS, read_run_page, types_of
 from flowactor.web.visit import Visit
+from flowactor.workflow import members_of, message_of
 
 _EVENTS_MAX: Final = 200
 """Events in one page."""
@@ -110,3 +115,51 @@ async def answer_promise(visit: Visit) -> Response:
     else:
         changed = await visit.client.resolve_json(token, text or "null")
     return visit.redirect("/run", id=visit.asked("id"), did=f"promise:{'1' if changed else ''}")
+
+
+# -- the button that forks -------------------------------------------------------------------------
+
+_KEEPS = "A new run (a fork) keeps the results of the earlier steps, and"
+
+
+def fork_action(ended: Ended, history: HistoryRows) -> Action:
+    """The action ``FORK`` with the wording for this run."""
+    if ended.status is RunStatus.COMPLETED:
+        return evolve(
+            FORK,
+            title="Run again from a step",
+            help=f"{_KEEPS} repeats everything from the step that you name.",
+            fields=(Field("before", "Step", "its name in the timeline", is_required=True),),
+        )
+    sagas = [row for row in history.rows if row.kind == "saga"]
+    if ended.status is RunStatus.CANCELLED:
+        title, does = (
+            "Continue from before the cancellation",
+            "continues as if it had not been cancelled",
+        )
+    elif ended.status is not RunStatus.FAILED:
+        title, does, sagas = "Continue where it stopped", "repeats the unfinished ones", []
+    elif (cause := _cause(ended.failure, history)) is None:
+        title, does = "Retry from the failure", "continues from just before the error"
+    elif any(saga.start_ns >= cause.end_ns for saga in sagas):
+        title, does = "Retry from the first compensated step", "repeats what the saga has undone"
+        sagas = []
+    else:
+        title, does = f"Retry from the failed {cause.kind}", f"tries {cause.title} again"
+        sagas = []
+    note = " If a saga has compensated because of this, its steps run again too." * bool(sagas)
+    return evolve(FORK, title=title, help=f"{_KEEPS} {does}.{note}")
+
+
+def _cause(failure: Failure | None, history: HistoryRows) -> Row | None:
+    """The step or child whose error has failed the run. None if the code raised its own error."""
+    errors = tuple(_errors_in(failure))
+    rows = (row for row in reversed(history.rows) if row.kind in ("step", "child"))
+    return next((r for r in rows if r.outcome == "failed" and r.error.endswith(errors)), None)
+
+
+def _errors_in(failure: Failure | None) -> Iterator[str]:
+    if failure is not None:
+        yield f"{failure.error_type.rpartition('.')[2]}: {message_of(failure)}"
+        for inner in (failure.cause, *members_of(failure)):
+            yield from _errors_in(inner)

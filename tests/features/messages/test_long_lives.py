@@ -4,8 +4,8 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cli.family_tables import print_family
 from flowactor.cli.output import Output
+from flowactor.cli.run_tables import print_family
 from flowactor.workflow.engine import scheduler
 from tests.features.messages.family import Broken, Claims, Listens, Square
 

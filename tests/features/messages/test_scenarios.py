@@ -7,8 +7,8 @@ import trio
 
 import flowactor as fa
 from flowactor.cli.cluster_tables import print_cluster
-from flowactor.cli.family_tables import print_family
 from flowactor.cli.output import Output
+from flowactor.cli.run_tables import print_family
 from flowactor.concurrency import Promise
 from flowactor.identity import slot_of
 from flowactor.limits import LEVEL
