@@ -203,6 +203,9 @@ class OperationRefused:
     """An internal operation changed nothing. ``run_id`` is empty if it did not concern a single
     run. ``stale`` is True if the state had changed since the decision, and False if the operation
     was never possible.
+
+    Nodes do not log this notice, because repeated and outdated proposals are normal. To see it, use
+    a ``cluster.group.probe.Probe``, or the ``notices`` that ``group.apply`` returns in the tests.
     """
 
     run_id: str

@@ -2,6 +2,9 @@
 
 A ``Rejected`` reply is part of the replicated state, and workflow code can record the message of an
 error that it has caught. So a phrase in such a message may change only at a level.
+
+The reason from ``level.awaits_level`` never changes: it is written for nodes below a level to
+parse.
 """
 
 from typing import Final

@@ -2,6 +2,12 @@
 
 Workflow code never sees them, and only checkpoints are part of the history. Otherwise every replay
 would read data that it has no use for.
+
+A report is refused unless its step is running, its epoch and attempt are the current ones, and its
+number follows that of the attempt's last report (``StepProgress.is_next``). Refusals are normal:
+the owner proposes a report again until it is applied, and a deposed owner does not know yet that it
+has lost the run. So nothing is logged, and only the notice ``OperationRefused`` records it. The
+body notices when its attempt is cancelled.
 """
 
 from itertools import groupby
