@@ -214,7 +214,7 @@ class FrameReader:
                 PROTOCOL_ERROR, "a frame uses extensions, and none were agreed on"
             )
         if (second >= MASKED) is not self._masked:
-            wrong = "masks not" if self._masked else "masks"
+            wrong = "does not mask" if self._masked else "masks"
             raise ProtocolViolation(PROTOCOL_ERROR, f"the other side {wrong} its frames")
         if opcode >= CLOSE:
             if opcode > PONG:

@@ -42,7 +42,7 @@ async def test_voter_without_its_data_is_refused(tmp_path, autojump_clock):
         with pytest.raises(Unavailable):
             await c.client(behind).variable("money", int).read()
         assert c.leader() == 0, "two voters, one of them without its data, elect no leader"
-        assert any("another data directory" in event.reason for event in c.seen(LinkDown))
+        assert any("different data directory" in event.reason for event in c.seen(LinkDown))
         await c.start(stays)
         assert await c.client(behind).variable("money", int).get() == 2
 

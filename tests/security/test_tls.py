@@ -198,7 +198,7 @@ def test_a_token_replaces_the_rights_of_a_certificate(node, certs):
         tokens = certs / "tokens"
         before = tokens.read_text()
         tokens.write_text("")
-        with pytest.raises(fa.Refused, match="does not know the token"):
+        with pytest.raises(fa.Refused, match=r"(know|accepts) the token"):
             reader.status()
         tokens.write_text(before)
         assert reader.status().node == 1

@@ -66,7 +66,7 @@ def wire_world(request):
     [
         (b"\x82\xff" + (2**32 - 1).to_bytes(8), 1009, b"4294967295 bytes, the limit is"),
         (b"\x82\xff" + bytes([0x7F] * 8) + bytes(100_000), 1009, b"the limit is"),
-        (b"\x00garbage that is no frame", 1002, b"masks not its frames"),
+        (b"\x00garbage that is no frame", 1002, b"does not mask its frames"),
         (b"\x81\x85\x00\x00\x00\x00hello", 1003, b"only binary"),
         (b"\xff" * 1000, 1002, b"extensions"),
     ],

@@ -93,7 +93,7 @@ def test_noise_is_a_violation_or_waits_for_more(noise, masked) -> None:
         (b"\x82\xfe" + (1001).to_bytes(2), 1009, "1001 bytes, the limit is 1000"),
         (b"\x02\xfe" + (1000).to_bytes(2) + bytes(1004) + b"\x00\x81", 1009, "1001 bytes"),
         (b"\x81\x85", 1003, "only binary"),
-        (b"\x82\x05", 1002, "masks not its frames"),
+        (b"\x82\x05", 1002, "does not mask its frames"),
         (b"\xc2\x85", 1002, "extensions"),
         (b"\x83\x80", 1002, "unknown kind 3"),
         (b"\x8b\x80", 1002, "unknown kind 11"),

@@ -111,7 +111,7 @@ class Judge:
         self._previous, self._has_learned = state, True
 
     def symptoms(self, trial: Trial) -> list[Symptom]:
-        """What is wrong after a fault, the most direct damage first. Call this once for each trial,
+        """The symptoms that a fault has left, the most direct damage first. Call this once for each trial,
         in order.
         """
         found = [*self._messages(trial), *self._growth(trial), *self.differences(trial)]

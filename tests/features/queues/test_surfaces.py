@@ -73,10 +73,10 @@ def test_wrong_durations_and_callbacks_change_nothing(node):
     client.queues.pause("q")
     run = client.start(Echo.run, "late", queue="q")
     for mistake, text in (
-        (lambda: client.start(Echo.run, "a", delay=now), "is no duration"),
-        (lambda: client.start(Echo.run, "a", timeout="5"), "is no duration"),
+        (lambda: client.start(Echo.run, "a", delay=now), "is not a valid duration"),
+        (lambda: client.start(Echo.run, "a", timeout="5"), "is not a valid duration"),
         (lambda: client.debounce(Echo.run, "a", id="x", quiet="5"), "'5'"),
-        (lambda: run.result(timeout="5"), "is no duration"),
+        (lambda: run.result(timeout="5"), "is not a valid duration"),
         (lambda: client.select().pause(progress=True), "must be a function"),
     ):
         with pytest.raises(fa.InvalidInput, match=text):

@@ -28,7 +28,7 @@ _KNOWN: Final[WeakSet[socket.socket]] = WeakSet()
 _CLIENTS: Final[WeakSet[socket.socket]] = WeakSet()
 """The sockets that have connected. A mock server's sockets are not among them."""
 _ACCOUNTED_FOR: Final = ("flowactor", "trio_websocket", "aiohttp", "asyncpg", "redis", "_pytest")
-"""What these packages send in the background is not an effect of a step."""
+"""The background traffic of these packages is not an effect of a step."""
 
 
 def _audit(event: str, args: tuple[Any, ...]) -> None:
