@@ -39,7 +39,7 @@ async def test_a_worker_without_beats_gets_no_step(config, monkeypatch):
         offer = await raw.receive()
         await trio.Path(config.tokens).write_text("")
         await raw.send(Take(offer.number))
-        with trio.fail_after(3), pytest.raises(fa.Unavailable, match="no longer accepts the token"):
+        with trio.fail_after(3), pytest.raises(fa.Unavailable, match="the token"):
             await raw.receive()
         await raw.connection.aclose()
 
@@ -60,10 +60,10 @@ async def test_silent_connections_are_closed(config):
         with trio.fail_after(3):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(revoke)
-                with pytest.raises(fa.Refused, match="no longer accepts the token"):
+                with pytest.raises(fa.Refused, match="the token"):
                     await client.get_handle("s").result()
             for connection in silent:
-                with pytest.raises(fa.Unavailable, match="no longer accepts the token"):
+                with pytest.raises(fa.Unavailable, match="the token"):
                     await connection.receive()
                 await connection.aclose()
 

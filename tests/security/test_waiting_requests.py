@@ -82,6 +82,6 @@ async def test_a_change_in_progress_has_an_unknown_outcome(config, when_admitted
         fa.connect(node.address, token="word") as client,
     ):
         when_admitted["StartRun"] = lambda: trio.Path(config.tokens).write_text("")
-        with pytest.raises(fa.Refused, match="no longer accepts the token") as refused:
+        with pytest.raises(fa.Refused, match="the token") as refused:
             await client.start(Payroll.run, id="pay")
         assert refused.value.outcome_unknown

@@ -111,8 +111,8 @@ class Judge:
         self._previous, self._has_learned = state, True
 
     def symptoms(self, trial: Trial) -> list[Symptom]:
-        """The symptoms that a fault has left, the most direct damage first. Call this once for each trial,
-        in order.
+        """The symptoms that a fault has left, the most direct damage first. Call this once for each
+        trial, in order.
         """
         found = [*self._messages(trial), *self._growth(trial), *self.differences(trial)]
         self._previous = trial.state
