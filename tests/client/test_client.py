@@ -143,7 +143,7 @@ async def test_wrong_arguments_fail_at_the_call(make_client, args, path):
 async def test_an_invalid_time_out_is_rejected(make_client, timeout):
     """An invalid time-out is rejected before anything is sent."""
     client, _ = make_client(STARTED)
-    with pytest.raises(fa.InvalidInput, match="time-out"):
+    with pytest.raises(fa.InvalidInput, match="timeout"):
         await client.start(ProcessOrder.run, ORDER, timeout=timeout)
 
 
@@ -269,7 +269,7 @@ async def test_list_names_its_filters(make_client):
     bodies = [attrs.astuple(r.body) for r in channel.requests]
     assert bodies == [("", "", 0, 100, False), ("failed", "ProcessOrder", 1, 2, False)]
     with pytest.raises(
-        fa.InvalidInput, match=r"'failed', it must be one of .*fa\.RunStatus\.FAILED"
+        fa.InvalidInput, match=r"'failed', but it must be one of .*fa\.RunStatus\.FAILED"
     ):
         await client.list(status="failed")
 
