@@ -1,6 +1,8 @@
 """A cluster of a release is upgraded node by node while it takes orders."""
 
 import signal
+import sqlite3
+from contextlib import closing
 
 import pytest
 
@@ -34,28 +36,50 @@ async def test_queues_actors_children_and_forks_survive(
     tmp_path, starter, release, both, leader_first
 ):
     """Clients of both versions keep working, replicas agree, and no order is lost or doubled."""
-    old, new = both
     with upgrade_of(tmp_path, starter, both) as upgrade:
-        cluster = upgrade.cluster
-        upgrade.start(old)
-        async with cluster.client() as client:
-            second = await client.cluster.create(cluster.nodes)
-        await upgrade.move(range(0, SLOTS, 2), second)
-        leader = await cluster.leader()
-        order = sorted(cluster.nodes, key=lambda number: (number == leader) != leader_first)
-        for number, how in zip(order, (signal.SIGKILL, signal.SIGTERM) * 2, strict=False):
-            await upgrade.restart(number, new, how, missing=MISSED_ENTRIES)
-            await upgrade.lead(number if leader_first else order[-1])
-        await upgrade.work_at(LEVEL, new)
-        upgrade.finish()
+        facts = await upgrade_node_by_node(upgrade, release, both, leader_first)
+        async with upgrade.cluster.client() as client:
+            await account(upgrade.cluster, client, facts)
+        assert upgrade.digests().differing() == []
 
-        await cluster.settle()
-        facts = [fact.split() for said in upgrade.facts().values() for fact in said]
-        async with cluster.client() as client:
-            await account(cluster, client, facts)
-        digests = upgrade.digests()
-        assert digests.differing() == []
-        assert digests.compared(RELEASED_LEVELS[release], old.name, new.name) > 20
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("leader_first", [False, True])
+async def test_the_outbox_blobs_workers_and_checkpoints_survive(tmp_path, starter, leader_first):
+    """Each committed start runs once, on workers of both versions, and keeps its checkpoint."""
+    pytest.importorskip("sqlalchemy")
+    with (
+        versions(tmp_path / "released", "eeb5ec55", load="tests.processes.shipments") as both,
+        upgrade_of(tmp_path, starter, both) as upgrade,
+    ):
+        facts = await upgrade_node_by_node(upgrade, "eeb5ec55", both, leader_first)
+        shipments = sorted(shipment for _, shipment in facts)
+        async with upgrade.cluster.client() as client:
+            labels = {await client.get_handle(each).result(PATIENCE_SECONDS) for each in shipments}
+            assert sorted(await client.get_actor("Depot", "main").query("content")) == shipments
+        assert labels == {*(tmp_path / "numbers").read_text().splitlines()}
+        with closing(sqlite3.connect(tmp_path / "shop.db")) as shop:
+            assert sorted(each for (each,) in shop.execute("SELECT * FROM charges")) == shipments
+        assert upgrade.digests().differing() == []
+
+
+async def upgrade_node_by_node(upgrade, release, both, leader_first):
+    """Upgrade a cluster with two groups. Return the facts that its clients have noted."""
+    (old, new), cluster = both, upgrade.cluster
+    upgrade.start(old)
+    async with cluster.client() as client:
+        second = await client.cluster.create(cluster.nodes)
+    await upgrade.move(range(0, SLOTS, 2), second)
+    leader = await cluster.leader()
+    order = sorted(cluster.nodes, key=lambda number: (number == leader) != leader_first)
+    for number, how in zip(order, (signal.SIGKILL, signal.SIGTERM) * 2, strict=False):
+        await upgrade.restart(number, new, how, missing=MISSED_ENTRIES)
+        await upgrade.lead(number if leader_first else order[-1])
+    await upgrade.work_at(LEVEL, new)
+    upgrade.finish()
+    await cluster.settle()
+    assert upgrade.digests().compared(RELEASED_LEVELS[release], old.name, new.name) > 20
+    return [fact.split() for said in upgrade.facts().values() for fact in said]
 
 
 async def account(cluster, client, facts):

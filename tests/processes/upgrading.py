@@ -14,7 +14,7 @@ from flowactor.codec.payloads.api import payload_to_json
 from tests.processes.cluster import ASK_SECONDS, Cluster, assert_recorded_once
 from tests.processes.errands import COUNTER
 from tests.processes.nodes import NodeProcess, Starter
-from tests.processes.outside import moment
+from tests.processes.outside import FOLDER, moment
 from tests.processes.versions import Version
 
 PATIENCE_SECONDS = 60.0
@@ -206,6 +206,7 @@ def upgrade_of(folder: Path, starter: Starter, both: Sequence[Version]) -> Itera
         version.name: NodeProcess(
             ["--connect", everybody, "--name", version.name],
             folder / f"client-{version.name}.log",
+            environment={FOLDER: str(folder)},
             starter=version.client,
         )
         for version in both
