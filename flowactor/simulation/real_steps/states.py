@@ -9,6 +9,7 @@ import dataclasses
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from datetime import datetime
 from decimal import Decimal
 from enum import Enum
@@ -53,8 +54,9 @@ Ignored = frozenset[tuple[str, str]]
 
 
 class _Reader:
-    def __init__(self, now_seconds: float) -> None:
+    def __init__(self, now_seconds: float, *, keeps_days: bool) -> None:
         self._now_seconds: Final = now_seconds
+        self._keeps_days: Final = keeps_days
 
     def entries(self, name: str, value: Any, depth: int = 0) -> Iterator[tuple[str, Any]]:
         fields = _fields_of(value, depth)
@@ -83,12 +85,22 @@ class _Reader:
 
     def _cell(self, value: Any) -> _Cell:
         is_number = isinstance(value, int | float | Decimal)
-        if isinstance(value, datetime) or (is_number and self._is_recent(value)):
+        if isinstance(value, datetime):
+            return _Cell(self._time(value.isoformat()))
+        if is_number and self._is_recent(value):
             return _Cell("<time>")
         shown = bytes(value) if isinstance(value, memoryview) else value
-        text = _TIME.sub("<time>", repr(shown))
+        text = _TIME.sub(lambda x: self._time(x[0]), repr(shown))
         text = _UNIX_TIME.sub(lambda x: "<time>" if self._is_recent(float(x[0])) else x[0], text)
         return _Cell(text, is_number)
+
+    def _time(self, text: str) -> str:
+        """Days are rounded at an odd time, so that no usual period or time zone is on the edge."""
+        with suppress(ValueError, OverflowError):
+            seconds = datetime.fromisoformat(text).timestamp() - self._now_seconds
+            if self._keeps_days and (days := int(seconds / 86_400 + 0.47)) > 0:
+                return f"<time in {days} days>"
+        return "<time>"
 
     def _is_recent(self, number: float | Decimal) -> bool:
         """In seconds, milliseconds, microseconds or nanoseconds."""
@@ -96,15 +108,18 @@ class _Reader:
         return any(now - RECENT_SECONDS < float(number) / unit < now + 60 for unit in units)
 
 
-def read_state(name: str, value: object, now_seconds: float) -> State:
+def read_state(name: str, value: object, now_seconds: float, *, keeps_days: bool = False) -> State:
     """Copy what the state function ``name`` has returned, at this Unix time.
+
+    With ``keeps_days``, future times must agree to the day, so that a subscription that is extended
+    twice is noticed. Simulations cannot use that, because their faults move the clocks.
 
     Raises:
         ConfigurationError: the value cannot be compared.
     """
     if value is None:
         raise ConfigurationError("it returned None: return the rows or values to compare")
-    return dict(_Reader(now_seconds).entries(name, value))
+    return dict(_Reader(now_seconds, keeps_days=keeps_days).entries(name, value))
 
 
 def _is_collection(value: object) -> bool:

@@ -19,6 +19,8 @@ from flowactor.testing.crashes.trial import Point, Trial
 
 POINTS_PER_LINE: Final = 4
 """Of a loop, only the first iterations and the last one are tested."""
+CONFIRMATIONS: Final = 3
+"""How often a crash is repeated if it has only changed a value."""
 WAIT_SECONDS: Final = 15
 WAIT_FACTOR: Final = 5
 """A repetition may take ``WAIT_SECONDS`` plus this many times as long as the test itself."""
@@ -200,7 +202,7 @@ class CrashTest:
         # Steps without effects rarely go wrong, so they are first crashed all in one trial.
         ends = [x for x in points if x.kind == "end" and not first.points[x].is_at_most_once]
         points = [x for x in points if x not in ends]
-        if has_learned := bool(points):
+        if has_learned := bool(points or first.touched):
             judge.learn(self._repeat(item, Trial(clean=first), seconds))
         if ends:
             trial = self._repeat(item, Trial(ends, first), seconds)
@@ -225,12 +227,30 @@ class CrashTest:
             result.steps.add(step)
             if (step, line) in reported or _subjects(step, symptoms) <= reported:
                 continue
-            if all(each.is_doubtful for each in symptoms):  # a clock may have moved on meanwhile
-                judge.learn(self._repeat(item, Trial(clean=first), seconds))
-                symptoms = judge.differences(trial)
+            if all(each.is_doubtful for each in symptoms):
+                symptoms = self._confirmed(item, first, trial, judge, seconds)
             if symptoms:
                 result.faults.append(self._report(item, trial, names[point], symptoms))
                 reported |= {*_subjects(step, symptoms), (step, "test"), (step, line)}
+
+    def _confirmed(
+        self, item: pytest.Item, first: Trial, trial: Trial, judge: verdicts.Judge, seconds: float
+    ) -> list[verdicts.Symptom]:
+        """A value may also differ because of a clock or a race. It is a symptom only if it is
+        steady without the fault, and differs each time with it.
+        """
+        for _ in range(CONFIRMATIONS):
+            judge.learn(self._repeat(item, Trial(clean=first), seconds))
+            if not judge.differences(trial):
+                return []
+            again = self._repeat(item, Trial(trial.struck, first), seconds)
+            if not judge.symptoms(again) and again.struck:
+                judge.notes.append(
+                    f"{judge.differences(trial)[0].subject} differed after a crash, but not when"
+                    " that crash was repeated"
+                )
+                return []
+        return judge.differences(trial)
 
     def _report(
         self, item: pytest.Item, trial: Trial, name: str, symptoms: list[verdicts.Symptom]

@@ -211,12 +211,13 @@ class Trial:
             self.sent.append(Sent(effect, attempt.step, line))
             self.touched.add((attempt.step, effect.what))
         if effect.store is not None:
+            self._stores[effect.store.identity] = effect.store
             self.watch(attempt, effect.store)
         return self._passes(attempt, "effect", effect.what, line)
 
     def watch(self, attempt: Attempt, store: Store) -> None:
-        """See ``Recorder``."""
-        self._stores[store.identity] = store
+        """See ``Recorder``. The store of an effect has priority: it may see uncommitted rows."""
+        self._stores.setdefault(store.identity, store)
         self._writers.setdefault(store.identity, set()).add(attempt.step)
 
     def before_write(self, attempt: Attempt, what: str, line: str) -> None:
@@ -261,7 +262,7 @@ class Trial:
                 self.note(f"a store could not be read, so it was not compared: {error!r:.200}")
         now_seconds = SystemClock().now_ns() / 1e9
         for name, rows in tables.items():
-            self.state |= read_state(name, rows, now_seconds)
+            self.state |= read_state(name, rows, now_seconds, keeps_days=True)
         for what in {each.effect.what for each in self.sent}:
             rows = [x.effect.content for x in self.sent if x.effect.what == what]
             with suppress(ConfigurationError):  # it is nested too deeply

@@ -7,6 +7,8 @@ import pytest
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
 
+ONLY_ONCE = "differed after a crash, but not when that crash was repeated"
+
 
 def check(result, others=()):
     """Exactly the tests with a bug fail, with a verdict. Returns the notes of the summary."""
@@ -80,6 +82,7 @@ def test_files_and_limits(crash_test):
     notes = check(result, ["test_host[remote]", "test_unrepeatable"])
     assert [re.sub(r"^test_files.py:\d+: step (`\w+` \w+ \w+).*", r"\1", x) for x in notes] == [
         "broker writes to a socket in a thread or task of its own, which belongs to no step",
+        f"test_files.py::test_race: the file winner {ONLY_ONCE}",
         "`append` runs sh",
         "`speak` writes to",
         "`in_pool` runs another",

@@ -167,7 +167,8 @@ def _is_write(sql: str, connection: Connection) -> bool:
 
 def _write(attempt: Attempt, work: _Transaction, sql: str) -> bool:
     """Return True if the statement takes effect at once."""
-    found, connection = _TABLE.search(sql), work.connection
+    nested = _NESTED_WRITE.search(sql) if sql[:4].lower() == "with" else None
+    found, connection = _TABLE.search(sql, nested.start() if nested else 0), work.connection
     table = found[1] if found else ""
     is_shared = id(connection.raw) in IN_TEST_CASE
     if work.tables or is_shared:  # a second attempt would wait for locks, or share this connection

@@ -110,6 +110,8 @@ async def debit(driver: str, url: str, bug: bool) -> None:
     await transaction("insert into accounts (cents) select 0 where false")
     for statements in [[DEBIT], [note]] if bug else [[DEBIT, note]]:
         await transaction(*statements)
+    if "savepoints" in driver:  # this connection cannot see the rows that must be compared
+        with_dbapi(psycopg.connect(url), ["select 1"])
 
 
 @fa.step
@@ -191,6 +193,13 @@ def test_a_write_after_with(client, file, bug):
     """SQLite has more verbs than PostgreSQL, and does not open a transaction for these."""
     key = "null" if bug else "1"
     statement = f"with a as (select {key}) insert or ignore into done (key) select * from a"
+    client.execute(execute.run, file, [statement])
+
+
+def test_a_future_time(client, file, bug):
+    """The bug extends a subscription twice."""
+    start = "coalesce(nullif(cents, 100), 'now')" if bug else "'now'"
+    statement = f"update accounts set cents = datetime({start}, '+30 days')"
     client.execute(execute.run, file, [statement])
 
 

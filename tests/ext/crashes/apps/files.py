@@ -21,7 +21,7 @@ from flowactor.testing import Effect, observe
 
 PUBLISHED = []
 SHARED = {}
-EXECUTIONS = itertools.count()
+EXECUTIONS, RACES = itertools.count(), itertools.count()
 
 
 class Broker:
@@ -98,6 +98,11 @@ def stamp() -> None:
 
 
 @fa.step
+def race() -> None:
+    Path("winner").write_text("ann" if next(RACES) != 3 else "bob")
+
+
+@fa.step
 def in_pool() -> None:
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
         pool.submit(os.getpid).result()
@@ -128,7 +133,7 @@ def hand_over() -> None:
 
 WORKFLOWS = [
     *(export, clean_up, append, publish, speak, elsewhere, report, store, stamp, in_pool),
-    *(publish_folder, use_open_file, hand_over),
+    *(publish_folder, use_open_file, hand_over, race),
 ]
 
 
@@ -173,6 +178,11 @@ def test_second_file(client, bug, name):
 def test_slow_clock(client):
     """A value is the same in two executions, and then changes without any crash."""
     client.execute(stamp.run)
+
+
+def test_race(client):
+    """It passes with a note. A value differs only once, which happens to be after a crash."""
+    client.execute(race.run)
 
 
 def test_half_written_file(client, bug):
