@@ -1,12 +1,36 @@
 """Tells stack frames of the user's code apart from frames of flowactor, libraries and Python."""
 
+import gc
+import sys
+import threading
 from collections.abc import Iterable
 from sys import stdlib_module_names
 from types import FrameType
 from typing import Final
 
+from flowactor._support.fork_safety import FORKS
+
 _PROGRAM: Final[set[str]] = set()
 """The installed top-level packages that contain the workflows of an app."""
+_LOCKS: Final[dict[int, threading.Lock]] = {}
+"""A forked child needs its own lock, because another thread may have held the parent's."""
+
+
+def current_frames() -> dict[int, FrameType]:
+    """The innermost frame of each thread, by the thread's id.
+
+    Python 3.11 may collect garbage inside ``sys._current_frames``, while it holds the lock of its
+    list of threads. If a finalizer then releases the GIL, the next thread that needs that lock
+    freezes the whole process. So the collector is disabled during the call.
+    """
+    with _LOCKS.setdefault(FORKS.depth, threading.Lock()):
+        was_enabled = gc.isenabled()
+        gc.disable()
+        try:
+            return sys._current_frames()  # noqa: SLF001  # there is no other way
+        finally:
+            if was_enabled:
+                gc.enable()
 
 
 def add_to_program(packages: Iterable[str]) -> None:

@@ -5,7 +5,6 @@ bodies run. It reads the running task of the loop and changes nothing.
 """
 
 import asyncio
-import sys
 from _queue import Empty, SimpleQueue  # gevent replaces the class in ``queue``
 from collections.abc import Callable
 from threading import Thread, get_ident
@@ -18,7 +17,7 @@ from attrs import define
 # must not start.
 from trio._core._run import GLOBAL_RUN_CONTEXT
 
-from flowactor._support.stack_frames import user_line
+from flowactor._support.stack_frames import current_frames, user_line
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.concurrency.gil import Enrolled
 from flowactor.limits import BLOCKED_REPORT_SECONDS, NANOSECONDS, WATCH_SECONDS
@@ -179,7 +178,7 @@ class BlockWatch:
                 self._tell(block, seconds)  # it may never end
         if turn is not None and loop.block is None:
             info = loop.info(turn)
-            frame = sys._current_frames().get(loop.thread)  # noqa: SLF001  # there is no other way
+            frame = current_frames().get(loop.thread)
             if info is not None and frame is not None:
                 loop.block = _Block(turn, now_ns, info, user_line(frame))
 

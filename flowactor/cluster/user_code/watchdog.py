@@ -8,7 +8,6 @@ are interrupted at once, and tried again when there is room.
 """
 
 import ctypes
-import sys
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -18,7 +17,7 @@ from typing import Any, Final, Protocol
 import trio
 from attrs import define, frozen
 
-from flowactor._support.stack_frames import user_line
+from flowactor._support.stack_frames import current_frames, user_line
 from flowactor.cluster.user_code.system_clock import cpu_ns_of
 from flowactor.identity import RunId
 from flowactor.limits import (
@@ -321,7 +320,7 @@ class CodeWatch:
 
 def _place_of(thread: Watched) -> str | None:
     """File and line of the user's code in a thread, or None if the thread has ended."""
-    frame = sys._current_frames().get(thread.thread.ident or 0)  # noqa: SLF001  # there is no other way
+    frame = current_frames().get(thread.thread.ident or 0)
     return None if frame is None else user_line(frame)
 
 

@@ -38,7 +38,7 @@ from typing import Final, NamedTuple, Self
 
 from attrs import define
 
-from flowactor._support.stack_frames import user_line
+from flowactor._support.stack_frames import current_frames, user_line
 from flowactor.concurrency.gil.starvation import Starvation, starved_seconds
 from flowactor.concurrency.gil.system import LineHook, monotonic, process_time, sleep, usage
 from flowactor.limits import (
@@ -282,7 +282,7 @@ class _GilWatch:
         return seconds > 0
 
     def _trace_busy_threads(self, now: float, *, exempts: bool) -> None:
-        frames = sys._current_frames()  # noqa: SLF001  # there is no other way
+        frames = current_frames()
         # With this frame in it, the dict would be a cycle that keeps the locals of all threads.
         del frames[get_ident()]
         for thread in self._busy_threads():

@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 import trio
 from attrs import define, evolve, field
 
+from flowactor._support.stack_frames import current_frames
 from flowactor.concurrency.bridge.event_loops import current_loop
 from flowactor.errors import ConfigurationError, WorkflowMisuse
 from flowactor.identity import RunId
@@ -259,7 +260,7 @@ class RealBody:
         self._is_locked = not outside.wait(self._has_stopped, seconds, go)
         if self._is_locked and not may_be_locked:
             self._is_killed = True
-            frame = sys._current_frames().get(self._thread)  # noqa: SLF001  # documented
+            frame = current_frames().get(self._thread)
             where = f" It is at {place_of(frame)}." if frame and loop is None else ""
             outside.fail(
                 Endless(
