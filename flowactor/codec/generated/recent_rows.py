@@ -11,7 +11,6 @@ shortcuts give exactly the result of the codec, so a replay that misses them is 
 decoding does not, and it writes any buffer as ``bytes``.
 """
 
-import gc
 from collections.abc import Callable, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -20,7 +19,7 @@ from operator import is_
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from flowactor.codec.generated.common import ATOMS, CAN_FIND_TREES, Function, tree_test
+from flowactor.codec.generated.common import ATOMS, Function, tree_test
 from flowactor.codec.payloads.context import CALL
 from flowactor.codec.payloads.types import bare
 from flowactor.limits import RECENT_ROWS_BYTES_MAX
@@ -38,10 +37,11 @@ _EMPTY_LIST: Final = b"\x80"
 
 
 def _cells(rows: Any) -> list[Any] | None:
-    """The cells of a list of dicts or tuples. They include the keys that are not plain strings."""
-    if type(rows) is list and {*map(type, rows)} in ({dict}, {tuple}):
-        return gc.get_referents(*rows)
-    return None
+    """The keys and cells of a list of dicts, or the cells of a list of tuples."""
+    kinds = {*map(type, rows)} if type(rows) is list else None
+    if kinds == {dict}:
+        return [*chain.from_iterable(rows), *chain.from_iterable(map(dict.values, rows))]
+    return [*chain.from_iterable(rows)] if kinds == {tuple} else None
 
 
 def _copy(rows: list[Any]) -> list[Any]:
@@ -86,9 +86,8 @@ class Table:
         return rows
 
 
-def _layout(rows: list[Any]) -> tuple[type, list[int], list[Any]]:
-    kind = type(rows[0])
-    return kind, [*map(len, rows)], [*chain.from_iterable(rows)] if kind is dict else []
+def _layout(rows: list[Any]) -> tuple[type, list[int]]:
+    return type(rows[0]), [*map(len, rows)]
 
 
 class Placed(NamedTuple):
@@ -110,7 +109,7 @@ def write_rows(
     rows: list[Any], hint: Any, write: Function, level: int, out: bytearray, depth: int
 ) -> Table | None:
     """Append the bytes of a list, as ``write`` does. Return its table, if it is one."""
-    cells, table = _cells(rows) if CAN_FIND_TREES else None, _BY_LIST.get(id(rows))
+    cells, table = _cells(rows), _BY_LIST.get(id(rows))
     is_known = table is not None and table.write is write and table.level == level
     if cells and table and is_known and table.is_table_of(rows, cells):
         out += table.data
