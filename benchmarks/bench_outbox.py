@@ -55,7 +55,7 @@ def measure(folder: str) -> dict[str, float]:
         figures["backlog, CPU time per run in µs"] = (time.process_time() - cpu) / BACKLOG * 1e6
         delays = []
         for order in range(SINGLE_STARTS):
-            time.sleep(random.Random(order).uniform(0, 0.2))  # any moment of a poll
+            time.sleep(random.Random(order).uniform(0, 0.6))  # whole polls of either version
             with engine.begin() as connection:
                 db.start(connection, fa.call(ship.run, order), id=f"single-{order}")
             began = time.perf_counter()

@@ -63,12 +63,15 @@ async def _work(path: str, flags: list[str], blob: fa.Blob[str] | None) -> list[
     return done
 
 
+def _step(*, on_worker: bool, once: bool) -> Any:
+    options: dict[str, Any] = {"name": f"work{'_remotely' * on_worker}{'_once' * once}"}
+    options |= {"on": "gpu"} if on_worker else {}
+    options |= {"at_most_once": True, "start_to_close": 30} if once else {"retry": QUICKLY}
+    return fa.step(**options)(_work)
+
+
 STEPS: Final = {
-    (on_worker, once): fa.step(
-        name=f"work{'_remotely' * on_worker}{'_once' * once}",
-        **({"on": "gpu"} if on_worker else {}),
-        **({"at_most_once": True, "start_to_close": 30} if once else {"retry": QUICKLY}),
-    )(_work)
+    (on_worker, once): _step(on_worker=on_worker, once=once)
     for on_worker in (False, True)
     for once in (False, True)
 }

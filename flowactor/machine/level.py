@@ -366,8 +366,8 @@ class Level:
         if level > self._known:
             wanted = f"flowactor {version} or newer" if version else "the flowactor that wrote it"
             raise StorageRefused(
-                f"the group is at level {level}, this flowactor knows level {self._known}: install"
-                f" {wanted}"
+                f"the group is at level {level}, but this flowactor supports only level"
+                f" {self._known}: install {wanted}"
             )
         self.number, self._version = level, version
 

@@ -25,7 +25,8 @@ from flowactor.extending import OutboxReport, has_stopped, lineage, report_outbo
 
 ROUND_SECONDS: Final = 5
 """How long one run of the relay lasts. Its schedule starts the next one."""
-POLL_SECONDS: Final = 0.2
+POLL_SECONDS: Final = 0.15
+"""On average, a row waits half of this time before the relay sees it."""
 KEEP: Final = timedelta(days=7)
 """The default age at which the row of a step, or a delivered row, may be pruned."""
 _GAP_SECONDS: Final = 86_400
