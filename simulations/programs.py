@@ -63,7 +63,7 @@ async def _work(path: str, flags: list[str], blob: fa.Blob[str] | None) -> list[
     return done
 
 
-def _step(*, on_worker: bool, once: bool) -> Any:
+def _declared_step(*, on_worker: bool, once: bool) -> Any:
     options: dict[str, Any] = {"name": f"work{'_remotely' * on_worker}{'_once' * once}"}
     options |= {"on": "gpu"} if on_worker else {}
     options |= {"at_most_once": True, "start_to_close": 30} if once else {"retry": QUICKLY}
@@ -71,7 +71,7 @@ def _step(*, on_worker: bool, once: bool) -> Any:
 
 
 STEPS: Final = {
-    (on_worker, once): _step(on_worker=on_worker, once=once)
+    (on_worker, once): _declared_step(on_worker=on_worker, once=once)
     for on_worker in (False, True)
     for once in (False, True)
 }
