@@ -45,7 +45,7 @@ def test_an_unknown_level_names_the_version_to_install(group, make_rows):
         Machine((1,), make_rows()).apply(1, 1, _batch(RaiseLevel(99, "7.1")))
     group.apply(RaiseLevel(2, "7.1"))
     group.flush()
-    with pytest.raises(StorageRefused, match=r"level 2, this.*level 1: install flowactor 7\.1"):
+    with pytest.raises(StorageRefused, match=r"level 2, but.*level 1: install flowactor 7\.1"):
         Machine((1,), group.rows, known=1)
 
 
