@@ -1,5 +1,5 @@
 """Backups in a store: their format, and how to write, list, prune, restore and verify them.
 
-``client/backups/taking.py`` takes the data from a running cluster.
-``docs/internals/packages/backups.md`` describes the layout and the guarantees.
+``manifest`` describes the format, ``catalog`` the pruning, and ``blob_collection`` the deletion of
+blobs. ``client.backups.taking`` takes the data from a running cluster, and explains the procedure.
 """

@@ -2,7 +2,7 @@
 
 Most of them name the node that has to answer, and any other node relays them to it. None of them
 changes the replicated state, and all can be repeated. ``backup`` is a random string that identifies
-the copies of one backup. The procedure is in ``docs/internals/packages/backups.md``.
+the copies of one backup. The procedure is in ``client.backups.taking``.
 """
 
 from attrs import frozen

@@ -2,7 +2,15 @@
 2014; thesis: Ongaro 2014).
 
 ``Raft.step(events) -> Effects`` is the only entry point. The core has no clock, disk, network or
-entropy of its own, and treats log entries as opaque bytes.
+entropy of its own, and treats log entries as opaque bytes. Tests can therefore drive it through
+thousands of crashes and partitions in a few seconds.
+
+Each protocol is explained in its module: ``core`` (proposals), ``election``, ``replication``,
+``follower``, ``reads``, ``changes``, ``membership``, ``handover`` and ``quiescence``.
+``docs/internals/rules.md`` lists the invariants. Violations that a single node can detect are
+assertions, which stay enabled in production. The simulator's consensus checker finds the others,
+and also observes the random faults in ``tests/raft``. That folder has readable transcripts of each
+protocol as well; ``pytest --rewrite-transcripts`` regenerates them.
 
 The roles::
 

@@ -116,6 +116,10 @@ class Receiving:
     """A part of a large message from this peer has arrived, so its heartbeats or answers may be
     stuck behind that message. It counts as a sign of life, but the message may be for another
     group, so only ``RECEIVING_TICKS_MAX`` times in a row. Step this at most once per tick.
+
+    A follower also answers its leader then. That confirms no entry and no read, so it can only
+    delay an election. Only an append or a reply renews the allowance. If a vote request did, a
+    former leader that keeps sending large messages for another group would prevent every election.
     """
 
     peer: NodeId

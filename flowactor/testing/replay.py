@@ -1,8 +1,8 @@
 """Replays exported histories with the current code, before it is deployed.
 
 A change of workflow code is safe for open runs if all of their histories still replay: in each
-activation the code must issue the same commands as before. ``docs/guides/replay.md`` explains how
-to export histories and where to keep them.
+activation the code must issue the same commands as before. ``docs/guides/changing_code.md``
+explains how to export histories and where to keep them.
 """
 
 import enum

@@ -7,8 +7,8 @@ declares calls, queues and schedules. The package is pure: it uses no Trio, cloc
 User code is a coroutine. ``Interpreter.activate`` passes it the events of one activation and
 returns the commands it issued. The same events give the same commands on every node, in every
 replay and in the simulator, because the code has no other input: time is the activation's
-timestamp, randomness comes from a generator seeded with the run's id, and branches take turns in a
-fixed order.
+timestamp, randomness comes from a generator seeded with the identity of the run or message, and
+branches take turns in a fixed order.
 
 The driver (a run actor or a test) must do the following:
 
@@ -19,6 +19,24 @@ The driver (a run actor or a test) must do the following:
 5. Set ``live`` only on the owner, and only for activations that happen for the first time.
 6. ``close()`` an interpreter that is dropped before its run ends.
 7. In an event loop, pass the interpreter a ``CallUserCode`` that hides the loop.
+
+**Invariants.**
+
+1. A step is identified by the path of its task, its name, and the number of times that the task has
+   used that name. A task's path is its parent's path plus the number of tasks that the parent had
+   already spawned.
+2. The grouping of events into activations affects only the time that the code sees. A standby uses
+   the recorded grouping.
+3. An activation is limited by ``ACTIVATION_COMMANDS_MAX`` and ``ACTIVATION_BYTES_MAX``. A loop that
+   issues commands without waiting is split into several, so it can still be signalled or cancelled.
+4. Cancellation is level-triggered: in a cancelled scope, every blocking call raises ``Cancelled``.
+   No branch outlives its nursery.
+5. Queries and conditions are read-only. A query gets a copy of each attribute that it reads.
+6. A run that was evicted from memory has no further effects. Its coroutines are closed, and
+   flowactor's functions do not work in their ``finally`` blocks.
+7. Each reader gets its own decoded value, so a step cannot change the workflow's objects.
+8. A run keeps the level at which it started, for everything that its code can observe.
+9. Each ``fa.logger`` line is written once: by the owner, when the activation first happens.
 """
 
 from typing import TYPE_CHECKING

@@ -1,7 +1,34 @@
 """Makes a backup: has each group copied, cuts all logs at one instant, and stores both.
 
-The procedure is in ``docs/internals/packages/backups.md``. Everything here runs in the event
-loop of the connection, except for the user's progress callback.
+``cluster/api/backup*.py`` are the nodes' side, and ``backup_cut`` there explains why the result is
+consistent. Everything here runs in the event loop of the connection, except for the user's progress
+callback.
+
+1. **Copy.** Each group's leader copies its state file in the background, and keeps its log from
+   that index on.
+2. **Cut.** The client's node asks all leaders at once to hold. A leader stops appending, and
+   reports its term and last index. When all leaders have answered, the node releases them. A hold
+   ends by itself after ``BACKUP_HOLD_SECONDS``.
+3. **Confirm.** Each leader checks that its log did not grow until the release, passes a read
+   barrier in the same term, and waits until it has applied the index. Group 0 must name exactly the
+   groups that were cut. Otherwise the cut is repeated with the same copies, up to ten times.
+4. **Store.** The client reads the entries between each copy and the cut, and then the copies. At
+   most 2 MiB of a copy are in flight, and less on a slow link.
+
+The cluster may change or fail in the meantime:
+
+- If a group gets a new leader, the cut goes to that leader. The copy and the entries still come
+  from the old one, since both are committed.
+- If hash slots are moving, the restored cluster continues the move from its phase at the cut.
+- If a group is created, the cut is repeated once the new group has a copy.
+- A copy is lost if its node dies or leaves the group, or if its log grows to 16 times the usual
+  limit. Before the cut, only that group is copied again. After it, the backup starts again, three
+  times at most.
+- If a group has no majority, the backup fails after the request timeout, and names the group.
+- If a node has no space, the backup fails with ``StorageFull``, and the partial copy is deleted.
+- If the client dies, nodes delete its copies after 30 s. A live client renews them every 5 s.
+- Overlapping backups have their own copies, up to four per group. One backup's release can spoil
+  the other's cut, which is then repeated.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

@@ -1,4 +1,17 @@
-"""Compaction of a group's log, and the snapshots that replace deleted entries."""
+"""Compaction of a group's log, and the snapshots that replace deleted entries.
+
+A follower that needs entries which were compacted gets a snapshot::
+
+    leader     Effects.snapshots: the state is flushed and copied, once for all receivers
+               SnapshotOffer(number, snapshot, size, digest)
+    follower   SnapshotWanted(number, offset): how much of this copy it already has
+    leader     SnapshotChunk(offset, data, checksum), within a window
+    follower   writes it, and sends the next SnapshotWanted
+               SnapshotHeld, once the copy is complete and synced, and its digest matches
+    leader     SnapshotStaged -> InstallSnapshot
+    follower   LogWrite.snapshot, in one transaction with the log
+               Effects.restored: the next generation of the state file, and a new machine
+"""
 
 from collections.abc import Callable, Iterable
 from typing import Final, assert_never
