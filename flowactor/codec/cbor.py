@@ -20,6 +20,8 @@ if sys.version_info >= (3, 15):
 else:
     FrozenMap = cbor2.frozendict
 
+ARRAY: Final = 0x80
+"""The major type of arrays, for ``head``."""
 HARMLESS_BYTES: Final = 2048
 """Input of this size is cheap to decode, whatever it contains."""
 
@@ -35,6 +37,19 @@ _SIZES: Final = {
     **dict.fromkeys((0xF4, 0xF5, 0xF6), 1),  # False, True, None
 }
 """The sizes of items that their first byte determines."""
+
+
+def head(major: int, number: int) -> bytes:
+    """The bytes that begin a CBOR item of a major type: its length, or the integer itself."""
+    if number < 24:
+        return (major | number).to_bytes()
+    if number < 0x100:
+        return ((major | 24) << 8 | number).to_bytes(2)
+    if number < 0x10000:
+        return ((major | 25) << 16 | number).to_bytes(3)
+    if number < 0x100000000:
+        return ((major | 26) << 32 | number).to_bytes(5)
+    return ((major | 27) << 64 | number).to_bytes(9)
 
 
 def _refuse_tag(_value: Any, _immutable: bool) -> NoReturn:

@@ -1,4 +1,4 @@
-"""Generates the functions that convert the records of one class to and from nested tuples.
+"""Generates the functions that encode the records of one class, and build them from tuples.
 
 They do what ``record_layouts`` does, with each field written out, and only for valid input. For
 anything else they raise one of ``MISFITS``, and the caller asks ``record_layouts`` for the reason.
@@ -9,6 +9,9 @@ The source is made of the names and types of a class's fields, never of data. Fo
         f0 = plain[1]
         if type(f0) is not int: raise TypeError
         return cls(f0)
+
+The encoders write arrays themselves, because cbor2 takes ten times as long for an array as for a
+number or a string.
 """
 
 import enum
@@ -18,21 +21,27 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any, Final
 
-from flowactor.codec.record_layouts import BY_CLASS, BY_TAG, PLAIN, Convert, Layout
+from cbor2 import dumps
 
+from flowactor.codec.cbor import ARRAY, head
+from flowactor.codec.record_layouts import BY_CLASS, BY_TAG, PLAIN, Layout
+
+Function = Callable[..., Any]
 MISFITS: Final = (TypeError, ValueError, LookupError)
 
 _CACHE_MAX: Final = 1000
 """Maximum number of cached values of a class with ``recurs``."""
+_SHORT: Final = 24
+"""Shorter arrays have a head of one byte."""
 
 
-class _Functions(dict[Any, Convert]):
+class _Functions(dict[Any, Function]):
     """Functions that are made at their first use. Two threads may make the same one twice."""
 
-    def __init__(self, make: Callable[[Any], Convert]) -> None:
+    def __init__(self, make: Callable[[Any], Function]) -> None:
         self._make: Final = make
 
-    def __missing__(self, key: Any) -> Convert:
+    def __missing__(self, key: Any) -> Function:
         function = self[key] = self._make(key)
         return function
 
@@ -45,11 +54,10 @@ class _Functions(dict[Any, Convert]):
 class _Source:
     """The source of one function, and the objects that it refers to."""
 
-    def __init__(self, layout: Layout, *, decodes: bool) -> None:
+    def __init__(self, layout: Layout) -> None:
         self._layout: Final = layout
-        self._decodes: Final = decodes
         make = lru_cache(_CACHE_MAX)(layout.cls) if layout.recurs else layout.cls
-        self._objects: Final[dict[str, Any]] = {"cls": make, "__name__": __name__}
+        self._objects: Final[dict[str, Any]] = {"cls": make, "dumps": dumps, "__name__": __name__}
         """The globals of the generated code. The module name marks it as flowactor's own."""
 
     def name(self, value: object) -> str:
@@ -58,28 +66,12 @@ class _Source:
         self._objects[name] = value
         return name
 
-    def function(self, head: str, body: list[str]) -> Convert:
+    def function(self, head: str, body: list[str]) -> Function:
         """Compile the function."""
         text = "\n".join([f"def {head}:", *_indented(body)])
         exec(compile(text, f"<codec of {self._layout.cls.__name__}>", "exec"), self._objects)  # noqa: S102
-        made: Convert = self._objects[head.partition("(")[0]]
+        made: Function = self._objects[head.partition("(")[0]]
         return made
-
-    def convert(self, name: str, hint: Any) -> list[str]:
-        """Return lines that check the variable ``name`` and replace it by its other form."""
-        hint = getattr(hint, "__supertype__", hint)
-        origin = typing.get_origin(hint)
-        if origin is tuple:
-            return [self._require(name, [tuple]), *self._items(name, typing.get_args(hint))]
-        if origin is typing.Union or origin is types.UnionType:
-            return self._union(name, typing.get_args(hint))
-        if isinstance(hint, type) and issubclass(hint, enum.Enum):
-            if not self._decodes:
-                return [self._require(name, [hint]), f"{name} = {name}._value_"]
-            members = {member.value: member for member in hint}
-            lookup = f"{name} = {self.name(members)}[{name}]"
-            return [self._require(name, map(type, members)), lookup]
-        return self._union(name, (hint,))
 
     def _is_not(self, name: str, kinds: Iterable[type]) -> str:
         others = (f"type({name}) is not {self.name(kind)}" for kind in dict.fromkeys(kinds))
@@ -88,41 +80,84 @@ class _Source:
     def _require(self, name: str, kinds: Iterable[type]) -> str:
         return f"if {self._is_not(name, kinds)}: raise TypeError"
 
-    def _union(self, name: str, members: tuple[Any, ...]) -> list[str]:
-        plain = [member for member in members if member in PLAIN]
-        records = [member for member in members if member not in PLAIN]
+    def read(self, name: str, hint: Any) -> list[str]:
+        """Return lines that check the plain value in the variable ``name``, and convert it."""
+        hint = _base(hint)
+        if typing.get_origin(hint) is tuple:
+            return [self._require(name, [tuple]), *self._read_items(name, typing.get_args(hint))]
+        if isinstance(hint, enum.EnumType):
+            members: dict[Any, Any] = {member.value: member for member in hint}
+            lookup = f"{name} = {self.name(members)}[{name}]"
+            return [self._require(name, map(type, members)), lookup]
+        plain, records = _members(hint)
         if not records:
             return [self._require(name, plain)]
-        if self._decodes:
-            table = self.name(DECODERS.only(BY_CLASS[cls].tag for cls in records))
-            lines = [
-                f"if type({name}) is not tuple or type({name}[0]) is not int: raise TypeError",
-                f"{name} = {table}[{name}[0]]({name})",
-            ]
-        else:
-            lines = [f"{name} = {self.name(ENCODERS.only(records))}[type({name})]({name})"]
+        table = self.name(DECODERS.only(BY_CLASS[cls].tag for cls in records))
+        lines = [
+            f"if type({name}) is not tuple or type({name}[0]) is not int: raise TypeError",
+            f"{name} = {table}[{name}[0]]({name})",
+        ]
         return [f"if {self._is_not(name, plain)}:", *_indented(lines)] if plain else lines
 
-    def _items(self, name: str, hints: tuple[Any, ...]) -> list[str]:
+    def _read_items(self, name: str, hints: tuple[Any, ...]) -> list[str]:
         if hints[-1] is not Ellipsis:  # such tuples contain only plain values
             items = {f"{name}_{index}": hint for index, hint in enumerate(hints)}
-            checks = [line for item, hint in items.items() for line in self.convert(item, hint)]
+            checks = [line for item, hint in items.items() for line in self.read(item, hint)]
             return [f"{', '.join(items)}, = {name}", *checks]
         item, converted = f"{name}_item", f"{name}_items"
-        loop = [f"for {item} in {name}:", *_indented(self.convert(item, hints[0]))]
+        loop = [f"for {item} in {name}:", *_indented(self.read(item, hints[0]))]
         if _is_plain(hints[0]):
             return loop
         loop += _indented([f"{converted}.append({item})"])
         return [f"{converted} = []", *loop, f"{name} = tuple({converted})"]
+
+    def write(self, name: str, hint: Any) -> list[str]:
+        """Return lines that check the variable ``name``, and pass its bytes to ``add``."""
+        hint = _base(hint)
+        if typing.get_origin(hint) is tuple:
+            return [self._require(name, [tuple]), *self._write_items(name, typing.get_args(hint))]
+        if isinstance(hint, enum.EnumType):
+            return [self._require(name, [hint]), f"add(dumps({name}._value_))"]
+        plain, records = _members(hint)
+        if not records:
+            return [self._require(name, plain), f"add(dumps({name}))"]
+        line = f"{self.name(ENCODERS.only(records))}[type({name})]({name}, add)"
+        if not plain:
+            return [line]
+        return [f"if {self._is_not(name, plain)}: {line}", f"else: add(dumps({name}))"]
+
+    def _write_items(self, name: str, hints: tuple[Any, ...]) -> list[str]:
+        if hints[-1] is not Ellipsis:
+            items = {f"{name}_{index}": hint for index, hint in enumerate(hints)}
+            lines = [line for item, hint in items.items() for line in self.write(item, hint)]
+            return [f"{', '.join(items)}, = {name}", f"add({head(ARRAY, len(hints))!r})", *lines]
+        short = self.name([head(ARRAY, count) for count in range(_SHORT)])
+        return [
+            f"n = len({name})",
+            f"add({short}[n] if n < {_SHORT} else {self.name(head)}({ARRAY}, n))",
+            f"for {name}_item in {name}:",
+            *_indented(self.write(f"{name}_item", hints[0])),
+        ]
 
 
 def _indented(lines: Iterable[str]) -> list[str]:
     return [f"    {line}" for line in lines]
 
 
+def _base(hint: Any) -> Any:
+    return getattr(hint, "__supertype__", hint)
+
+
+def _members(hint: Any) -> tuple[list[type], list[type]]:
+    """The plain types and the record classes that a hint allows."""
+    is_union = typing.get_origin(hint) in (typing.Union, types.UnionType)
+    members = typing.get_args(hint) if is_union else (hint,)
+    return [cls for cls in members if cls in PLAIN], [cls for cls in members if cls not in PLAIN]
+
+
 def _is_plain(hint: Any) -> bool:
     """True if values of this type are stored as they are."""
-    hint = getattr(hint, "__supertype__", hint)
+    hint = _base(hint)
     parts = typing.get_args(hint)
     return all(map(_is_plain, parts)) if parts else hint in PLAIN or hint is Ellipsis
 
@@ -131,36 +166,35 @@ def _fields(count: int) -> str:
     return "".join(f"f{index}, " for index in range(count))
 
 
-def _encoder(cls: type) -> Convert:
+def _encoder(cls: type) -> Function:
     layout = BY_CLASS[cls]
-    source, names = _Source(layout, decodes=False), layout.names
-    first_added = len(names) - len(layout.added)
-    body = [f"f{index} = value.{name}" for index, name in enumerate(names)]
-    defaults = [
-        f"f{index} == {source.name(default)}"
-        for index, default in enumerate(layout.added, first_added)
-    ]
+    source, total = _Source(layout), len(layout.names)
+    first_added = total - len(layout.added)
+    body = [f"f{index} = value.{name}" for index, name in enumerate(layout.names)]
+    body.append(f"count = {total}")
+    for index, default in reversed([*enumerate(layout.added, first_added)]):
+        body.append(f"if count == {index + 1} and f{index} == {source.name(default)}: count -= 1")
+    starts = [head(ARRAY, count + 1) + dumps(layout.tag) for count in range(total + 1)]
+    body.append(f"add({source.name(starts)}[count])")
     for index, hint in enumerate(layout.hints()):
         if index >= first_added:
-            are_defaults = " and ".join(defaults[index - first_added :])
-            body.append(f"if {are_defaults}: return ({layout.tag}, {_fields(index)})")
-        body += source.convert(f"f{index}", hint)
-    body.append(f"return ({layout.tag}, {_fields(len(names))})")
-    return source.function("encode(value)", body)
+            body.append(f"if count == {index}: return")
+        body += source.write(f"f{index}", hint)
+    return source.function("encode(value, add)", body)
 
 
-def _decoder(tag: int) -> Convert:
+def _decoder(tag: int) -> Function:
     layout = BY_TAG[tag]
-    source, count = _Source(layout, decodes=True), len(layout.names)
+    source, count = _Source(layout), len(layout.names)
     body = [f"if len(plain) > {count + 1}: raise TypeError"]
     for index, hint in enumerate(layout.hints()):
         if index >= layout.required:
             body.append(f"if len(plain) == {index + 1}: return cls({_fields(index)})")
-        body += [f"f{index} = plain[{index + 1}]", *source.convert(f"f{index}", hint)]
+        body += [f"f{index} = plain[{index + 1}]", *source.read(f"f{index}", hint)]
     return source.function("decode(plain)", [*body, f"return cls({_fields(count)})"])
 
 
 ENCODERS: Final = _Functions(_encoder)
-"""By class."""
+"""By class. Each takes a record, and a function that collects the pieces of its bytes."""
 DECODERS: Final = _Functions(_decoder)
 """By tag. Each takes a tuple that begins with its tag."""

@@ -19,7 +19,7 @@ from typing import Any, Final
 import cbor2
 
 from flowactor.codec import record_layouts
-from flowactor.codec.cbor import load_one
+from flowactor.codec.cbor import ARRAY, head, load_one
 from flowactor.codec.record_code import DECODERS, ENCODERS, MISFITS
 from flowactor.errors import InvalidInput, MalformedDataError
 
@@ -35,12 +35,6 @@ def to_plain(value: Any) -> tuple[Any, ...]:
         InvalidInput: a field has a value of the wrong type. Such a record could not be decoded, and
             an undecodable log entry would stop every node that applies it.
     """
-    try:
-        plain: tuple[Any, ...] = ENCODERS[type(value)](value)
-    except MISFITS:
-        pass
-    else:
-        return plain
     return record_layouts.to_plain(value)
 
 
@@ -63,8 +57,15 @@ def encode(value: Any) -> bytes:
     """Encode a record canonically.
 
     Raises:
-        InvalidInput: a string in it, such as an id from a caller, is not valid Unicode.
+        InvalidInput: a string in it, such as an id from a caller, is not valid Unicode; or as in
+            ``to_plain``.
     """
+    pieces: list[bytes] = []
+    try:
+        ENCODERS[type(value)](value, pieces.append)
+        return b"".join(pieces)
+    except MISFITS:
+        pass  # the reference finds the reason
     try:
         return cbor2.dumps(to_plain(value))
     except UnicodeEncodeError as error:
@@ -110,19 +111,9 @@ def decode_plain(data: bytes) -> Any:
 
 def join(items: Sequence[bytes]) -> bytes:
     """Join encoded items to one CBOR array without decoding them."""
-    return _head(0x80, len(items)) + b"".join(items)
+    return head(ARRAY, len(items)) + b"".join(items)
 
 
 def as_string(data: bytes) -> bytes:
     """The same as ``encode_plain(data)``."""
-    return _head(0x40, len(data)) + data
-
-
-def _head(major: int, count: int) -> bytes:
-    if count < 24:
-        return bytes((major | count,))
-    if count < 0x100:
-        return bytes((major | 24, count))
-    if count < 0x10000:
-        return bytes((major | 25,)) + count.to_bytes(2)
-    return bytes((major | 26,)) + count.to_bytes(4)
+    return head(0x40, len(data)) + data

@@ -7,6 +7,7 @@ from random import Random
 from typing import Any
 
 import attrs
+import cbor2
 import pytest
 
 from flowactor._support.stack_frames import is_user
@@ -35,7 +36,7 @@ def draw(chance: Random, hint: Any, depth: int = 0) -> Any:
         return chance.choice(SAMPLES[hint])
     if typing.get_origin(hint) is tuple:
         if parts[-1] is Ellipsis:
-            parts = parts[:1] * chance.randrange(3 if depth < 3 else 1)
+            parts = parts[:1] * chance.choice((0, 1, 2, 2 if depth else 24) if depth < 3 else (0,))
         return tuple(draw(chance, part, depth) for part in parts)
     if parts:
         return draw(chance, chance.choice(parts), depth)
@@ -54,6 +55,12 @@ def records_of_all_classes(chance: Random) -> list[Any]:
     return [draw(chance, layout.cls) for layout in all_layouts() for _ in range(ROUNDS)]
 
 
+def written(value: Any) -> bytes:
+    pieces: list[bytes] = []
+    ENCODERS[type(value)](value, pieces.append)
+    return b"".join(pieces)
+
+
 def damaged(chance: Random, plain: Any) -> Any:
     """With one item replaced, dropped or added, at any depth."""
     if type(plain) is not tuple or not plain or chance.random() < 0.1:
@@ -67,8 +74,8 @@ def damaged(chance: Random, plain: Any) -> Any:
 def test_valid_records_are_converted_alike():
     """The generated functions need no help from the reference for a valid record."""
     for value in records_of_all_classes(Random(1)):
-        plain = ENCODERS[type(value)](value)
-        assert repr(plain) == repr(reference.to_plain(value))
+        plain = reference.to_plain(value)
+        assert written(value) == cbor2.dumps(plain)
         assert repr(DECODERS[plain[0]](plain)) == repr(reference.from_plain(plain))
 
 
@@ -98,11 +105,11 @@ def test_no_wrong_field_gets_past_the_generated_encoder():
             name = chance.choice(names)
             object.__setattr__(value, name, damaged(chance, getattr(value, name)))
         try:
-            plain = ENCODERS[type(value)](value)
+            data = written(value)
         except MISFITS:
             refused += 1
         else:
-            assert repr(plain) == repr(reference.to_plain(value))
+            assert data == cbor2.dumps(reference.to_plain(value))
     assert refused > 1000
 
 

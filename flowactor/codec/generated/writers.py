@@ -20,7 +20,7 @@ from typing import Any, Final
 from cbor2 import dumps
 
 from flowactor._support.lazy_annotations import required_keys
-from flowactor.codec.cbor import count_opening_bytes, load_one
+from flowactor.codec.cbor import ARRAY, count_opening_bytes, head, load_one
 from flowactor.codec.generated.common import (
     ATOMS,
     DICT_DEPTH,
@@ -57,7 +57,7 @@ from flowactor.codec.payloads.types import (
     type_name,
 )
 
-_STRING, _ARRAY, _MAP = 0x60, 0x80, 0xA0
+_STRING, _MAP = 0x60, 0xA0
 _TAG: Final = 0xD8
 _NAMED: Final = b"\xd8\x1b\x82"
 _ANNOTATED: Final = b"\xd8\x1b\x83"
@@ -67,19 +67,6 @@ _BULK_MIN: Final = 12
 _CACHE_MAX: Final = 512
 _CACHED_KEYS_BYTES_MAX: Final = 1024
 _DOUBLE: Final = struct.Struct(">Bd").pack
-
-
-def head(major: int, number: int) -> bytes:
-    """The bytes that begin a CBOR item of a major type: its length, or the integer itself."""
-    if number < 24:
-        return (major | number).to_bytes()
-    if number < 0x100:
-        return ((major | 24) << 8 | number).to_bytes(2)
-    if number < 0x10000:
-        return ((major | 25) << 16 | number).to_bytes(3)
-    if number < 0x100000000:
-        return ((major | 26) << 32 | number).to_bytes(5)
-    return ((major | 27) << 64 | number).to_bytes(9)
 
 
 def _int(value: int) -> bytes:
@@ -105,7 +92,7 @@ def _long_floats(values: Sequence[float]) -> bytes:
     )
     for index in range(8):
         items[index + 1 :: 9] = doubles[index::8]
-    return head(_ARRAY, len(values)) + items
+    return head(ARRAY, len(values)) + items
 
 
 def _shortest_float(value: float) -> bytes:
@@ -151,7 +138,7 @@ class _Frames(dict[tuple[Any, ...], _Frame]):
 _GLOBALS: Final = {
     "INTS": [head(0, number) for number in range(1024)],
     "STRINGS": [head(_STRING, length) for length in range(256)],
-    "ARRAYS": [head(_ARRAY, length) for length in range(256)],
+    "ARRAYS": [head(ARRAY, length) for length in range(256)],
     "head": head,
     "int_bytes": _int,
     "Unusual": Unusual,
@@ -304,7 +291,7 @@ class _Writers:
         lines = [
             _unless(f"type(value) is not tuple or len(value) != {len(elements)}"),
             *_deeper(1),
-            f"out += {head(_ARRAY, len(elements))!r}",
+            f"out += {head(ARRAY, len(elements))!r}",
         ]
         for index, element in enumerate(elements):
             lines += [f"x = value[{index}]", *self._part(element, source)]
@@ -385,7 +372,7 @@ class _Writers:
         if self._compact and given <= fields and not has_more:
             label = [name, *sorted(fields - given)] if given != fields else name
             return head(_MAP, len(fields) + 1) + _UNDEFINED + dumps(label), b""
-        before = _ANNOTATED + _string(name) + _UNDEFINED + head(_ARRAY, 4) + head(_MAP, len(fields))
+        before = _ANNOTATED + _string(name) + _UNDEFINED + head(ARRAY, 4) + head(_MAP, len(fields))
         return before, dumps(sorted(given)) + (b"" if has_more else b"\xf6\xf6")
 
     # -- values whose hint does not determine their type ------------------------------------------

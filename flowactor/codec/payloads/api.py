@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar, TypeVarTuple
 import cbor2
 
 from flowactor.codec.blob_ids import BLOB_KEY_PREFIX, without_blob_keys
-from flowactor.codec.cbor import count_opening_bytes, load_one
+from flowactor.codec.cbor import ARRAY, count_opening_bytes, head, load_one
 from flowactor.codec.changes.descriptions import (
     StoredTypes,
     description_of,
@@ -38,7 +38,7 @@ from flowactor.codec.changes.reader import (
 )
 from flowactor.codec.generated import recent_rows
 from flowactor.codec.generated.readers import reader_of
-from flowactor.codec.generated.writers import head, writer_of
+from flowactor.codec.generated.writers import writer_of
 from flowactor.codec.json.numbers import parse_number
 from flowactor.codec.json.untyped import from_json_form, to_json_form
 from flowactor.codec.payloads import numpy_values
@@ -82,7 +82,6 @@ Ts = TypeVarTuple("Ts")
 
 LEFT_OUT: Final = object()
 """An argument that was left out, although a later one is given."""
-_ARRAY: Final = 0x80
 _TAG: Final = b"\xd8"
 _LEFT_OUT_BYTES: Final = cbor2.dumps(annotated(LEFT_OUT_NAME, NO_FIRST_FORM))
 _TOO_DEEP: Final = f"it is nested more than {DEPTH_MAX} levels deep, which cannot be stored"
@@ -346,7 +345,7 @@ def _arguments_bytes(
     values: Sequence[Any], hints: Mapping[str, Any], where: str, level: int, compact: bool
 ) -> bytes:
     if not _FLAT.issuperset(map(type, values)):
-        before = head(_ARRAY, min(len(values), len(hints)))
+        before = head(ARRAY, min(len(values), len(hints)))
         if data := _write_quickly(
             before, zip(values, hints.values(), strict=False), level, compact
         ):
