@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import chain
-from operator import is_
+from operator import attrgetter, is_
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -30,7 +30,10 @@ BYTES_MIN: Final = 2048
 """So are smaller tables."""
 
 _IMMUTABLE: Final = ATOMS | {Decimal, UUID, date, datetime, time, timedelta}
-_KEPT_MAX: Final = 64
+_KEPT_MAX: Final = 256
+_SAMPLES: Final = 32
+_UNKNOWN: Final = ((), 0)
+_SIZE: Final = attrgetter("size")
 _NANS: Final = (b"\xf9\x7e\x00", b"NaN")
 """A NaN is equal only to itself, so code could tell a shared one from a decoded one."""
 _EMPTY_LIST: Final = b"\x80"
@@ -62,6 +65,7 @@ class Table:
         self.write: Final = write
         self.level: Final = level
         self.data: Final = data
+        self.size: Final = len(data)
         self._decoded: list[Any] | None = None
         self._cells: Final = cells
         self._layout: Final = _layout(rows)
@@ -76,10 +80,9 @@ class Table:
         self._decoded = _copy(decoded)
 
     def read(self, decode: Callable[[bytes], Any]) -> Any:
-        """Return rows that nobody else has. Their receiver may well pass them on."""
+        """Return rows that nobody else has."""
         if self._decoded is not None:
-            _remember(rows := _copy(self._decoded), self)
-            return rows
+            return _copy(self._decoded)
         rows = decode(self.data)
         if (cells := _cells(rows)) is not None and _IMMUTABLE.issuperset(map(type, cells)):
             self.keep(rows)
@@ -99,19 +102,21 @@ class Placed(NamedTuple):
 
 
 # Several threads use these without a lock. A race loses an entry, which only costs time.
-_BY_LIST: Final[dict[int, Table]] = {}
-"""By the ``id`` of a list that had these rows. That is only a hint, as ids are reused."""
-_BY_PAYLOAD: Final[dict[bytes, Sequence[Placed]]] = {}
-"""The tables in payloads that have been encoded, but not yet decoded."""
+_BY_CELLS: Final[dict[tuple[int, ...], Table]] = {}
+"""By the ``id`` of a few cells, which copies of the rows share. That is only a hint."""
+_BY_PAYLOAD: Final[dict[bytes, tuple[Sequence[Placed], int]]] = {}
+"""The tables in each payload, and how many more times it has been encoded than decoded."""
 
 
 def write_rows(
     rows: list[Any], hint: Any, write: Function, level: int, out: bytearray, depth: int
 ) -> Table | None:
     """Append the bytes of a list, as ``write`` does. Return its table, if it is one."""
-    cells, table = _cells(rows), _BY_LIST.get(id(rows))
-    is_known = table is not None and table.write is write and table.level == level
-    if cells and table and is_known and table.is_table_of(rows, cells):
+    cells = _cells(rows) or []
+    key = (len(rows), *map(id, cells[:: len(cells) // _SAMPLES | 1]))
+    table = _BY_CELLS.get(key)
+    if table and (table.write, table.level) == (write, level) and table.is_table_of(rows, cells):
+        _remember(key, table)
         out += table.data
         return table
     start = len(out)
@@ -124,35 +129,39 @@ def write_rows(
     table = Table(rows, cells, write, level, data)
     if kinds <= ATOMS and type(rows[0]) is dict and tree_test(bare(hint)):
         table.keep(rows)  # decoding would change nothing
-    _remember(rows, table)
+    _remember(key, table)
     return table
 
 
-def _remember(rows: list[Any], table: Table) -> None:
-    _BY_LIST.pop(id(rows), None)
-    _BY_LIST[id(rows)] = table
-    tables: set[Table] = set()
-    size = 0
-    for count, (key, each) in enumerate(reversed(_BY_LIST.copy().items())):
-        size += 0 if each in tables else len(each.data)
-        tables.add(each)
-        if size > RECENT_ROWS_BYTES_MAX or count >= _KEPT_MAX:
-            _BY_LIST.pop(key, None)
+def _remember(key: tuple[int, ...], table: Table) -> None:
+    _BY_CELLS.pop(key, None)
+    _BY_CELLS[key] = table
+    _trim(_BY_CELLS, [*map(_SIZE, [*_BY_CELLS.values()])])
 
 
 def expect(payload: bytes, tables: Sequence[Placed]) -> None:
     """Remember the tables in a payload, because this process will probably decode it soon."""
-    _BY_PAYLOAD[payload] = tables
-    size = 0
-    for count, key in enumerate(reversed(_BY_PAYLOAD.copy())):
-        size += len(key)
-        if size > RECENT_ROWS_BYTES_MAX or count >= _KEPT_MAX:
-            _BY_PAYLOAD.pop(key, None)
+    _, count = _BY_PAYLOAD.pop(payload, _UNKNOWN)
+    _BY_PAYLOAD[payload] = tables, count + 1
+    _trim(_BY_PAYLOAD, [*map(len, [*_BY_PAYLOAD])])
+
+
+def _trim(entries: dict[Any, Any], sizes: list[int]) -> None:
+    """Forget the oldest entries until the others fit."""
+    excess = sum(sizes) - RECENT_ROWS_BYTES_MAX
+    for key, size in zip([*entries], sizes, strict=False):
+        if excess <= 0 and len(entries) <= _KEPT_MAX:
+            return
+        entries.pop(key, None)
+        excess -= size
 
 
 def take(payload: bytes) -> Sequence[Placed]:
-    """Return the tables of a payload that this process has just encoded, and forget them."""
-    return _BY_PAYLOAD.pop(payload, ()) if _BY_PAYLOAD else ()
+    """Return the tables of a payload that this process has just encoded."""
+    tables, count = _BY_PAYLOAD.pop(payload, _UNKNOWN) if _BY_PAYLOAD else _UNKNOWN
+    if count > 1:
+        _BY_PAYLOAD[payload] = tables, count - 1
+    return tables
 
 
 def without_tables(payload: bytes, tables: Sequence[Placed]) -> bytes:

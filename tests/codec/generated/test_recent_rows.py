@@ -125,6 +125,26 @@ def test_rows_are_decoded_once_for_several_steps(rows):
     assert first[0][title] is second[0][title]
 
 
+def test_many_runs_can_take_turns():
+    """Each of 32 runs passes its own rows to four steps, and no table displaces another."""
+    results = [returned(query(100), list[dict])[1] for _ in range(32)]
+    tables = [*recent_rows._BY_CELLS.values()][-32:]
+    for rows in results * 4:
+        assert passed(rows, list[dict])[1][0]["title"] is rows[0]["title"]
+    assert [*recent_rows._BY_CELLS.values()][-32:] == tables
+
+
+def test_steps_that_start_together_all_get_copies():
+    """``gather`` encodes the same rows several times before any step decodes them."""
+    rows, hints = query(), {"rows": list[dict]}
+    calls = [payloads.encode_arguments((rows,), hints, "call", compact=True) for _ in range(4)]
+    for data in calls:
+        (received,) = payloads.decode_arguments(data, hints, 1, "call")
+        assert received[0] is not rows[0]
+        assert received[0]["title"] is rows[0]["title"]
+    assert not recent_rows.take(calls[0])
+
+
 def test_a_nan_is_never_shared():
     """Rows with a NaN are unequal after a replay, so they must be unequal before it too."""
     rows = [row | {"weight": float("nan")} for row in query()]
@@ -143,6 +163,6 @@ def test_old_rows_are_forgotten():
     results = [query(4000 + number) for number in range(15)]
     for rows in results:
         payloads.encode_payload(rows, list[dict], "result")
-    sizes = [len(table.data) for table in recent_rows._BY_LIST.values()]
+    sizes = [len(table.data) for table in recent_rows._BY_CELLS.values()]
     assert RECENT_ROWS_BYTES_MAX / 2 < sum(sizes) <= RECENT_ROWS_BYTES_MAX
     assert sum(map(len, recent_rows._BY_PAYLOAD)) <= RECENT_ROWS_BYTES_MAX
