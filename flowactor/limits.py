@@ -605,6 +605,10 @@ OVERLOAD_REPORT_SECONDS: Final = 10.0
 """The shortest interval between two log records about refused changes."""
 CLIENT_CHANGES_MAX: Final = 512
 """Small changes that a client has sent without an answer. More wait in the client."""
+START_WAIT_SECONDS_MAX: Final = 0.25
+"""How long the answer to the start of ``execute`` waits for the result. The start counts among the
+client's unanswered changes until then. For a longer run, a second request hardly matters.
+"""
 CLIENT_REQUESTS_MAX: Final = SESSION_REPLIES_MAX + 1024
 """Concurrent requests of one client connection. More wait unread in its socket. Older clients send
 up to ``SESSION_REPLIES_MAX`` changes at once, which must leave room for their reads.

@@ -184,6 +184,10 @@ PARKING_ADVICE: Final = 7
 or if no node has its code.
 """
 
+WAITING_STARTS: Final = 7
+"""Nodes of this level can answer a start with the run's result. No replicated rule depends on it.
+"""
+
 FIRST_INPUTS: Final = 6
 """From this level on, a run keeps its first input when it continues as new, so that a repeated
 start can be compared with it.

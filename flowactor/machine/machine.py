@@ -80,7 +80,7 @@ from flowactor.machine.sessions import Sessions, SessionState
 from flowactor.machine.shared_values import SharedAdvance
 from flowactor.machine.state import RegisteredNode, RunState, RunSummary, VariableState
 from flowactor.machine.steps import fail_attempt, report_progress, retry
-from flowactor.machine.timers import DueItem, DueKind, earliest
+from flowactor.machine.timers import Deadlines, DueItem, DueKind, earliest
 from flowactor.ports import RowReader, RowWrite
 
 
@@ -156,7 +156,25 @@ class Machine:
         )
         self._replies: list[tuple[SessionId, int, Reply | Delivered]] = []
         self._changed = False
+        self._cleared = self.actors.rows.cleared
+        self._deadlines = self._find_deadlines()
         self._expose_state()
+
+    def _find_deadlines(self) -> Deadlines:
+        live, actors = self._live, self.actors
+        return Deadlines(
+            alarms=(live.due.heap, actors.reminders.in_order, live.retention.expiries.in_order),
+            expiries=(self._sessions.due, live.signal_ids.expiries.in_order),
+            backlogs=(
+                actors.active,
+                actors.failed.backlogs,
+                self._cleared.by_run,
+                live.history.old,
+                self.declarations.events,
+                self._imports.unfinished,
+                self._deletion.unfinished,
+            ),
+        )
 
     def _expose_state(self) -> None:
         """Set the attributes through which the rest of the node reads the state."""
@@ -196,9 +214,10 @@ class Machine:
         self._live.clock_ns = self._clock_ns
         self._journal.begin(index, self._clock_ns)
         self._changed = True
-        self._sessions.expire(self._clock_ns)
         self._exchange.begin()
-        self._fire_due()
+        if self._deadlines.is_due(self._clock_ns):
+            self._sessions.expire(self._clock_ns)
+            self._fire_due()
         for each, kept in zip(batch.operations, batch.kept, strict=True):
             operation = whole_advance(self._live, each) if isinstance(each, SharedAdvance) else each
             if not isinstance(operation, Advance):
@@ -209,6 +228,16 @@ class Machine:
                 apply_advance(self._live, operation, kept)
             if self.outbox.new:
                 self._exchange.handle_new()
+        # What an entry adds raises only its own quota for sweeping.
+        added = self.retention.added or self._live.signal_ids.added or self._cleared.added
+        if added or self._deadlines.is_due(self._clock_ns):
+            self._sweep(before_ns)
+        self._journal.end()
+        replies, self._replies = self._replies, []
+        return Applied(tuple(replies), tuple(self._take_notices()))
+
+    def _sweep(self, before_ns: int) -> None:
+        """End an entry. Everything that gives these calls work must be in ``_find_deadlines``."""
         # An activation that was recorded late may have set timers that are already due. The leader
         # relies on a batch to fire everything up to its timestamp.
         self._fire_due()
@@ -217,9 +246,6 @@ class Machine:
         self._deletion.sweep(before_ns)
         self._sweeper.sweep(before_ns)
         self._live.signal_ids.sweep(self._clock_ns)
-        self._journal.end()
-        replies, self._replies = self._replies, []
-        return Applied(tuple(replies), tuple(self._take_notices()))
 
     def configured(self, index: int, voters: tuple[NodeId, ...]) -> Applied:
         """Apply the configuration at ``index``, in log order with the batches. From then on only
@@ -359,6 +385,8 @@ class Machine:
         ``clock_ns``: a leader proposes no batch for a time that it has stamped already, so work
         that an entry has left over would wait forever, and hide all later timers.
         """
+        if not self._deadlines.needs_entry():
+            return None
         first_ns = None
         for due_ns in (
             self._live.due.next_ns,

@@ -98,16 +98,16 @@ class Sessions:
             session = self._live[session_id]
             session.replies[sequence] = records.decode(reply)
             session.stored.add(sequence)
-        self._due = [(session.last_ns + EXPIRY_NS, session.id) for session in self._live.values()]
-        heapify(self._due)
+        self.due = [(session.last_ns + EXPIRY_NS, session.id) for session in self._live.values()]
+        heapify(self.due)
 
     def expire(self, clock_ns: int) -> None:
         """Remove expired sessions."""
-        while self._due and self._due[0][0] <= clock_ns:
-            session = self._live[heappop(self._due)[1]]
+        while self.due and self.due[0][0] <= clock_ns:
+            session = self._live[heappop(self.due)[1]]
             due_ns = session.last_ns + EXPIRY_NS
             if due_ns > clock_ns:
-                heappush(self._due, (due_ns, session.id))
+                heappush(self.due, (due_ns, session.id))
             else:
                 del self._live[session.id]
                 if session.in_rows:
@@ -131,7 +131,7 @@ class Sessions:
             session.in_rows = True
             session.stale = earlier.stored | earlier.stale
         self._live[session_id] = session
-        heappush(self._due, (last_ns + EXPIRY_NS, session_id))
+        heappush(self.due, (last_ns + EXPIRY_NS, session_id))
         self._touch(session, last_ns)
         return session
 

@@ -5,8 +5,9 @@ so the interpreter ignores it instead.
 """
 
 import enum
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Sequence
 from heapq import heapify, heappop, heappush
+from typing import Any, Final
 
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.state import Hold, RunState
@@ -46,7 +47,7 @@ class DueQueue:
 
     def __init__(self) -> None:
         self._live: set[DueItem] = set()
-        self._heap: list[DueItem] = []
+        self.heap: Final[list[DueItem]] = []
 
     def __len__(self) -> int:
         return len(self._live)
@@ -54,37 +55,70 @@ class DueQueue:
     def add(self, entry: DueItem) -> None:
         if entry not in self._live:
             self._live.add(entry)
-            heappush(self._heap, entry)
+            heappush(self.heap, entry)
 
     def discard(self, entry: DueItem) -> None:
         self._live.discard(entry)
-        if len(self._heap) > 2 * len(self._live) + 64:
-            self._heap = list(self._live)
-            heapify(
-                self._heap
-            )  # entries are unique and totally ordered, so any heap of them pops in the same order
+        if len(self.heap) > 2 * len(self._live) + 64:
+            self.heap[:] = self._live
+            heapify(self.heap)  # entries are totally ordered, so any heap pops in the same order
 
     @property
     def next_ns(self) -> int | None:
         """The time at which the next entry falls due."""
-        if self._heap:
+        if self.heap:
             self._drop_stale()
-        return self._heap[0][0] if self._heap else None
+        return self.heap[0][0] if self.heap else None
 
     def pop(self, now_ns: int) -> DueItem | None:
         """Remove and return the first entry that is due at ``now_ns``, or None."""
-        if not self._heap:
+        if not self.heap:
             return None
         self._drop_stale()
-        if not self._heap or self._heap[0][0] > now_ns:
+        if not self.heap or self.heap[0][0] > now_ns:
             return None
-        entry = heappop(self._heap)
+        entry = heappop(self.heap)
         self._live.discard(entry)
         return entry
 
     def _drop_stale(self) -> None:
-        while self._heap and self._heap[0] not in self._live:
-            heappop(self._heap)
+        while self.heap and self.heap[0] not in self._live:
+            heappop(self.heap)
+
+
+class Deadlines:
+    """Tells with one look whether any feature has work for a log entry.
+
+    It reads the features' own containers, so there is no copy that could become stale. Merging them
+    into one heap would not do: most deadlines are in rows, and each feature has its own quota for
+    an entry, which the logs of released versions depend on.
+
+    Args:
+        alarms: lists whose first item begins with their earliest time. That time needs an entry.
+        expiries: the same for work that waits for whichever entry comes next.
+        backlogs: containers that are not empty while their feature may have work.
+    """
+
+    def __init__(
+        self,
+        alarms: Sequence[Sequence[tuple[Any, ...]]],
+        expiries: Sequence[Sequence[tuple[Any, ...]]],
+        backlogs: Sequence[Collection[Any]],
+    ) -> None:
+        self._queues: Final = (*alarms, *expiries)
+        self._backlogs: Final = backlogs
+        self._waking: Final = (*alarms, *backlogs)
+
+    def is_due(self, now_ns: int) -> bool:
+        """False if no feature has anything to do at this time."""
+        for queue in self._queues:
+            if queue and queue[0][0] <= now_ns:
+                return True
+        return any(self._backlogs)
+
+    def needs_entry(self) -> bool:
+        """False if no feature will need a log entry of its own."""
+        return any(self._waking)
 
 
 def earliest(one_ns: int | None, other_ns: int | None) -> int | None:

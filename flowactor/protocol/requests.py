@@ -32,6 +32,7 @@ from flowactor.machine.level import (
     RETENTION,
     SEALED_VALUES,
     UPDATE_TURNS,
+    WAITING_STARTS,
 )
 from flowactor.machine.messages.operations import Deliver, Delivered
 from flowactor.machine.migration.operations import CopyProgress
@@ -423,6 +424,7 @@ class Request:
         group: the group to ask; 0: the group that serves the id in ``body``.
         trace: the context of the caller's span (``machine.traces``).
         hides_values: the caller must not see encrypted values. The client's node sets this.
+        wait_ms: for a start: if the run ends within this time, the node may answer with ``Ended``.
     """
 
     number: int
@@ -436,9 +438,12 @@ class Request:
     group: int = 0
     trace: str = since(TRACES, default="")
     hides_values: bool = since(SEALED_VALUES, default=False)
+    wait_ms: int = since(WAITING_STARTS, default=0)
 
     def for_level(self, level: int) -> "Request":
         """The request for a node that knows ``level``: without fields that it could not decode."""
+        if self.wait_ms and level < WAITING_STARTS:
+            return evolve(self, wait_ms=0).for_level(level)
         request = with_payloads(self, without_descriptions) if level < DESCRIBED_VALUES else self
         body = request.body
         if level < QUEUE_APART and isinstance(body, SelectRuns | StartBulk) and body.criteria.queue:

@@ -102,6 +102,7 @@ class Raft:
         membership.committed(self._state.commit)
         self._state.restart_election_clock()
         self._status: Status | None = None
+        self._landmarks = self._find_landmarks()  # as of the end of the last step
         self._excused: dict[NodeId, int] = {}  # ``Receiving`` events since an append or its reply
 
     def step(self, events: Iterable[RaftEvent]) -> Effects:
@@ -113,7 +114,6 @@ class Raft:
         state = self._state
         state.effects = effects = Effects([], None, [], [], [], [], [], [])  # faster than factories
         self._status = None
-        before = self._landmarks()
         slept = state.quiet
         for event in events:
             if not quiescence.ignores(state, event):
@@ -122,10 +122,11 @@ class Raft:
         if slept:
             return effects
         self._finish()
-        effects.status_changed = effects.status_changed or before != self._landmarks()
+        before, self._landmarks = self._landmarks, self._find_landmarks()
+        effects.status_changed = effects.status_changed or before != self._landmarks
         return effects
 
-    def _landmarks(self) -> tuple[object, ...]:
+    def _find_landmarks(self) -> tuple[object, ...]:
         state = self._state
         newest = state.membership.history[-1]
         return type(state.role), state.term, state.leader, state.quiet, newest

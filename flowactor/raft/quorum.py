@@ -31,6 +31,8 @@ def reached(configuration: Configuration, values: Mapping[NodeId, int]) -> int:
 
 def _reached(voters: Sequence[NodeId], values: Mapping[NodeId, int]) -> int:
     assert voters, "a quorum of nobody agrees to everything"
+    if len(voters) == 1:
+        return values.get(voters[0], 0)
     return sorted(map(values.get, voters, repeat(0)))[-majority(len(voters))]
 
 

@@ -172,5 +172,5 @@ def test_arming_and_cancelling_for_ever_does_not_grow_the_queue(kept):
         entry = (10**18 + number, "w", DueKind.TIMER, KEY)
         queue.add(entry)
         queue.discard(entry)
-    assert len(queue._heap) <= 2 * kept + 65
+    assert len(queue.heap) <= 2 * kept + 65
     assert [queue.pop(10**19) is not None for _ in range(kept + 1)] == [True] * kept + [False]

@@ -7,6 +7,7 @@ import pytest
 from flowactor.client.connection.request_sender import DirectChange
 from flowactor.cluster.attempts.direct_attempt import DirectAttempt
 from flowactor.cluster.attempts.step_reports import StepReports
+from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.variable_actors import UpdateTurns
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Depth, Scenario, Start, Terminate
@@ -16,6 +17,7 @@ from simulations.workflows import app
 from simulations.workloads import registers, updates, workloads
 
 STEP_PATHS = (
+    RunActor._activate_at_once,
     DirectAttempt._ended,
     DirectAttempt._cancel,
     DirectAttempt._record,

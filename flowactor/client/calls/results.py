@@ -39,7 +39,10 @@ ANSWER_SECONDS: Final = 1.0
 
 async def start_and_wait(sender: RequestSender, start: StartRun) -> Ended:
     """Implement ``Client.execute`` in the channel's event loop, so the caller wakes only once."""
-    started = expect(await sender.send_change(start, ""), Started)
+    answer = await sender.send_change(start, "", waits=True)
+    if isinstance(answer, Ended):
+        return answer
+    started = expect(answer, Started)
     return await wait_for_end(sender, started.workflow_id, started.run_id, inf)
 
 

@@ -59,6 +59,7 @@ from flowactor.limits import (
     REQUEST_TIMEOUT_SECONDS,
     RESEND_BYTES,
     SESSION_EXPIRY_SECONDS,
+    START_WAIT_SECONDS_MAX,
 )
 from flowactor.machine.failures import Failure
 from flowactor.machine.operations import OpenSession
@@ -93,6 +94,7 @@ SESSION_IDLE_SECONDS_MAX: Final = SESSION_EXPIRY_SECONDS / 2
 """A session is replaced after this idle time, before it can expire in the cluster."""
 
 NO_SESSION: Final = SessionId("")
+_START_WAIT_MS: Final = round(START_WAIT_SECONDS_MAX * 1000)
 _DIRECT: Final = (WriteVariable, CompareAndSetVariable)
 _BUSY_AND_UNKNOWN: Final = (
     "no outcome in time, because the node is overloaded; an earlier attempt may still be applied"
@@ -302,25 +304,31 @@ class RequestSender:
         assert isinstance(request.body, _DIRECT)
         return await self._change_until(request.body, deadline, "")
 
-    async def send_change(self, body: Mutation, trace: str) -> Answer:
-        """The part of ``change`` that runs in the event loop of the channel."""
+    async def send_change(self, body: Mutation, trace: str, *, waits: bool = False) -> Answer:
+        """The part of ``change`` that runs in the event loop of the channel. If a start ``waits``,
+        the answer may be the run's result.
+        """
         deadline = trio.current_time() + self.timeout
         if isinstance(body, ManagementBody):
             return await self._change_in(self._management_session(), body, deadline)
-        return await self._change_until(body, deadline, trace)
+        # Waiting starts must leave most of the window to other changes.
+        waits = waits and self._small.size < CLIENT_CHANGES_MAX // 4
+        return await self._change_until(body, deadline, trace, _START_WAIT_MS * waits)
 
     async def send_as_it_is(self, request: Request) -> Answer:
         """Like ``send_change``, for a caller that keeps its own session."""
         request = attrs.evolve(request, timeout_ms=self._attempt_ms)
         return await self._send_until_answered(request, trio.current_time() + self.timeout)
 
-    async def _change_until(self, body: Mutation, deadline: float, trace: str) -> Answer:
+    async def _change_until(
+        self, body: Mutation, deadline: float, trace: str, wait_ms: int = 0
+    ) -> Answer:
         while True:
             session = self._session
             try:
                 if session is None or self._is_stale(session):
                     session = await self._open_session(deadline)
-                return await self._change_in(session, body, deadline, trace)
+                return await self._change_in(session, body, deadline, trace, wait_ms)
             except SessionExpired as error:
                 self._handle_expiry(session, error, deadline)
 
@@ -336,7 +344,12 @@ class RequestSender:
             raise error
 
     async def _change_in(
-        self, session: ClientSession, body: Mutation, deadline: float, trace: str = ""
+        self,
+        session: ClientSession,
+        body: Mutation,
+        deadline: float,
+        trace: str = "",
+        wait_ms: int = 0,
     ) -> Answer:
         session.used_at = trio.current_time()
         key, size = object(), size_of(body)
@@ -347,7 +360,7 @@ class RequestSender:
             if must_wait:
                 await self._wait_for_turn(window, key, weight, deadline)
             sequence = await session.begin()
-            request = self._request(session, sequence, body, trace)
+            request = self._request(session, sequence, body, trace, wait_ms)
             if must_wait:
                 request = _within(request, deadline - trio.current_time())
             return await self._send_until_answered(request, deadline)
@@ -371,7 +384,7 @@ class RequestSender:
         )
 
     def _request(
-        self, session: ClientSession, sequence: int, body: Mutation, trace: str
+        self, session: ClientSession, sequence: int, body: Mutation, trace: str, wait_ms: int = 0
     ) -> Request:
         return Request(
             0,
@@ -382,6 +395,7 @@ class RequestSender:
             body,
             opened_ns=session.opened_ns,
             trace=trace,
+            wait_ms=wait_ms,
         )
 
     async def _open_session(self, deadline: float) -> ClientSession:

@@ -80,6 +80,8 @@ class Access:
             serve = TypeRights(account, serve, what).request
         if account.role is Role.READER:
             request = attrs.evolve(request, hides_values=True)
+        if request.wait_ms:  # a start is audited at once, and its result needs its own check
+            request = attrs.evolve(request, wait_ms=0)
         try:
             account.check(body.needs, what)
             answer = await serve(request)

@@ -658,7 +658,22 @@ class RunActor:
             epoch, _ = self._ownership
             failed = FailAttempt(self.run_id, epoch, step, attempt, outcome)
             self._steps.record((step, attempt), failed)
-        self.tell(Recheck())
+        if not (isinstance(outcome, bytes) and self._activate_at_once()):
+            self.tell(Recheck())
+
+    def _activate_at_once(self) -> bool:
+        """Pass the result of the run's only step to its code without waiting for a turn. Return
+        False if a turn is needed. The results of several steps wait, to share an activation.
+        """
+        run, code = self._group.machine.runs.get(self.run_id), self._code
+        has_news = self.mailbox.waiting or self._check_steps or self._queries or self._has_left
+        is_busy = self._proposals or code.activating or self._large or not code.is_ready
+        if run is None or has_news or is_busy or len(run.steps) != 1 or self._is_held:
+            return False
+        if (run.epoch, self._is_owner(run)) != self._ownership or self._followed != run.position:
+            return False
+        self._activate(run)
+        return code.activating is not None or self._proposed is not None
 
     def _due(self, step: StepKey, begun: tuple[int, trio.CancelScope]) -> DueAttempt | None:
         """Return the attempt if it must still start, or None.

@@ -14,6 +14,7 @@ The path of a step, 3 of 20. Next: ``cluster.group.proposals``.
 from functools import partial
 from typing import Final
 
+import trio
 from attrs import evolve
 
 from flowactor.cluster.runs.replay_history import HistoryPages, source_of
@@ -33,11 +34,13 @@ from flowactor.errors import (
     UnsealError,
 )
 from flowactor.identity import ACTOR_VERSION, NodeId
+from flowactor.limits import LARGE_BYTES_MIN, START_WAIT_SECONDS_MAX
 from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.fingerprints import FINGERPRINTS, fingerprint_of
 from flowactor.machine.operations import OpenSession
-from flowactor.machine.replies import Ending, Moved, Rejected, RunStatus
+from flowactor.machine.replies import Ending, Moved, Rejected, RunStatus, Started
 from flowactor.machine.requests import RunControl, SignalRun, StartRun
+from flowactor.machine.state import RunSummary
 from flowactor.protocol import validation
 from flowactor.protocol.requests import (
     Answer,
@@ -51,6 +54,7 @@ from flowactor.protocol.requests import (
     SignalJson,
     StartJson,
 )
+from flowactor.protocol.sizes import size_of
 from flowactor.workflow import WorkflowDefinition
 
 
@@ -79,7 +83,20 @@ async def start(context: RequestContext, request: Request, body: StartRun | Star
     if isinstance(answer, Rejected) and answer.code == "AlreadyExists":
         same = await run_with_same_input(context.group, context.code, definition.run, checked)
         return same or answer
+    if request.wait_ms > 0 and isinstance(answer, Started) and size_of(body) < LARGE_BYTES_MIN:
+        return await _early_result(context, answer, request.wait_ms / 1000) or answer
     return answer
+
+
+async def _early_result(context: RequestContext, started: Started, seconds: float) -> Ended | None:
+    """Return the result if the run ends soon, which saves ``execute`` its second request. A large
+    start never waits, because it would keep its place in ``Admission``.
+    """
+    left = trio.current_effective_deadline() - trio.current_time()
+    seconds = max(0, min(seconds, START_WAIT_SECONDS_MAX, left / 2))
+    await context.run_actors.wait_closed(started.run_id, seconds)
+    run = context.group.machine.find(started.workflow_id, started.run_id)
+    return None if run is None or run.status.is_open else _ended(run)
 
 
 def _checked_start(
@@ -180,6 +197,10 @@ async def result(context: RequestContext, request: Request, body: GetResult) -> 
         await context.run_actors.wait_closed(run.run_id, body.wait_ms / 1000)
         context.check_here(run.workflow_id)
         run = context.find(run.workflow_id, run.run_id)
+    return _ended(run)
+
+
+def _ended(run: RunSummary) -> Ended:
     return Ended(run.run_id, run.status, run.result or b"", run.failure, run.reason)
 
 

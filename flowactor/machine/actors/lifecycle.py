@@ -118,7 +118,7 @@ class KeyedActors:
         self._ownership: Final = ownership
         self._states: Final = live.records.table(ACTORS)
         self._answers: Final = live.records.table(ACTOR_ANSWERS)
-        self._reminders: Final = Reminders(rows, slots)
+        self.reminders: Final = Reminders(rows, slots)
         self._slots: Final = slots
         self._served: list[bool] = []
         self.load()
@@ -129,7 +129,7 @@ class KeyedActors:
         if served == self._served:
             return
         self._served = served
-        self._reminders.load()
+        self.reminders.load()
         self.watch.reset(self._live.clock_ns)
         self._resting = DueQueue()
         self.active.clear()
@@ -196,7 +196,7 @@ class KeyedActors:
     @property
     def next_due_ns(self) -> int | None:
         """The time at which the next reminder falls due, or the next actor becomes idle."""
-        due_ns, clock_ns = self._reminders.next_ns, self._live.clock_ns
+        due_ns, clock_ns = self.reminders.next_ns, self._live.clock_ns
         if due_ns is not None and due_ns <= clock_ns:
             due_ns = clock_ns + REMINDER_PAUSE_NS
         return earliest(self._resting.next_ns, due_ns)
@@ -205,7 +205,7 @@ class KeyedActors:
         """Deliver the first reminders that are due, and let actors become idle."""
         live, resting = self._live, self._resting
         left = REMINDERS_AT_ONCE_MAX
-        while left and (reminder := self._reminders.pop(live.clock_ns)):
+        while left and (reminder := self.reminders.pop(live.clock_ns)):
             left -= 1
             run_id, key = reminder
             run = live.open.get(run_id) or self.wake(run_id)
@@ -304,9 +304,9 @@ class KeyedActors:
     def _write(self, run: RunState, key: bytes, value: bytes) -> None:
         if key.startswith(REMINDER):
             if before := self.rows.get(run.run_id, key):
-                self._reminders.discard(run.slot, records.decode(before).due_ns, run.run_id, key)
+                self.reminders.discard(run.slot, records.decode(before).due_ns, run.run_id, key)
             if value:
-                self._reminders.add(run.slot, records.decode(value).due_ns, run.run_id, key)
+                self.reminders.add(run.slot, records.decode(value).due_ns, run.run_id, key)
         elif key == SCHEDULE_COUNTS and run.workflow_type == SCHEDULE_TYPE:
             _, name = actor_of(run.workflow_id)
             for what, count in new_outcomes(self.rows.get(run.run_id, key), value):

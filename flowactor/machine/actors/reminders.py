@@ -20,6 +20,7 @@ class Reminders:
 
     Attributes:
         next_ns: when the next reminder falls due.
+        in_order: the earliest time of each slot, sorted. Read-only.
     """
 
     def __init__(self, rows: RowOverlay, slots: Slots, table: Table = REMINDERS) -> None:
@@ -28,12 +29,12 @@ class Reminders:
         self._rows: Final = rows
         self._slots: Final = slots
         self._earliest: Final[dict[Slot, int]] = {}
-        self._in_order: Final[list[tuple[int, Slot]]] = []
+        self.in_order: Final[list[tuple[int, Slot]]] = []
 
     def load(self) -> None:
         """Read the earliest times. Called at startup and whenever the served hash slots change."""
         self._earliest.clear()
-        self._in_order.clear()
+        self.in_order.clear()
         self.next_ns = None
         slot = Slot(-1)
         while rows := self._rows.page(self._table, (), slot + 1, 1):
@@ -42,7 +43,7 @@ class Reminders:
                 self._set_earliest(slot, due_ns)
 
     def _set_earliest(self, slot: Slot, due_ns: int | None) -> None:
-        in_order = self._in_order
+        in_order = self.in_order
         if slot in self._earliest:
             del in_order[bisect_left(in_order, (self._earliest.pop(slot), slot))]
         if due_ns is not None:
@@ -65,7 +66,7 @@ class Reminders:
         """Remove the first reminder that is due, and return its actor and key."""
         if self.next_ns is None or self.next_ns > now_ns:
             return None
-        _, slot = self._in_order[0]
+        _, slot = self.in_order[0]
         first, *later = self._rows.page(self._table, (slot,), self.next_ns, 2)
         self._rows.add((RowWrite(self._table, first, None),))
         self._set_earliest(slot, later[0][1] if later else None)

@@ -77,13 +77,13 @@ class SignalIds:
 
     def __init__(self, rows: RowOverlay, journal: Journal, slots: Slots) -> None:
         self._rows: Final = ChainedRows(rows, journal)
-        self._expiries: Final = Reminders(rows, slots, SIGNAL_ID_EXPIRIES)
-        self._added = 0
+        self.expiries: Final = Reminders(rows, slots, SIGNAL_ID_EXPIRIES)
+        self.added = 0
         self.load()
 
     def load(self) -> None:
         """Find the next expiry. Called at startup and whenever the served hash slots change."""
-        self._expiries.load()
+        self.expiries.load()
 
     def find(self, workflow_id: str, signal_id: str, now_ns: int) -> AcceptedSignal | None:
         """The latest signal with this id, unless the id has expired."""
@@ -134,17 +134,17 @@ class SignalIds:
         slot, digest = key
         owner = RunId(workflow_id)  # this index has workflow ids where others have run ids
         if earlier := self._read(key):
-            self._expiries.discard(slot, _deleted_ns(earlier), owner, digest)
+            self.expiries.discard(slot, _deleted_ns(earlier), owner, digest)
         self._rows.put(SIGNAL_IDS.name, key, (records.encode(accepted),))
-        self._expiries.add(slot, _deleted_ns(accepted), owner, digest)
-        self._added += 1
+        self.expiries.add(slot, _deleted_ns(accepted), owner, digest)
+        self.added += 1
 
     def sweep(self, now_ns: int) -> None:
         """Delete expired ids at the end of a log entry. An entry may delete more ids than it added,
         so deletion keeps up with any load.
         """
-        left, self._added = SIGNAL_IDS_SWEPT + self._added, 0
-        while left and (expired := self._expiries.pop(now_ns)):
+        left, self.added = SIGNAL_IDS_SWEPT + self.added, 0
+        while left and (expired := self.expiries.pop(now_ns)):
             workflow_id, digest = expired
             self._rows.put(SIGNAL_IDS.name, (slot_of(workflow_id), digest), None)
             left -= 1

@@ -88,7 +88,7 @@ class Declarations:
         self._live: Final = live
         self._actors: Final = actors
         self._owners: Final = owners
-        self._events: Final[dict[str, list[tuple[object, ...]]]] = {}
+        self.events: Final[dict[str, list[tuple[object, ...]]]] = {}
         self.known: Final[dict[str, Declaration]] = {
             actor: records.decode(data) for actor, data in rows.scan(DECLARATIONS.name)
         }
@@ -239,19 +239,19 @@ class Declarations:
         )
         if message.parent:
             item = (message.what, message.parent[0], RunId(message.parent[1]), 0, message.child, 0)
-        self._events.setdefault(actor, []).append(item)
+        self.events.setdefault(actor, []).append(item)
         return Done()
 
     def flush(self) -> None:
         """Send each queue the events of this log entry, batched into as few signals as possible."""
-        for actor, events in self._events.items():
+        for actor, events in self.events.items():
             for first in range(0, len(events), QUEUE_NEWS_MAX):
                 part = [list(item) for item in events[first : first + QUEUE_NEWS_MAX]]
                 data = payloads.encode_payload(
                     [part], Any, "news", level=self._live.level, described=False
                 )
                 self._signal(actor, "hear", data)
-        self._events.clear()
+        self.events.clear()
 
     def _signal(self, actor: str, name: str, arguments: bytes) -> None:
         run = self._live.find(actor, "") or self._actors.create(actor, "")
