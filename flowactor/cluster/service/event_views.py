@@ -1,7 +1,8 @@
 """Converts the stored rows of a history to the events that clients see."""
 
-from collections.abc import Iterator
-from typing import NamedTuple
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final, NamedTuple
 
 from flowactor.cluster.service.revealing import Reveal
 from flowactor.codec import records
@@ -27,6 +28,8 @@ from flowactor.machine.start_policy import QueuePlace
 from flowactor.protocol.requests import EventView
 from flowactor.workflow import message_of, summary
 
+_ALL: Final = slice(None)
+
 
 class HistoryRow(NamedTuple):
     """A history row: its number in the history, its position in the log, and its encoded record.
@@ -48,17 +51,33 @@ def event_bytes(event: EventView) -> int:
     return plain_size(event.payload) + len(event.detail) + len(event.workflow_id)
 
 
-def event_views(row: HistoryRow, group: GroupId, reveal: Reveal) -> Iterator[EventView]:
+def event_views(
+    row: HistoryRow,
+    group: GroupId,
+    reveal: Reveal,
+    part: slice = _ALL,
+    decode: Callable[[bytes], history.HistoryRecord] = records.decode,
+) -> Iterator[EventView]:
     """Yield the events in one history row of a group. Their payloads are in the stored form.
 
     Their ordinals start at the row's ordinal. An activation is followed by the events it consumed
-    and then by its commands (``machine.history.Journal``).
+    and then by its commands (``machine.history.Journal``). It can have thousands of them, so only
+    those in ``part`` are converted.
     """
     if not row.data:
         return
-    record = records.decode(row.data)
-    entries = _entries(reveal.failures_in(record) if HEAD in row.data else record)
-    for offset, (kind, detail, payload) in enumerate(entries):
+    record = decode(row.data)
+    if HEAD in row.data:
+        record = reveal.failures_in(record)
+    entry_at: Callable[[int], _Entry]
+    if isinstance(record, Advance):
+        count = 1 + len(record.consumed) + len(record.commands)
+        entry_at = partial(_in_activation, record)
+    else:
+        entries = [*_entries(record)]
+        count, entry_at = len(entries), entries.__getitem__
+    for offset in range(count)[part]:
+        kind, detail, payload = entry_at(offset)
         if kind:
             yield EventView(
                 group,
@@ -87,8 +106,6 @@ def _entries(record: history.HistoryRecord) -> Iterator[_Entry]:
             yield "started", f"{record.workflow_type} {describe_version(record.version)}", b""
         case history.Arrived():
             yield _arrival(record.event)
-        case Advance():
-            yield from _activation(record)
         case history.AttemptFailed():
             text = (
                 f"{describe_key(record.step)} attempt {record.attempt}: {_failure(record.failure)}"
@@ -156,11 +173,12 @@ def _arrival(event: events.RunEvent) -> _Entry:
             return "step_completed", describe_key(event.step), event.result
 
 
-def _activation(advance: Advance) -> Iterator[_Entry]:
-    yield _NO_EVENT
-    for item in advance.consumed:
-        yield _NO_EVENT if isinstance(item, InboxRef) else _arrival(item)
-    yield from map(_command, advance.commands)
+def _in_activation(advance: Advance, offset: int) -> _Entry:
+    if offset > len(advance.consumed):
+        return _command(advance.commands[offset - 1 - len(advance.consumed)])
+    if not offset or isinstance(item := advance.consumed[offset - 1], InboxRef):
+        return _NO_EVENT
+    return _arrival(item)
 
 
 def _command(command: commands.Command) -> _Entry:

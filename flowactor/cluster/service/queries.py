@@ -5,8 +5,8 @@ everything that was acknowledged before the request. Following events needs no p
 that finds no new events sleeps until the next flush.
 """
 
-from collections.abc import Callable, Collection
-from functools import partial
+from collections.abc import Callable, Collection, Iterator
+from functools import lru_cache, partial
 from typing import Final, TypeVar
 
 import trio
@@ -74,6 +74,7 @@ _ROWS_READ: Final = 16
 """History rows per read. A row may be megabytes in size, and the node does nothing else while it
 decodes them.
 """
+_BACKWARDS: Final = slice(None, None, -1)
 _ORDINAL_MAX: Final = 2**31
 """Higher than any ordinal within a log entry."""
 
@@ -123,6 +124,7 @@ class RunQueries:
         self._run_actors: Final = run_actors
         self._states: Final = states
         self._one_at_a_time: Final = trio.Semaphore(1)
+        self._decode_unfinished: Final = lru_cache(1)(records.decode)
 
     def run(self, summary: RunSummary, reveal: Reveal) -> RunView:
         """Return the view of a run, with its pending steps and timers."""
@@ -273,21 +275,25 @@ class RunQueries:
         """
         while rows := self._rows(_HISTORY_SQL, run_id, number):
             for row in rows:
-                for event in event_views(row, self._group.group, page.reveal):
-                    position = event.ordinal - row.ordinal + 1
-                    if position > offset:
-                        if not page.add(event):
-                            return page.ending_at(number, offset)
-                        offset = position
+                for event in self._events_from(row, offset, page.reveal):
+                    if not page.add(event):
+                        return page.ending_at(number, offset)
+                    offset = event.ordinal - row.ordinal + 1
                 number, offset = row.number, 0
             await trio.lowlevel.checkpoint()
         return page.ending_at(number, offset)
+
+    def _events_from(self, row: HistoryRow, offset: int, reveal: Reveal) -> Iterator[EventView]:
+        """If a page ends inside the row, the next page does not have to decode the row again."""
+        part = slice(max(0, offset), None)
+        yield from event_views(row, self._group.group, reveal, part, self._decode_unfinished)
+        self._decode_unfinished.cache_clear()
 
     async def _newest(self, run_id: RunId, page: "_Page") -> EventPage:
         number, group = REQUEST_NUMBER_MAX, self._group.group
         while rows := self._rows(_NEWEST_SQL, run_id, number):
             for row in rows:
-                if not all(map(page.add, reversed(list(event_views(row, group, page.reveal))))):
+                if not all(map(page.add, event_views(row, group, page.reveal, _BACKWARDS))):
                     return page.reversed()
                 number = row.number
             await trio.lowlevel.checkpoint()
@@ -372,11 +378,11 @@ class RunQueries:
         while not is_last:
             rows = self._rows(_FOLLOW_SQL, *place)
             for row in rows:
-                for event in event_views(row, self._group.group, page.reveal):
-                    if (event.index, event.ordinal) > place:
-                        if not page.add(event):
-                            return place
-                        place = (event.index, event.ordinal)
+                seen = place[1] + 1 - row.ordinal if row.log_index == place[0] else 0
+                for event in self._events_from(row, seen, page.reveal):
+                    if not page.add(event):
+                        return place
+                    place = (event.index, event.ordinal)
                 place = max(place, (row.log_index, row.ordinal))
             is_last = len(rows) < _ROWS_READ
             if not is_last:
