@@ -85,8 +85,8 @@ class _Source:
         hint = _base(hint)
         if typing.get_origin(hint) is tuple:
             return [self._require(name, [tuple]), *self._read_items(name, typing.get_args(hint))]
-        if isinstance(hint, enum.EnumType):
-            members: dict[Any, Any] = {member.value: member for member in hint}
+        if isinstance(hint, type) and issubclass(hint, enum.Enum):
+            members = {member.value: member for member in hint}
             lookup = f"{name} = {self.name(members)}[{name}]"
             return [self._require(name, map(type, members)), lookup]
         plain, records = _members(hint)

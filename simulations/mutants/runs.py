@@ -21,7 +21,7 @@ from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.user_code import Ticket, hosted_run
 from flowactor.codec.sealing import Sealer
 from flowactor.identity import NodeId, RunId, SessionId, StepKey
-from flowactor.machine import advance, steps
+from flowactor.machine import Machine, advance, steps
 from flowactor.machine.commands import RetryRule, ScheduleStep
 from flowactor.machine.entries import ClientOperation
 from flowactor.machine.events import RunEvent
@@ -35,7 +35,7 @@ from flowactor.machine.requests import SignalRun
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.sessions import Sessions, SessionState
 from flowactor.machine.state import PendingStep, RunState, StepState
-from flowactor.machine.timers import DueItem, DueQueue
+from flowactor.machine.timers import Deadlines, DueItem, DueQueue
 from flowactor.raft import Configuration
 from flowactor.workflow import Activated
 from flowactor.workflow.engine.interpreter import Activation, Interpreter
@@ -141,6 +141,15 @@ def open_runs_not_found(original: Original, actors: RunActors) -> None:
 @mutant(LiveState._schedule_due, rule="started_runs_found_by_scanning_state")
 def timers_lost_at_restart(original: Original, state: LiveState, run: RunState) -> None:
     """A restarted node does not know when timers and retries are due."""
+
+
+@mutant(Machine._find_deadlines, rule="started_runs_found_by_scanning_state")
+def timers_not_among_deadlines(original: Original, machine: Machine) -> Deadlines:
+    """The machine skips its sweeps although a timer or a retry is due."""
+    due, machine._live.due = machine._live.due, DueQueue()
+    deadlines: Deadlines = original(machine)
+    machine._live.due = due
+    return deadlines
 
 
 # -- idle runs ------------------------------------------------------------------------------------
