@@ -13,7 +13,7 @@ from flowactor.codec.cbor import FrozenMap
 from flowactor.workflow.functions import WorkflowFunction
 
 _INSTALLED: Final = "site-packages"
-_NEVER_PROGRAM: Final = frozenset({"flowactor", "pydantic"})
+_NEVER_PROGRAM: Final = frozenset({"flowactor", "pydantic", "trio"})
 _TABLE_ITEMS_MAX: Final = 1000
 """A table of functions is short. Longer collections are data, so their tail is not searched."""
 

@@ -227,7 +227,7 @@ def _with_ordered_sets(function: types.FunctionType) -> types.CodeType | None:
     plain, changed = found[0]
     if plain.co_code != code.co_code or changed.co_freevars != code.co_freevars:
         return None  # the file has changed, or something else has rewritten the code
-    return changed
+    return changed.replace(co_flags=code.co_flags)  # ``types.coroutine`` has added a flag
 
 
 def _renamed(code: types.CodeType, names: Mapping[str, str]) -> types.CodeType:

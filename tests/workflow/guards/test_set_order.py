@@ -4,12 +4,15 @@ import inspect
 import os
 import subprocess
 import sys
+import types
 from pathlib import Path
 
 import pytest
+import trio
 
 import flowactor as fa
 from flowactor.machine.level import SETS_IN_ORDER
+from flowactor.workflow.guards.program_code import Program
 from tests.workflow.driver import Driver
 from tests.workflow.guards import set_flows
 
@@ -87,3 +90,26 @@ def test_lambdas_on_one_line_keep_their_own_code():
 
     fa.App([Picks])
     assert Driver(Picks).run() == [1, 100, "b", "c", 3]
+
+
+@types.coroutine
+def first_of(team):
+    yield from ()
+    return next(iter(team))
+
+
+def test_a_generator_based_coroutine_can_still_be_awaited():
+    """``types.coroutine`` sets a flag that the source does not show."""
+
+    @fa.workflow
+    class First:
+        async def run(self) -> str:
+            return await first_of({*"cab"})
+
+    fa.App([First])
+    assert Driver(First).run() == "a"
+
+
+def test_trio_is_never_compiled_again():
+    """The codec meets its classes in the attributes of errors, and it runs the node itself."""
+    assert Program(trio.Event, [trio.Event]).functions == []
