@@ -335,6 +335,10 @@ LOG_CACHE_BYTES_MAX: Final = 32 * 1024 * 1024
 """Applied entries that a group keeps in memory for lagging followers. Older ones are read from
 disk.
 """
+LOG_CACHE_ALONE_BYTES_MAX: Final = 1024 * 1024
+"""The same in a group of one member, which has no followers. Dropping entries in batches is cheaper
+than keeping none.
+"""
 LOG_ENTRIES_MAX: Final = 10_000
 LOG_BYTES_MAX: Final = 64 * 1024 * 1024
 """A group's log is compacted beyond either limit. Both are reached after seconds of full load. So
@@ -405,12 +409,12 @@ ACTOR_PAGE_ROWS: Final = 64
 """Rows of a keyed actor that are read at once. Most actors need one page."""
 ACTOR_CACHE_BYTES_MAX: Final = 1024 * 1024
 """Rows that the owner of a keyed actor keeps in memory from one activation to the next."""
+QUEUE_CACHE_BYTES_MAX: Final = 128 * 1024 * 1024
+"""The same for a queue, which reads all over its rows. Its waiting runs take more memory anyway."""
 QUEUE_STALLED_SECONDS: Final = 600
 """A queue with waiting runs is reported as a problem if no run has begun for this long."""
 FINDINGS_MAX: Final = 100
 """How many queues, schedules and actor types each group reports in a status, of each kind."""
-QUEUE_CACHE_BYTES_MAX: Final = 128 * 1024 * 1024
-"""The same for a queue, which reads all over its rows. Its waiting runs take more memory anyway."""
 QUEUE_BACKLOG_MAX: Final = 8
 """Starts in a queue are answered later while its actor has more unread messages."""
 LONG_HISTORY_EVENTS: Final = 10_000
@@ -620,9 +624,9 @@ counting as concurrent requests. Those beyond it do count.
 CLIENT_ANSWER_BYTES_MAX: Final = 32 * 1024 * 1024
 """Unsent answers to one client connection. Beyond it, answers are made one at a time."""
 REQUEST_NUMBER_MAX: Final = 2**62
+"""The largest integer in a request. The sum of two still fits an SQLite integer."""
 ENDLESS_NS: Final = REQUEST_NUMBER_MAX
 """Stands for an infinite duration: 146 years."""
-"""The largest integer in a request. The sum of two still fits an SQLite integer."""
 PAGE_ITEMS_MAX: Final = 1000
 """Runs or events in one answer. Clients request more page by page."""
 

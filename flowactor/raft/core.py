@@ -35,7 +35,7 @@ from random import Random
 from typing import assert_never
 
 from flowactor.identity import NodeId
-from flowactor.limits import RECEIVING_TICKS_MAX
+from flowactor.limits import LOG_CACHE_ALONE_BYTES_MAX, RECEIVING_TICKS_MAX
 from flowactor.raft import changes, election, follower, handover, quiescence, replication
 from flowactor.raft.config import RaftConfig, Restored
 from flowactor.raft.durability import Durability
@@ -233,6 +233,8 @@ class Raft:
         self._emit_committed()
         if log.bytes > state.config.cache_bytes_max:
             log.shrink(state.config.cache_bytes_max * 3 // 4, state.emitted)
+        elif log.bytes > LOG_CACHE_ALONE_BYTES_MAX and not state.membership.peers:
+            log.shrink(0, state.emitted)
 
     def _settle(self, role: Leader) -> None:
         """Act on what the leader has learned in this step."""

@@ -2,6 +2,7 @@
 
 import pytest
 
+from flowactor.limits import LOG_CACHE_ALONE_BYTES_MAX
 from flowactor.raft import (
     Append,
     AppendReply,
@@ -366,6 +367,26 @@ def test_log_in_memory_is_limited():
         stuck.propose(1, b"x")
     assert stuck.state(1).log.first_index <= 2
     assert stuck.state(1).log.last_index == 11
+
+
+def test_a_sole_member_keeps_few_entries_in_memory():
+    """No follower needs them. A node that joins later gets them from the disk, and from then on the
+    leader keeps its entries.
+    """
+    cluster = Cluster(1)
+    cluster.elect(1)
+    log, data = cluster.state(1).log, bytes(LOG_CACHE_ALONE_BYTES_MAX // 2)
+    for _ in range(4):
+        cluster.propose(1, data)
+        cluster.settle()
+    assert log.bytes <= LOG_CACHE_ALONE_BYTES_MAX
+    cluster.admit(1, 2)
+    for _ in range(4):
+        cluster.propose(1, data)
+        cluster.settle()
+    cluster.tick(1, times=2)
+    assert cluster.members[2].applied == log.last_index
+    assert log.bytes > 2 * LOG_CACHE_ALONE_BYTES_MAX
 
 
 def test_lost_probe_below_the_window_is_repeated():
