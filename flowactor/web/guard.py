@@ -18,6 +18,8 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from flowactor.web.proxies import public_hosts
 
 FORM_FIELD: Final = "form_token"
+FORM_COOKIE: Final = "flowactor_form"
+"""Holds the CSRF token, which each form repeats in ``FORM_FIELD``."""
 
 _POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "

@@ -1,10 +1,12 @@
-"""The dashboard's templates, which a process compiles once."""
+"""The dashboard's templates and static files, which a process loads once."""
 
+from hashlib import blake2b
 from pathlib import Path
 from threading import Event
 from typing import Final
 
 import jinja2
+from starlette.responses import Response
 
 from flowactor.web import texts
 
@@ -18,6 +20,7 @@ TEMPLATES: Final = jinja2.Environment(
 )
 TEMPLATES.filters |= texts.FILTERS
 RUN_PAGE_COMPILED: Final = Event()
+_TYPES: Final = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 
 
 def compile_run_page() -> None:
@@ -28,3 +31,29 @@ def compile_run_page() -> None:
         if name in {"run.html", "groups.html"} or name.startswith("panels/"):
             TEMPLATES.get_template(name)
     RUN_PAGE_COMPILED.set()
+
+
+class Assets:
+    """The stylesheet, the script and the icon. Their addresses contain a digest, so browsers keep
+    them until they change.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self._files: Final = {
+            path.name: path.read_bytes() for path in folder.iterdir() if path.suffix in _TYPES
+        }
+
+    def path(self, name: str) -> str:
+        """The path of a file within the site."""
+        digest = blake2b(self._files[name], digest_size=6).hexdigest()
+        return f"/static/{digest}/{name}"
+
+    def answer(self, name: str) -> Response:
+        """The file itself."""
+        if name not in self._files:
+            return Response("no such file", 404, media_type="text/plain")
+        return Response(
+            self._files[name],
+            media_type=_TYPES[Path(name).suffix],
+            headers={"cache-control": "public, max-age=31536000, immutable"},
+        )

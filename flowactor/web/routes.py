@@ -17,9 +17,6 @@ from flowactor.web.pages import (
     queues,
     run,
     run_list,
-    schedules,
-    versions,
-    workers,
 )
 from flowactor.web.visit import Visit
 
@@ -63,11 +60,11 @@ PAGES: Final = (
     Page("/login", login.show, needs=None),
     Page("/login", login.log_in, "POST", None),
     Page("/logout", login.log_out, "POST", None),
-    Page("/versions", versions.show, title="Versions"),
-    Page("/queues", queues.show, title="Queues"),
-    Page("/queues", queues.act, "POST"),
-    Page("/schedules", schedules.show, title="Schedules"),
-    Page("/schedules", schedules.act, "POST"),
-    Page("/workers", workers.show, title="Workers"),
+    Page("/versions", cluster.show_versions, title="Versions"),
+    Page("/queues", queues.show_queues, title="Queues"),
+    Page("/queues", queues.change_queue, "POST"),
+    Page("/schedules", queues.show_schedules, title="Schedules"),
+    Page("/schedules", queues.change_schedule, "POST"),
+    Page("/workers", cluster.show_workers, title="Workers"),
     Page("/cluster", cluster.show, title="Cluster"),
 )

@@ -25,8 +25,7 @@ from flowactor.errors import (
 )
 from flowactor.limits import WEB_FORM_BYTES_MAX, WEB_LOGIN_FORM_BYTES_MAX
 from flowactor.security.tokens import without_tokens
-from flowactor.web.cookies import FORM_COOKIE, set_cookie
-from flowactor.web.guard import FORM_FIELD, Guard, is_from_this_site
+from flowactor.web.guard import FORM_COOKIE, FORM_FIELD, Guard, is_from_this_site
 from flowactor.web.proxies import BelowPrefix
 from flowactor.web.rendering import RUN_PAGE_COMPILED, compile_run_page
 from flowactor.web.request_input import check_address, read_form
@@ -105,7 +104,7 @@ class _Answering:
         if response.background is None and not RUN_PAGE_COMPILED.is_set():
             response.background = BackgroundTask(compile_run_page)
         if not token:
-            set_cookie(visit, response, FORM_COOKIE, form_token)
+            visit.set_cookie(response, FORM_COOKIE, form_token)
         return response
 
     async def _checked(self, visit: Visit, token: str) -> Response:

@@ -20,10 +20,10 @@ from flowactor.observability.events import AccountRefused
 from flowactor.ports import Clock, Entropy
 from flowactor.protocol.key_views import DescribeKeys, KeysView
 from flowactor.security import Account, Role
-from flowactor.web.assets import Assets
 from flowactor.web.guard import FORM_FIELD
 from flowactor.web.histories import Histories
-from flowactor.web.rendering import TEMPLATES
+from flowactor.web.proxies import is_encrypted
+from flowactor.web.rendering import TEMPLATES, Assets
 from flowactor.web.visitors import ANYBODY, Visitors, remote_of
 
 _FOLDER: Final = Path(__file__).parent
@@ -154,6 +154,20 @@ class Visit:
             menu=self.site.menu,
             now_ns=self.site.clock.now_ns(),
             **values,
+        )
+
+    def set_cookie(self, response: Response, name: str, value: str) -> None:
+        """Give the browser a cookie that scripts cannot read and that other sites cannot send. An
+        empty value deletes the cookie.
+        """
+        response.set_cookie(
+            name,
+            value,
+            max_age=None if value else 0,
+            path=self.url("/"),
+            secure=is_encrypted(self.request),
+            httponly=True,
+            samesite="strict",
         )
 
     def redirect(self, path: str, **query: object) -> Response:

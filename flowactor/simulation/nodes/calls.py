@@ -1,17 +1,28 @@
-"""Updates and promises at node depth, through the client library."""
+"""Updates, promises and imports at node depth, through the client library."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
+
+import trio
 
 from flowactor.client import Client
 from flowactor.client.calls.encoded import EncodedCalls
 from flowactor.codec.json.numbers import exact_json
-from flowactor.errors import AlreadyClosed, NotFound, UpdateFailed, WorldError
+from flowactor.errors import (
+    AlreadyClosed,
+    FlowactorError,
+    NotFound,
+    Refused,
+    UpdateFailed,
+    WorldError,
+)
 from flowactor.identity import ACTOR_VERSION, actor_of
 from flowactor.machine.interaction.promises import parse_token
 from flowactor.simulation.checks.features.answers import Heard, ObservedResolve, ObservedUpdate
 from flowactor.simulation.checks.features.idempotency import Keyed, ObservedKey, fingerprint_of_act
-from flowactor.simulation.scenario import Resolve, Signal, Start, Update
+from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.scenario import Reimport, Resolve, Signal, Start, Update
 from flowactor.workflow import App, Call
 
 ANSWER_SECONDS: Final = 30.0
@@ -67,3 +78,25 @@ async def resolve(client: Client, act: Resolve) -> ObservedResolve:
     token = run.calls.promises[0].token
     was_first = await client.resolve_json(token, exact_json(act.value))
     return ObservedResolve(act, parse_token(token)[1], was_first)
+
+
+async def reimport(client: Client, act: Reimport) -> str:
+    """Delete a run, import it, and check that it is exported as before (I93). Raises like the
+    client.
+    """
+    before = await client.get_handle(act.id).export()
+    if before.details is None:
+        raise Refused("the run is open, or the level of its group is too low")
+    await client.get_handle(act.id, before.run_id).delete()
+
+    async def rival() -> None:
+        with trio.move_on_after(act.rival_seconds), suppress(FlowactorError):
+            await client.import_run(before)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(rival)
+        nursery.start_soon(rival)
+    after = await (await client.import_run(before)).export()
+    if (after.rows, after.stamps) != (before.rows, before.stamps):
+        raise CheckFailed("I93", f"run {before.run_id} has another history after its import")
+    return "done"

@@ -26,7 +26,7 @@ from flowactor.simulation.checks.deliveries import Accepted
 from flowactor.simulation.checks.features.answers import Observed, ObservedQuery
 from flowactor.simulation.checks.features.idempotency import Keyed
 from flowactor.simulation.network import Network
-from flowactor.simulation.nodes import calls, imports
+from flowactor.simulation.nodes import calls
 from flowactor.simulation.nodes.cluster import transport_of
 from flowactor.simulation.nodes.variables import RecordedVariable
 from flowactor.simulation.orders import Order, request_of
@@ -385,7 +385,7 @@ class _Client:
                 selection = self._client.select(id_prefix=act.id)
                 return (await selection.begin(act.action, name=act.name)).id
             case Reimport():
-                return await imports.reimport(self._client, act)
+                return await calls.reimport(self._client, act)
             case Fork():
                 return f"started {(await handle.fork(act.before, id=act.new_id)).run_id}"
             case Terminate():

@@ -15,10 +15,9 @@ processes that can be paused, and no access to the real world.
 """
 
 from flowactor.simulation.runtime.clock import EPOCH_NS, NodeClock
-from flowactor.simulation.runtime.garbage_collection import collected_at_its_end
 from flowactor.simulation.runtime.processes import Processes
 from flowactor.simulation.runtime.random_streams import SeededEntropy, stream
-from flowactor.simulation.runtime.running import Runtime, simulate
+from flowactor.simulation.runtime.running import Runtime, collected_at_its_end, simulate
 from flowactor.simulation.runtime.virtual_clock import VirtualClock
 from flowactor.simulation.runtime.watchdog import Limits
 

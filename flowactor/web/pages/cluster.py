@@ -1,4 +1,4 @@
-"""The cluster: nodes with their clocks and disks, groups, and moves of slots."""
+"""The cluster's nodes and groups, its workers, and the workflow versions that are in use."""
 
 from itertools import chain
 
@@ -11,6 +11,7 @@ from flowactor.protocol.group_health import (
     undelivered,
     warnings,
 )
+from flowactor.protocol.problems import problems_of_workers
 from flowactor.web.visit import Visit
 
 
@@ -27,3 +28,14 @@ async def show(visit: Visit) -> Response:
         warnings=list(chain(warnings(view), undelivered(view, DELIVER_SECONDS))),
         placements={placement.group: placement for placement in view.placements},
     )
+
+
+async def show_workers(visit: Visit) -> Response:
+    """The workers and labels of all nodes that answer."""
+    view = await visit.client.workers()
+    return visit.page("workers.html", view=view, problems=list(problems_of_workers(view)))
+
+
+async def show_versions(visit: Visit) -> Response:
+    """Each version with its open runs, and the nodes that have its code."""
+    return visit.page("versions.html", uses=await visit.client.versions())

@@ -5,7 +5,6 @@ from http import HTTPStatus
 from starlette.responses import RedirectResponse, Response
 
 from flowactor.observability.events import AccountActed
-from flowactor.web.cookies import set_cookie
 from flowactor.web.logins import LOGIN_COOKIES
 from flowactor.web.visit import Visit
 from flowactor.web.visitors import remote_of
@@ -36,7 +35,7 @@ async def log_in(visit: Visit) -> Response:
         visit.url("/").removesuffix("/") + (target if is_own else "/"), HTTPStatus.SEE_OTHER
     )
     logins.end(visit.request)
-    set_cookie(visit, response, logins.cookie, logins.begin(token))
+    visit.set_cookie(response, logins.cookie, logins.begin(token))
     return response
 
 
@@ -47,5 +46,5 @@ async def log_out(visit: Visit) -> Response:
         logins.end(visit.request)
     for name in visit.request.cookies:
         if name.startswith(LOGIN_COOKIES) and name.isascii() and name.isidentifier():
-            set_cookie(visit, response, name, "")
+            visit.set_cookie(response, name, "")
     return response
