@@ -34,7 +34,7 @@ import flowactor as fa
 from flowactor.cluster.group.compaction import Compaction
 from flowactor.limits import LOG_ENTRIES_MAX, SNAPSHOT_CHUNK_BYTES
 from flowactor.observability.events import ObservedEvent, SnapshotInstalled, SnapshotReceived
-from flowactor.transport import MemoryNetwork, MemoryTransport
+from flowactor.transport.memory import MemoryNetwork, MemoryTransport
 
 VALUE_BYTES = 100_000
 NAMES = 1000

@@ -11,7 +11,7 @@ from flowactor.concurrency.bridge import EventLoop, current_loop, has_mock_clock
 from flowactor.node import Node
 from flowactor.node_config import NodeConfig, World
 from flowactor.observability import Observer, ignore
-from flowactor.transport import MemoryNetwork, MemoryTransport
+from flowactor.transport.memory import MemoryNetwork, MemoryTransport
 from flowactor.workflow import App
 from flowactor.workflow.names import ALL_LABELS
 

@@ -31,7 +31,7 @@ from flowactor.raft import Entry
 from flowactor.storage import IDENTITY_FILE
 from flowactor.storage.directory import LOCK_FILE
 from flowactor.stores import Store
-from flowactor.transport import reachable
+from flowactor.transport.addresses import reachable
 
 Progress = Callable[[int, int], None]
 """Is called with the bytes that are done and the bytes of the whole backup."""

@@ -22,7 +22,7 @@ from flowactor.errors import MalformedDataError, StorageCorrupt, UnsealError
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, GroupId, Slot
 from flowactor.machine.migration.slots import ALL_SLOTS, SlotState
 from flowactor.machine.replies import RunStatus
-from flowactor.placement import MANAGEMENT_GROUP
+from flowactor.placement.state import MANAGEMENT_GROUP
 from flowactor.ports import Disk
 from flowactor.security.keys import KeyRing, Keys
 from flowactor.storage.faults import translated

@@ -26,7 +26,7 @@ from flowactor.backups.manifest import (
 from flowactor.codec.sealing import HEAD, key_ids_in
 from flowactor.errors import FlowactorError, InvalidInput, Unavailable
 from flowactor.identity import ClusterId, GroupId
-from flowactor.placement import MANAGEMENT_GROUP
+from flowactor.placement.state import MANAGEMENT_GROUP
 from flowactor.raft import Entry, Snapshot
 from flowactor.storage import Image
 from flowactor.storage.snapshots import DIGEST_BYTES

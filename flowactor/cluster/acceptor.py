@@ -21,13 +21,21 @@ from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.errors import Refused
 from flowactor.identity import NodeId
 from flowactor.observability.events import AccountRefused, ForeignCluster, Observer
-from flowactor.placement import Topology
+from flowactor.placement.state import Topology
 from flowactor.ports import Connection
 from flowactor.protocol.validation import Serve, readable_at
 from flowactor.protocol.workers import WORKER_FACT, WORKER_PROTOCOL
 from flowactor.security import EVERYTHING, Account, Role, TokenFile
-from flowactor.transport import CLIENT, PEER, Hello, OtherCluster, facts_of, greet, level_of
-from flowactor.transport.hello import OLD_COPY
+from flowactor.transport.hello import (
+    CLIENT,
+    OLD_COPY,
+    PEER,
+    Hello,
+    OtherCluster,
+    facts_of,
+    greet,
+    level_of,
+)
 
 
 class ConnectionAcceptor:

@@ -43,7 +43,8 @@ from flowactor.concurrency import Promise
 from flowactor.errors import ConfigurationError, Refused, StorageRefused
 from flowactor.identity import ClusterId, NodeId
 from flowactor.storage import OUTDATED, RESTORING, Identity
-from flowactor.transport import Hello, reachable
+from flowactor.transport.addresses import reachable
+from flowactor.transport.hello import Hello
 
 _SEPARATOR: Final = ","
 FROM_BACKUP: Final = "backup"

@@ -21,25 +21,24 @@ from flowactor.codec.records import encode
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import NANOSECONDS, RESEND_SECONDS, SETTLED_SECONDS, TICK_SECONDS
 from flowactor.machine import Machine, MigrationPhase
-from flowactor.placement import (
-    MANAGEMENT_GROUP,
+from flowactor.placement.level_hold import to_announce
+from flowactor.placement.operations import AnnounceMember, FoundCluster, ReportGroup
+from flowactor.placement.reconciler import (
     AdvanceMigration,
     ChangeMembership,
     CloseReplica,
     GroupStep,
     HandOverLeadership,
     LocalGroup,
-    MoveId,
     OpenReplica,
     ProposeOperation,
-    Topology,
     steps_for_group_leader,
     steps_for_management_leader,
     steps_for_node,
 )
-from flowactor.placement import GroupMembers as Members
-from flowactor.placement.level_hold import to_announce
-from flowactor.placement.operations import AnnounceMember, FoundCluster, ReportGroup
+from flowactor.placement.state import MANAGEMENT_GROUP, Topology
+from flowactor.placement.state import GroupMembers as Members
+from flowactor.placement.terms import MoveId
 from flowactor.ports import Clock
 from flowactor.raft import Configuration, Status
 

@@ -40,8 +40,8 @@ from flowactor.cluster.restoring_slots import settle_slots
 from flowactor.cluster.stored_group import StoredGroup, end_of, make_only_member, open_log
 from flowactor.errors import ConfigurationError, StorageCorrupt
 from flowactor.identity import ClusterId, GroupId, NodeId
-from flowactor.placement import MANAGEMENT_GROUP, NodeRecord, Topology
 from flowactor.placement.restoring import note_restore
+from flowactor.placement.state import MANAGEMENT_GROUP, NodeRecord, Topology
 from flowactor.ports import Disk
 from flowactor.raft import Configuration
 from flowactor.storage import (
@@ -56,7 +56,7 @@ from flowactor.storage import (
     read_identity,
     remember,
 )
-from flowactor.transport import reachable
+from flowactor.transport.addresses import reachable
 
 
 @frozen

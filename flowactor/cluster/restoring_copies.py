@@ -18,8 +18,8 @@ from flowactor.cluster.stored_group import (
 )
 from flowactor.errors import ConfigurationError
 from flowactor.identity import ClusterId, GroupId, NodeId
-from flowactor.placement import MANAGEMENT_GROUP, NodeRecord, Topology
 from flowactor.placement.restoring import note_restore
+from flowactor.placement.state import MANAGEMENT_GROUP, NodeRecord, Topology
 from flowactor.ports import Disk
 from flowactor.raft import Entry, HardState, LogWrite, Snapshot
 from flowactor.raft.log import size_bytes
@@ -31,7 +31,7 @@ from flowactor.storage import (
     remember,
     state_file,
 )
-from flowactor.transport import reachable
+from flowactor.transport.addresses import reachable
 
 SLICE_BYTES: Final = 1024 * 1024
 """Entries are applied and their rows are written in slices of this size, to keep memory flat."""

@@ -29,9 +29,8 @@ from flowactor.machine.migration.operations import (
     page_check,
 )
 from flowactor.machine.migration.slots import SlotState
-from flowactor.placement import Topology
 from flowactor.placement.slots import assign_slots
-from flowactor.placement.state import NOBODY
+from flowactor.placement.state import NOBODY, Topology
 
 _PREFERENCE: Final = {SlotState.SERVED: 2, SlotState.LEAVING: 1, SlotState.ARRIVING: 0}
 """Decides between copies that have seen the same move. Only a served copy can have changed."""

@@ -20,7 +20,9 @@ from flowactor.identity import GroupId, NodeId, SessionId
 from flowactor.limits import LOOK_SECONDS, RESEND_SECONDS
 from flowactor.machine import MigrationPhase
 from flowactor.machine.migration.operations import CopyProgress, ForgetSlots, MoveOperation
-from flowactor.placement import AdvanceMigration, MoveId, SlotMove
+from flowactor.placement.reconciler import AdvanceMigration
+from flowactor.placement.state import SlotMove
+from flowactor.placement.terms import MoveId
 from flowactor.protocol.peer_messages import Forward, GroupMessage
 from flowactor.protocol.requests import Answer, DescribeMove, MoveProgress, Request
 

@@ -18,9 +18,10 @@ from flowactor.identity import GroupId, NodeId
 from flowactor.limits import LEVEL
 from flowactor.machine import TABLES as EXECUTION_TABLES
 from flowactor.machine.entries import encode_batch
-from flowactor.placement import MANAGEMENT_GROUP, ManagementMachine, NodeRecord
-from flowactor.placement import TABLES as MANAGEMENT_TABLES
+from flowactor.placement.machine import ManagementMachine
 from flowactor.placement.restoring import replace_members
+from flowactor.placement.state import MANAGEMENT_GROUP, NodeRecord
+from flowactor.placement.tables import TABLES as MANAGEMENT_TABLES
 from flowactor.ports import Disk
 from flowactor.raft import Entry, EntryKind, HardState, LogWrite, Restored
 from flowactor.raft.membership import configuration_entry

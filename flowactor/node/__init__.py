@@ -67,11 +67,11 @@ from flowactor.node.leaving import leave
 from flowactor.node.redirection import REDIRECTIONS
 from flowactor.node.sharing import SharedNode, using_directory
 from flowactor.node_config import NodeConfig, World, is_seconds, open_sink, open_tokens, open_world
-from flowactor.placement import NodeState
+from flowactor.placement.state import NodeState
 from flowactor.security.key_file import read_ring
 from flowactor.steps import StepExecutor
 from flowactor.storage import DirectoryDisk
-from flowactor.transport import WebSocketTransport
+from flowactor.transport.websocket import WebSocketTransport
 from flowactor.workflow import App, Resources
 
 _LOGGER: Final = logging.getLogger("flowactor")

@@ -64,7 +64,7 @@ from flowactor.node.sealing import watch_sealing
 from flowactor.node_config import NodeConfig, World, open_inspector, open_sealer
 from flowactor.observability import EventSink
 from flowactor.observability.events import NodeStarted, NodeStopped
-from flowactor.placement import MANAGEMENT_GROUP, NodeState, Topology
+from flowactor.placement.state import MANAGEMENT_GROUP, NodeState, Topology
 from flowactor.ports import Connection, Disk, Transport
 from flowactor.raft import Receiving
 from flowactor.security import TokenFile

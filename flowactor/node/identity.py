@@ -24,7 +24,8 @@ from flowactor.placement.replies import Admitted
 from flowactor.ports import Disk
 from flowactor.security.keys import KeyRing
 from flowactor.storage import forget_disk_id, keep_disk_id, open_identity, read_identity, remember
-from flowactor.transport import Hello, reachable
+from flowactor.transport.addresses import reachable
+from flowactor.transport.hello import Hello
 
 
 async def identify_node(

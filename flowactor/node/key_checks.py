@@ -23,10 +23,10 @@ from flowactor.errors import ConfigurationError
 from flowactor.machine.level import SEALED_VALUES
 from flowactor.observability.connection_events import KeysProblem
 from flowactor.observability.events import Observer
-from flowactor.placement import Topology
+from flowactor.placement.state import Topology
 from flowactor.security.keys import KeyRing, fingerprint
 from flowactor.storage.directory import ENCRYPTED_FILE, PEER_KEYS_FILE
-from flowactor.transport import Hello, facts_of
+from flowactor.transport.hello import Hello, facts_of
 
 _FACT: Final = "keys"
 _KEY_FACT: Final = "key"

@@ -13,7 +13,7 @@ import trio
 from flowactor.cluster.discovery import hears_leader
 from flowactor.errors import DeadlineExceeded, FlowactorError, InvalidInput, Unavailable
 from flowactor.node.assembly import Assembly
-from flowactor.placement import NodeState
+from flowactor.placement.state import NodeState
 
 STALLED_SECONDS: Final = 10.0
 """How long a node waits for a removal that cannot make progress. Elections take far less."""

@@ -28,13 +28,12 @@ from flowactor.limits import RESEND_SECONDS
 from flowactor.node.key_checks import PeerKeys, check_new_node
 from flowactor.node_config import World
 from flowactor.observability.events import Observer, StorageFailed
-from flowactor.placement import NodeState, Topology
+from flowactor.placement.state import NodeState, Topology
 from flowactor.ports import Disk
 from flowactor.protocol.peer_messages import MARKS_LEVEL
 from flowactor.protocol.views import ClusterView
 from flowactor.storage import OUTDATED, Mark, remember
-from flowactor.transport import PEER, Hello, with_facts
-from flowactor.transport.hello import OLD_COPY
+from flowactor.transport.hello import OLD_COPY, PEER, Hello, with_facts
 
 
 class Membership:

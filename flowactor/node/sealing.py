@@ -12,8 +12,8 @@ from flowactor.errors import ConfigurationError
 from flowactor.identity import GroupId
 from flowactor.machine.level import SEALED_VALUES
 from flowactor.node.key_checks import EncryptionMarker, key_facts
-from flowactor.placement import Topology
 from flowactor.placement.level_hold import is_level_held
+from flowactor.placement.state import Topology
 
 _CHECK_SECONDS: Final = 1.0
 

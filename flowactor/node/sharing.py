@@ -69,9 +69,10 @@ from flowactor.ports import Connection, Entropy
 from flowactor.security.key_file import read_ring
 from flowactor.steps.worker import IMPORTING_MAIN
 from flowactor.storage.file_locks import FileLock, Locked
-from flowactor.transport import Hello, WebSocketTransport
 from flowactor.transport.backoff import Backoff
+from flowactor.transport.hello import Hello
 from flowactor.transport.system import UnixNetwork
+from flowactor.transport.websocket import WebSocketTransport
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _ADDRESS: Final = "shared-node:1"

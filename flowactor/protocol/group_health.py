@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from attrs import frozen
 
-from flowactor.placement import Liveness, NodeState
+from flowactor.placement.state import Liveness, NodeState
 from flowactor.protocol.views import ClusterView, NodeView
 
 

@@ -125,7 +125,7 @@ class PlacementView:
 @record(244)
 @frozen
 class MoveView:
-    """A slot migration between two groups; ``phase`` as in ``flowactor.placement.Phase``."""
+    """A slot migration between two groups; ``phase`` as in ``placement.terms.MovePhase``."""
 
     move: int
     source: GroupId

@@ -36,7 +36,7 @@ from flowactor.simulation.faults import (
     Wipe,
     WorkerFault,
 )
-from flowactor.simulation.runtime import NodeClock
+from flowactor.simulation.runtime.clock import NodeClock
 
 if TYPE_CHECKING:
     from flowactor.simulation.workers.fleet import Fleet

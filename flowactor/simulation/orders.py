@@ -13,7 +13,6 @@ from attrs import field, frozen
 from flowactor._support.conversions import to_seconds
 from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.limits import SLOTS
-from flowactor.placement import Topology
 from flowactor.placement.operations import (
     AbortMove,
     AddMember,
@@ -26,6 +25,7 @@ from flowactor.placement.operations import (
     SplitGroup,
 )
 from flowactor.placement.slots import ready_groups
+from flowactor.placement.state import Topology
 
 __all__ = [
     "Abort",
@@ -104,7 +104,7 @@ class Dismiss:
 
 @frozen
 class Tune:
-    """Change settings of the cluster, by name (see ``flowactor.placement.Settings``)."""
+    """Change settings of the cluster, by name (see ``placement.records.Settings``)."""
 
     settings: tuple[tuple[str, int], ...]
     at: float = field(converter=to_seconds)

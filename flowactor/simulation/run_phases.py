@@ -15,7 +15,7 @@ from flowactor.simulation.event_queue import EventQueue
 from flowactor.simulation.outcome import Failure, Outcome
 from flowactor.simulation.recovery import wait_until_idle
 from flowactor.simulation.run_context import FaultTarget, RunContext
-from flowactor.simulation.runtime import Runtime, collected_at_its_end, simulate
+from flowactor.simulation.runtime.running import Runtime, collected_at_its_end, simulate
 from flowactor.simulation.scenario import Act, Scenario
 from flowactor.simulation.trace import Kind, Trace
 from flowactor.workflow import App

@@ -20,7 +20,7 @@ from flowactor.machine.sealed_records import opened, opening
 from flowactor.security.keys import KEY_BYTES, KeyRing, Keys
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.event_queue import EventQueue
-from flowactor.simulation.runtime import stream
+from flowactor.simulation.runtime.random_streams import stream
 
 T = TypeVar("T")
 

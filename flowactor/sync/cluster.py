@@ -14,7 +14,6 @@ from flowactor.client.connection.slot_moves import move_slots
 from flowactor.client.search import moment_ns
 from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.machine.replies import Done
-from flowactor.placement import MoveId, Pin
 from flowactor.placement.level_hold import HELD, RELEASED
 from flowactor.placement.operations import (
     AbortMove,
@@ -30,6 +29,7 @@ from flowactor.placement.operations import (
     SplitGroup,
 )
 from flowactor.placement.replies import Created
+from flowactor.placement.terms import MoveId, Pin
 from flowactor.protocol.inspection import DescribeHosts, Hosts, HostView
 from flowactor.protocol.node_checks import CheckReady, CheckSafeToStop, NodeCheck
 from flowactor.protocol.requests import DescribeCluster, TransferLead

@@ -33,10 +33,10 @@ from flowactor.simulation.faults import (
     source_of,
     unknown_worker,
 )
-from flowactor.simulation.network import Network
-from flowactor.simulation.nodes import NodeCluster
-from flowactor.simulation.nodes.cluster import transport_of
-from flowactor.simulation.runtime import Runtime, SeededEntropy
+from flowactor.simulation.network.network import Network
+from flowactor.simulation.nodes.cluster import NodeCluster, transport_of
+from flowactor.simulation.runtime.random_streams import SeededEntropy
+from flowactor.simulation.runtime.running import Runtime
 from flowactor.simulation.timeline.fault_reader import FAMILIES
 from flowactor.simulation.trace import Kind
 from flowactor.simulation.world import World

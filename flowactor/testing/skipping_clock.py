@@ -53,8 +53,7 @@ from flowactor.node.redirection import REDIRECTIONS
 from flowactor.node_config import NodeConfig, is_seconds
 from flowactor.observability.events import LogTimeLeapt
 from flowactor.testing.idleness import is_busy
-from flowactor.transport import WebSocketTransport
-from flowactor.transport.websocket import WebSocketConnection
+from flowactor.transport.websocket import WebSocketConnection, WebSocketTransport
 from flowactor.workflow import App
 from flowactor.workflow.names import ALL_LABELS
 from flowactor.workflow.starting.declared import declarations_of

@@ -19,7 +19,7 @@ from flowactor.node_config import NodeConfig
 from flowactor.observability import Observer
 from flowactor.protocol.validation import Serve
 from flowactor.security import TokenFile
-from flowactor.transport import open_tls
+from flowactor.transport.system import open_tls
 from flowactor.workflow import App
 
 if TYPE_CHECKING:

@@ -69,8 +69,10 @@ from flowactor.ports import Clock, Connection, Entropy, Transport
 from flowactor.protocol.requests import Answer, Request
 from flowactor.protocol.workers import WORKER_FACT, WORKER_PROTOCOL, Begin, Join
 from flowactor.steps import open_steps
-from flowactor.transport import Hello, WebSocketTransport, dial_and_greet, level_of, with_facts
 from flowactor.transport.addresses import is_loopback
+from flowactor.transport.hello import Hello, level_of, with_facts
+from flowactor.transport.link import dial_and_greet
+from flowactor.transport.websocket import WebSocketTransport
 from flowactor.worker.bodies import Bodies, BodyProbe
 from flowactor.worker.links import Links
 from flowactor.worker.system import default_name, forwarding_logs

@@ -47,9 +47,10 @@ from flowactor.protocol.workers import (
     Take,
 )
 from flowactor.steps import TakenSlots
-from flowactor.transport import Hello, Outbox, level_of, pump
 from flowactor.transport import message_batches as frames
 from flowactor.transport.backoff import Backoff
+from flowactor.transport.hello import Hello, level_of
+from flowactor.transport.link import Outbox, pump
 from flowactor.worker.bodies import Bodies, Body
 
 Dial = Callable[[str], Awaitable[tuple[Connection, Hello]]]

@@ -12,7 +12,7 @@ from flowactor.codec.records import encode
 from flowactor.identity import GroupId, NodeId
 from flowactor.protocol.peer_messages import RaftMessage
 from flowactor.raft import Append, Effects, Entry, Raft, RaftEvent, Restored, Snapshot
-from flowactor.simulation.disk import Device
+from flowactor.simulation.disk.device import Device
 
 
 @define

@@ -9,11 +9,16 @@ import trio
 
 import flowactor as fa
 from flowactor.identity import GroupId, NodeId, Slot, slot_of
-from flowactor.placement import Topology
 from flowactor.placement.operations import ChangeSettings, CreateGroup
-from flowactor.simulation.disk import Device, SimulatedDisk
-from flowactor.simulation.network import FrameTransport, Network, address_of
-from flowactor.simulation.runtime import NodeClock, Runtime, SeededEntropy
+from flowactor.placement.state import Topology
+from flowactor.simulation.disk.device import Device
+from flowactor.simulation.disk.disk import SimulatedDisk
+from flowactor.simulation.network.addresses import address_of
+from flowactor.simulation.network.frame_transport import FrameTransport
+from flowactor.simulation.network.network import Network
+from flowactor.simulation.runtime.clock import NodeClock
+from flowactor.simulation.runtime.random_streams import SeededEntropy
+from flowactor.simulation.runtime.running import Runtime
 from simulations.scale.counting import Census
 from simulations.scale.model import Shape
 

@@ -8,10 +8,10 @@ import trio
 
 from flowactor.codec.records import encode_plain
 from flowactor.identity import GroupId
-from flowactor.placement import MANAGEMENT_GROUP
 from flowactor.placement.operations import ChangeSettings
+from flowactor.placement.state import MANAGEMENT_GROUP
 from flowactor.placement.tables import rows_of
-from flowactor.simulation.runtime import Runtime, simulate
+from flowactor.simulation.runtime.running import Runtime, simulate
 from simulations.scale.counting import Count
 from simulations.scale.fleet import Fleet, Waits
 from simulations.scale.model import Costs, Shape

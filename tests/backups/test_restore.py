@@ -24,10 +24,10 @@ from flowactor.machine.operations import OpenSession
 from flowactor.machine.requests import WriteVariable
 from flowactor.placement.operations import ChangeSettings
 from flowactor.raft import Entry, EntryKind
-from flowactor.simulation.disk import Device
+from flowactor.simulation.disk.device import Device
 from flowactor.storage import read_identity
 from flowactor.stores import MemoryStore, open_store, read_object
-from flowactor.transport import MemoryNetwork, MemoryTransport
+from flowactor.transport.memory import MemoryNetwork, MemoryTransport
 from tests.cluster.harness import InlineDisk, SeededEntropy, TrioClock, cluster
 from tests.features.messages.conftest import add_group
 from tests.simulation.disk.building import MishapDevice, make_device, make_disk

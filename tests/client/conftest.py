@@ -10,8 +10,8 @@ from flowactor.client.connection.request_sender import RequestSender
 from flowactor.codec import records
 from flowactor.machine.operations import OpenSession
 from flowactor.protocol.requests import Answer, Request, Response, SessionOpened
-from flowactor.transport import Hello, greet
 from flowactor.transport import message_batches as frames
+from flowactor.transport.hello import Hello, greet
 from flowactor.transport.memory import MemoryNetwork, MemoryTransport
 
 

@@ -7,7 +7,7 @@ from attrs import evolve
 
 from flowactor.cluster.bootstrap import Bootstrap, new_cluster_identity
 from flowactor.errors import ConfigurationError
-from flowactor.transport import PEER, Hello
+from flowactor.transport.hello import PEER, Hello
 
 ADDRESSES = ("a:1", "b:1", "c:1")
 FIVE = ("a:1", "b:1", "c:1", "d:1", "e:1")

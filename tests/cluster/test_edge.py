@@ -32,8 +32,8 @@ from flowactor.protocol.requests import (
     Response,
     StartJson,
 )
-from flowactor.transport import Hello, with_facts
 from flowactor.transport import message_batches as frames
+from flowactor.transport.hello import Hello, with_facts
 from tests.cluster.harness import TrioClock, cluster
 
 

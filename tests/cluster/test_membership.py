@@ -17,8 +17,9 @@ from flowactor.placement.operations import AdmitNode
 from flowactor.placement.replies import Admitted
 from flowactor.protocol.requests import Request, Response, SessionOpened
 from flowactor.protocol.views import ClusterView, NodeView
-from flowactor.transport import PEER, Hello, MemoryNetwork, MemoryTransport, greet
 from flowactor.transport import message_batches as frames
+from flowactor.transport.hello import PEER, Hello, greet
+from flowactor.transport.memory import MemoryNetwork, MemoryTransport
 from tests.cluster.harness import cluster
 
 

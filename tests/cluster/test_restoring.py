@@ -26,13 +26,13 @@ from flowactor.identity import slot_of
 from flowactor.limits import MARK_SECONDS, SLOTS
 from flowactor.machine import ALL_SLOTS
 from flowactor.machine.migration.slots import SlotState
-from flowactor.placement import MovePhase
 from flowactor.placement.operations import (
     ChangeSettings,
     CreateGroup,
     MoveSlots,
     RemoveMember,
 )
+from flowactor.placement.terms import MovePhase
 from flowactor.storage import read_identity, state_file
 from tests.cluster.harness import InlineDisk, Member, cluster
 

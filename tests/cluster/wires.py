@@ -7,7 +7,7 @@ import trio
 
 from flowactor.errors import Unavailable
 from flowactor.ports import Connection
-from flowactor.transport import MemoryNetwork, MemoryTransport
+from flowactor.transport.memory import MemoryNetwork, MemoryTransport
 
 Way = tuple[str, str]
 """One direction of a connection: from the first address to the second."""

@@ -31,7 +31,9 @@ from flowactor.codec.truncation import shown
 from flowactor.limits import LEVEL
 from flowactor.machine.failures import Failure, Frame
 from flowactor.protocol.workers import Join
-from flowactor.transport import Hello, WebSocketTransport, dial_and_greet, with_facts
+from flowactor.transport.hello import Hello, with_facts
+from flowactor.transport.link import dial_and_greet
+from flowactor.transport.websocket import WebSocketTransport
 from tests.codec.fuzz import ATOMS, as_bytes, as_json, cap_memory, made_up
 from tests.features.workers.remote import RawWorker
 from tests.web.typed_app import Fulfilment, Home, Kennel, Purse, Sale, Tree, assorted

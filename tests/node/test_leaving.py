@@ -5,7 +5,7 @@ import trio
 
 import flowactor as fa
 from flowactor.node.leaving import STALLED_SECONDS
-from flowactor.placement import NodeState
+from flowactor.placement.state import NodeState
 from tests.cluster.harness import cluster
 
 APP = fa.App([])

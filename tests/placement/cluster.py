@@ -9,13 +9,7 @@ from flowactor.codec import records
 from flowactor.limits import SLOTS
 from flowactor.machine.entries import decode_batch, encode_batch
 from flowactor.machine.operations import OpenSession
-from flowactor.placement import (
-    MANAGEMENT_GROUP,
-    GroupState,
-    ManagementMachine,
-    MovePhase,
-    NodeState,
-)
+from flowactor.placement.machine import ManagementMachine
 from flowactor.placement.operations import (
     AdmitNode,
     AdvanceMove,
@@ -25,6 +19,8 @@ from flowactor.placement.operations import (
     ManagementRequest,
     ReportGroup,
 )
+from flowactor.placement.state import MANAGEMENT_GROUP, GroupState, NodeState
+from flowactor.placement.terms import MovePhase
 from tests.machine.rows import Rows as MachineRows
 
 SECOND = 1_000_000_000

@@ -2,7 +2,7 @@
 
 from flowactor.identity import NodeId
 from flowactor.machine.entries import Batch
-from flowactor.placement import ManagementMachine
+from flowactor.placement.machine import ManagementMachine
 from flowactor.placement.operations import FoundCluster
 from tests.placement.cluster import Rows
 

@@ -15,7 +15,6 @@ from hypothesis import strategies as st
 
 from flowactor.limits import SLOTS
 from flowactor.machine.operations import OpenSession
-from flowactor.placement import MovePhase, NodeState, Pin
 from flowactor.placement.operations import (
     AbortMove,
     AddMember,
@@ -38,6 +37,8 @@ from flowactor.placement.operations import (
     SetPlacement,
     SplitGroup,
 )
+from flowactor.placement.state import NodeState
+from flowactor.placement.terms import MovePhase, Pin
 from tests.placement.cluster import SECOND, Cluster
 
 REACHED = {

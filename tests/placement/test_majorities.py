@@ -3,9 +3,9 @@
 import pytest
 
 from flowactor.machine.replies import Done, Rejected
-from flowactor.placement import MANAGEMENT_GROUP, NodeState
 from flowactor.placement.operations import AddMember, CreateGroup, RemoveMember, RemoveNode
 from flowactor.placement.replies import Admitted
+from flowactor.placement.state import MANAGEMENT_GROUP, NodeState
 from tests.placement.cluster import Cluster
 
 

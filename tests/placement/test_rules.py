@@ -6,29 +6,14 @@ from flowactor.errors import StorageRefused
 from flowactor.limits import SLOTS
 from flowactor.machine.level import MOVES_AFTER_A_SPLIT
 from flowactor.machine.replies import Done, Rejected
-from flowactor.placement import (
-    ChangeMembership,
-    CloseReplica,
-    GroupMembers,
+from flowactor.placement.machine import ManagementMachine
+from flowactor.placement.notices import (
     GroupsChanged,
-    HandOverLeadership,
-    Liveness,
-    LocalGroup,
-    ManagementMachine,
-    MovePhase,
     MovesChanged,
     NodesChanged,
-    NodeState,
-    OpenReplica,
     OperationIgnored,
-    Pin,
-    ProposeOperation,
     SettingsChanged,
     SlotsChanged,
-    desired_management_configuration,
-    steps_for_group_leader,
-    steps_for_management_leader,
-    steps_for_node,
 )
 from flowactor.placement.operations import (
     AbortMove,
@@ -51,7 +36,20 @@ from flowactor.placement.operations import (
     SetPlacement,
     SplitGroup,
 )
-from flowactor.placement.voter_selection import next_membership
+from flowactor.placement.reconciler import (
+    ChangeMembership,
+    CloseReplica,
+    HandOverLeadership,
+    LocalGroup,
+    OpenReplica,
+    ProposeOperation,
+    steps_for_group_leader,
+    steps_for_management_leader,
+    steps_for_node,
+)
+from flowactor.placement.state import GroupMembers, Liveness, NodeState
+from flowactor.placement.terms import MovePhase, Pin
+from flowactor.placement.voter_selection import desired_management_configuration, next_membership
 from tests.placement.cluster import Cluster, Rows
 
 

@@ -4,7 +4,6 @@ import pytest
 
 from flowactor.limits import SLOTS
 from flowactor.machine.replies import Done, Rejected
-from flowactor.placement import Liveness, NodeState
 from flowactor.placement.nodes import next_node_id
 from flowactor.placement.operations import (
     AddMember,
@@ -19,6 +18,7 @@ from flowactor.placement.operations import (
     SplitGroup,
 )
 from flowactor.placement.replies import Admitted, Created
+from flowactor.placement.state import Liveness, NodeState
 from tests.placement.cluster import Cluster
 
 

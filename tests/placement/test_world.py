@@ -5,7 +5,6 @@ knowledge.
 import pytest
 
 from flowactor.limits import SLOTS
-from flowactor.placement import Liveness, NodeState
 from flowactor.placement.operations import (
     AbortMove,
     ChangeSettings,
@@ -16,6 +15,7 @@ from flowactor.placement.operations import (
     SplitGroup,
 )
 from flowactor.placement.replies import Created
+from flowactor.placement.state import Liveness, NodeState
 from tests.placement.world import World
 
 

@@ -21,24 +21,23 @@ from flowactor.machine.migration.operations import (
     ReleaseMove,
 )
 from flowactor.machine.operations import OpenSession
-from flowactor.placement import (
-    MANAGEMENT_GROUP,
+from flowactor.placement.machine import ManagementMachine
+from flowactor.placement.operations import AdmitNode, AnnounceMember, ManagementRequest
+from flowactor.placement.reconciler import (
     AdvanceMigration,
     ChangeMembership,
     CloseReplica,
-    GroupMembers,
     HandOverLeadership,
     LocalGroup,
-    ManagementMachine,
     OpenReplica,
     ProposeOperation,
-    desired_management_configuration,
     steps_for_group_leader,
     steps_for_management_leader,
     steps_for_node,
 )
-from flowactor.placement.operations import AdmitNode, AnnounceMember, ManagementRequest
 from flowactor.placement.slots import ready_groups
+from flowactor.placement.state import MANAGEMENT_GROUP, GroupMembers
+from flowactor.placement.voter_selection import desired_management_configuration
 from tests.placement.cluster import Rows, check
 
 SECOND = 1_000_000_000

@@ -13,9 +13,10 @@ from flowactor.codec import records
 from flowactor.errors import Unavailable
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, FRAME_BYTES_MAX, HELLO_BYTES_MAX
 from flowactor.ports import Connection
-from flowactor.transport import PEER, Hello, WebSocketTransport, greet, parse_address
 from flowactor.transport import websocket_frames as framing
-from flowactor.transport.hello import HelloReply
+from flowactor.transport.addresses import parse_address
+from flowactor.transport.hello import PEER, Hello, HelloReply, greet
+from flowactor.transport.websocket import WebSocketTransport
 from tests.processes.flows import Concat
 
 pytestmark = pytest.mark.processes

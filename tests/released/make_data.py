@@ -40,7 +40,7 @@ from flowactor.management.operations import (
     SetPlacement,
 )
 from flowactor.ports import Connection
-from flowactor.transport import WebSocketTransport
+from flowactor.transport.websocket import WebSocketTransport
 from tests.released.workflows_v1 import (
     APP,
     CARELESS_APP,

@@ -40,7 +40,7 @@ from flowactor.placement.operations import (
     SetPlacement,
 )
 from flowactor.ports import Connection
-from flowactor.transport import WebSocketTransport
+from flowactor.transport.websocket import WebSocketTransport
 from tests.released.make_runs_2 import (
     PATIENCE,
     ask,

@@ -21,7 +21,7 @@ from flowactor.cluster.runs.message_delivery import Courier
 from flowactor.codec import records
 from flowactor.identity import slot_of
 from flowactor.limits import NANOSECONDS
-from flowactor.transport import MemoryNetwork, MemoryTransport
+from flowactor.transport.memory import MemoryNetwork, MemoryTransport
 from tests.cluster.harness import InlineDisk, SeededEntropy
 from tests.released import make_data_2 as base
 from tests.released import make_runs_4 as runs

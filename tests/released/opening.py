@@ -17,7 +17,7 @@ from attrs import frozen
 import flowactor as fa
 from flowactor.codec import records
 from flowactor.protocol.views import ClusterView
-from flowactor.transport import MemoryNetwork, MemoryTransport
+from flowactor.transport.memory import MemoryNetwork, MemoryTransport
 from tests.cluster.harness import InlineDisk, SeededEntropy, TrioClock
 
 DATA = Path(__file__).parent / "data"

@@ -20,8 +20,8 @@ from flowactor.protocol.workers import FromNode, FromWorker
 from flowactor.raft.entries import Entry, EntryKind
 from flowactor.raft.messages import Append
 from flowactor.testing.replay import replay_histories
-from flowactor.transport import MemoryNetwork, MemoryTransport
 from flowactor.transport import message_batches as frames
+from flowactor.transport.memory import MemoryNetwork, MemoryTransport
 from tests.released.opening import (
     DATA,
     LaterClock,

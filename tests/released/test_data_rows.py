@@ -8,8 +8,9 @@ from flowactor.identity import GroupId
 from flowactor.limits import LEVEL
 from flowactor.machine import TABLES as EXECUTION_TABLES
 from flowactor.machine.entries import decode_batch
-from flowactor.placement import MANAGEMENT_GROUP, ManagementMachine
-from flowactor.placement import TABLES as MANAGEMENT_TABLES
+from flowactor.placement.machine import ManagementMachine
+from flowactor.placement.state import MANAGEMENT_GROUP
+from flowactor.placement.tables import TABLES as MANAGEMENT_TABLES
 from flowactor.raft.entries import EntryKind
 from flowactor.storage import DirectoryDisk, InlineWorker, StateFiles
 from flowactor.storage.log_store import LogStore

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 import flowactor as fa
 from flowactor.security import Account, Role
 from flowactor.security.authority import Authority, read_certificate, write_for_browser
-from flowactor.transport import open_tls
+from flowactor.transport.system import open_tls
 from tests.security.test_tls import shake_hands
 
 URI = x509.UniformResourceIdentifier

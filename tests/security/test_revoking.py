@@ -10,7 +10,10 @@ from flowactor.limits import LEVEL
 from flowactor.protocol.workers import Take
 from flowactor.security import Account, Role, Tokens
 from flowactor.security.authority import Authority
-from flowactor.transport import Hello, WebSocketTransport, dial_and_greet, open_tls, with_facts
+from flowactor.transport.hello import Hello, with_facts
+from flowactor.transport.link import dial_and_greet
+from flowactor.transport.system import open_tls
+from flowactor.transport.websocket import WebSocketTransport
 from tests.features.workers.remote import APP, JOIN_JSON, RawWorker, ship
 from tests.features.workers.test_protocol import PARCEL
 

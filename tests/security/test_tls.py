@@ -17,8 +17,10 @@ from flowactor.observability.events import AccountActed, AccountRefused
 from flowactor.placement.operations import AdmitNode
 from flowactor.security import Account, Role, Tokens, new_token
 from flowactor.security.authority import Authority
-from flowactor.transport import PEER, Hello, WebSocketTransport, dial_and_greet, open_tls
-from flowactor.transport.websocket import WebSocketConnection
+from flowactor.transport.hello import PEER, Hello
+from flowactor.transport.link import dial_and_greet
+from flowactor.transport.system import open_tls
+from flowactor.transport.websocket import WebSocketConnection, WebSocketTransport
 
 ACCOUNTS = [
     Account("n1", Role.NODE),

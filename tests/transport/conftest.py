@@ -19,8 +19,10 @@ from flowactor.ports import Transport
 from flowactor.security import Account, Role
 from flowactor.security.authority import Authority
 from flowactor.testing.conformance import TransportWorld
-from flowactor.transport import MemoryNetwork, MemoryTransport, WebSocketTransport, open_tls
+from flowactor.transport.memory import MemoryNetwork, MemoryTransport
+from flowactor.transport.system import open_tls
 from flowactor.transport.tls import Tls
+from flowactor.transport.websocket import WebSocketTransport
 
 
 class StreamListener(trio.abc.Listener[trio.abc.Stream]):

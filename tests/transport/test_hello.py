@@ -8,7 +8,7 @@ from flowactor.codec import records
 from flowactor.errors import FlowactorError, MalformedDataError, Refused, Unavailable
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, HELLO_BYTES_MAX
 from flowactor.ports import Connection
-from flowactor.transport import (
+from flowactor.transport.hello import (
     KNOCK,
     PEER,
     Hello,

@@ -17,19 +17,11 @@ from flowactor.errors import (
     Unavailable,
 )
 from flowactor.limits import FRAME_BYTES_MAX, FRAME_BYTES_TARGET, FRAME_MESSAGES_MAX
-from flowactor.transport import (
-    Backoff,
-    Hello,
-    MemoryNetwork,
-    MemoryTransport,
-    Outbox,
-    dial_and_greet,
-    greet,
-    keep_connected,
-    pump,
-)
 from flowactor.transport import message_batches as frames
-from flowactor.transport.hello import HelloReply
+from flowactor.transport.backoff import Backoff
+from flowactor.transport.hello import Hello, HelloReply, greet
+from flowactor.transport.link import Outbox, dial_and_greet, keep_connected, pump
+from flowactor.transport.memory import MemoryNetwork, MemoryTransport
 
 
 @given(

@@ -8,9 +8,8 @@ from hypothesis import strategies as st
 from flowactor.codec import records
 from flowactor.errors import MalformedDataError
 from flowactor.limits import FRAME_BYTES_MAX, FRAME_MESSAGES_MAX
-from flowactor.transport import Hello
 from flowactor.transport import message_batches as frames
-from flowactor.transport.hello import HelloReply
+from flowactor.transport.hello import Hello, HelloReply
 
 
 @pytest.mark.long

@@ -8,7 +8,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from flowactor.codec import records
 from flowactor.errors import Unavailable
-from flowactor.transport import Outbox, pump
+from flowactor.transport.link import Outbox, pump
 from flowactor.transport.websocket import WebSocketConnection
 
 

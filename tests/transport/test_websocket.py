@@ -12,9 +12,10 @@ import trio_websocket
 
 from flowactor.errors import ConfigurationError, MalformedDataError, Refused, Unavailable
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, FRAME_BYTES_MAX
-from flowactor.transport import WebSocketTransport, format_address, parse_address
 from flowactor.transport import websocket_frames as framing
+from flowactor.transport.addresses import format_address, parse_address
 from flowactor.transport.system import TcpNetwork
+from flowactor.transport.websocket import WebSocketTransport
 
 UPGRADE = (
     b"GET /flowactor HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"

@@ -37,7 +37,7 @@ from flowactor.security.key_file import read_ring
 from flowactor.storage import DirectoryDisk
 from flowactor.storage.directory import ENCRYPTED_FILE, LOCK_FILE
 from flowactor.stores import Store, open_store
-from flowactor.transport import reachable
+from flowactor.transport.addresses import reachable
 
 
 def _store(_: click.Context, __: click.Parameter, url: str) -> Store:

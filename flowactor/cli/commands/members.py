@@ -13,7 +13,7 @@ from flowactor.cli.output import Output
 from flowactor.client import Client
 from flowactor.client.views import cluster as cluster_views
 from flowactor.errors import DeadlineExceeded, InvalidInput
-from flowactor.placement import MANAGEMENT_GROUP, NodeState
+from flowactor.placement.state import MANAGEMENT_GROUP, NodeState
 from flowactor.protocol.views import ClusterView
 
 POLL_SECONDS: Final = 0.1

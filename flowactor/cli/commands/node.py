@@ -55,7 +55,7 @@ from flowactor.errors import ConfigurationError, Refused, Unavailable
 from flowactor.limits import IDLE_RUNS_MAX, STEPS_RUNNING_MAX, STOP_SECONDS
 from flowactor.node import Node
 from flowactor.node_config import NodeConfig
-from flowactor.placement import NodeState
+from flowactor.placement.state import NodeState
 from flowactor.script import RunCalled, stopping_at_run
 from flowactor.steps import early_asyncio_loop
 from flowactor.workflow import App

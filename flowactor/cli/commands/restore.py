@@ -16,7 +16,7 @@ from flowactor.cluster.restoring import restore as carry_out
 from flowactor.errors import ConfigurationError
 from flowactor.identity import ClusterId, GroupId, NodeId
 from flowactor.limits import SLOTS
-from flowactor.placement import MANAGEMENT_GROUP
+from flowactor.placement.state import MANAGEMENT_GROUP
 from flowactor.storage import IDENTITY_FILE, DirectoryDisk
 
 CLUSTER_BYTES = 8

@@ -77,7 +77,7 @@ from flowactor.limits import (
     BACKUP_HOLD_SECONDS,
     BACKUP_IDLE_SECONDS,
 )
-from flowactor.placement import MANAGEMENT_GROUP
+from flowactor.placement.state import MANAGEMENT_GROUP
 from flowactor.ports import Entropy
 from flowactor.protocol.backups import (
     BackupRequest,

@@ -24,13 +24,9 @@ from flowactor.errors import CallerError, Unavailable
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, LEVEL, REQUEST_TIMEOUT_SECONDS
 from flowactor.ports import Connection, Entropy, Transport
 from flowactor.protocol.requests import Answer, Request
-from flowactor.transport import (
-    Hello,
-    WebSocketTransport,
-    dial_and_greet,
-    level_of,
-    with_facts,
-)
+from flowactor.transport.hello import Hello, level_of, with_facts
+from flowactor.transport.link import dial_and_greet
+from flowactor.transport.websocket import WebSocketTransport
 
 
 @asynccontextmanager

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from flowactor.ports import Transport
-from flowactor.transport import WebSocketTransport
+from flowactor.transport.websocket import WebSocketTransport
 
 
 class _ClientRedirection:

@@ -29,7 +29,8 @@ from attrs import evolve
 from flowactor.cluster.group.actor import GroupActor
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import BACKUP_HOLD_SECONDS, LOOK_SECONDS
-from flowactor.placement import MANAGEMENT_GROUP, ManagementMachine, Topology
+from flowactor.placement.machine import ManagementMachine
+from flowactor.placement.state import MANAGEMENT_GROUP, Topology
 from flowactor.protocol.backups import Held, HoldWrites, NoCut, ReleaseWrites
 
 AskLeader = Callable[[HoldWrites | ReleaseWrites], Awaitable[Held | NoCut]]

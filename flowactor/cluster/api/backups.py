@@ -16,7 +16,7 @@ from flowactor.errors import FlowactorError, InvalidInput, NotFound, Refused, Un
 from flowactor.identity import ClusterId, GroupId, NodeId
 from flowactor.limits import LOOK_SECONDS
 from flowactor.machine.replies import Rejected
-from flowactor.placement import MANAGEMENT_GROUP
+from flowactor.placement.state import MANAGEMENT_GROUP
 from flowactor.protocol.backups import (
     BackupRequest,
     CopyRequest,

@@ -33,8 +33,8 @@ from flowactor.protocol.requests import Answer, Ended, Request, Response
 from flowactor.protocol.run_views import RunView, StepView
 from flowactor.protocol.validation import Serve, respond
 from flowactor.security import Role
-from flowactor.transport import Outbox, pump
 from flowactor.transport import message_batches as frames
+from flowactor.transport.link import Outbox, pump
 from flowactor.workflow import without_traceback
 
 _REQUESTS_AT_ONCE: Final = 1024

@@ -18,8 +18,9 @@ from flowactor.identity import BUILT_IN_TYPES, ClusterId, GroupId, NodeId, descr
 from flowactor.machine import Machine
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RegisteredNode
-from flowactor.placement import MANAGEMENT_GROUP, GroupRecord, Pin, SlotMove, Topology
 from flowactor.placement.level_hold import is_level_held, supported_level
+from flowactor.placement.state import MANAGEMENT_GROUP, GroupRecord, SlotMove, Topology
+from flowactor.placement.terms import Pin
 from flowactor.protocol.views import (
     ClusterView,
     GroupView,

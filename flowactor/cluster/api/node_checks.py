@@ -17,7 +17,7 @@ import trio
 from flowactor.cluster.group.actor import GroupActor
 from flowactor.errors import FlowactorError, Unavailable
 from flowactor.identity import ClusterId, GroupId, NodeId, SessionId
-from flowactor.placement import MANAGEMENT_GROUP, Liveness, NodeState, Topology
+from flowactor.placement.state import MANAGEMENT_GROUP, Liveness, NodeState, Topology
 from flowactor.protocol.node_checks import CheckReady, NodeCheck
 from flowactor.protocol.peers import Peers
 from flowactor.protocol.requests import Answer, Body, DescribeReplicas, Request

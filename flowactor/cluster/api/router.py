@@ -72,8 +72,8 @@ from flowactor.machine.requests import (
 from flowactor.machine.sessions import is_expired
 from flowactor.observability.connection_events import ignore
 from flowactor.observability.events import Observer
-from flowactor.placement import MANAGEMENT_GROUP, Topology
 from flowactor.placement.operations import AdmitNode, ManagementBody, ManagementRequest
+from flowactor.placement.state import MANAGEMENT_GROUP, Topology
 from flowactor.protocol import calls, requests, validation
 from flowactor.protocol.backups import BackupRequest
 from flowactor.protocol.inspection import Inspection, ReadLogs

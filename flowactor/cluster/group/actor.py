@@ -71,7 +71,7 @@ from flowactor.machine import Machine
 from flowactor.machine.operations import Advance
 from flowactor.machine.sealed_records import has_new_values
 from flowactor.observability.events import LeaderChanged, Observer, SnapshotInstalled
-from flowactor.placement import ManagementMachine
+from flowactor.placement.machine import ManagementMachine
 from flowactor.ports import Clock, RowReader
 from flowactor.protocol.peer_messages import (
     Forward,

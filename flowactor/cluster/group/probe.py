@@ -8,7 +8,7 @@ from typing import Protocol
 from flowactor.cluster.group.state_machine import ApplyResult
 from flowactor.identity import GroupId, NodeId
 from flowactor.machine import Machine
-from flowactor.placement import ManagementMachine
+from flowactor.placement.machine import ManagementMachine
 from flowactor.raft import Effects, Entry, Raft, RaftEvent, Restored, Snapshot
 
 AnyMachine = Machine | ManagementMachine

@@ -31,8 +31,10 @@ from flowactor.machine import ALL_SLOTS, Machine, MoveWentOn
 from flowactor.machine import TABLES as EXECUTION_TABLES
 from flowactor.machine.level import ROWID_TABLES
 from flowactor.observability.events import Observer, Recovered
-from flowactor.placement import MANAGEMENT_GROUP, ManagementMachine, OpenReplica
-from flowactor.placement import TABLES as MANAGEMENT_TABLES
+from flowactor.placement.machine import ManagementMachine
+from flowactor.placement.reconciler import OpenReplica
+from flowactor.placement.state import MANAGEMENT_GROUP
+from flowactor.placement.tables import TABLES as MANAGEMENT_TABLES
 from flowactor.ports import Clock, Disk, Entropy, RowReader, Worker
 from flowactor.protocol.peer_messages import GroupMessage
 from flowactor.raft import Configuration, Raft, RaftConfig, Restored

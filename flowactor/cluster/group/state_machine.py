@@ -11,7 +11,7 @@ from flowactor.machine.entries import Batch, ClientOperation, decode_batch
 from flowactor.machine.messages.operations import Deliver, Settle
 from flowactor.machine.notices import Advanced, ProgressRecorded, RunClosed
 from flowactor.machine.operations import Advance, OpenSession
-from flowactor.placement import ManagementMachine
+from flowactor.placement.machine import ManagementMachine
 from flowactor.placement.notices import MovesChanged
 from flowactor.placement.operations import ManagementRequest
 from flowactor.ports import RowWrite

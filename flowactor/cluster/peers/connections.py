@@ -50,22 +50,20 @@ from flowactor.protocol.peer_messages import (
 )
 from flowactor.protocol.requests import Answer, Request
 from flowactor.protocol.validation import Serve, check_level, readable_by_peer, respond
-from flowactor.transport import (
+from flowactor.transport import message_batches as frames
+from flowactor.transport.backoff import Backoff
+from flowactor.transport.hello import (
     KNOCK,
+    OLD_COPY,
     PEER,
-    Backoff,
     Hello,
     OtherCluster,
-    Outbox,
     TakenOut,
-    dial_and_greet,
     facts_of,
-    keep_connected,
     level_of,
-    pump,
+    outdated_hello,
 )
-from flowactor.transport import message_batches as frames
-from flowactor.transport.hello import OLD_COPY, outdated_hello
+from flowactor.transport.link import Outbox, dial_and_greet, keep_connected, pump
 
 _REQUESTING: Final = encode(Heartbeat(asks=True))
 _ANSWERING: Final = encode(Heartbeat(asks=False))

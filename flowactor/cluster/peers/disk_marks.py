@@ -38,8 +38,7 @@ from flowactor.ports import Clock, Disk
 from flowactor.protocol.peer_messages import Marked
 from flowactor.storage import Mark, Marks, MarksFile
 from flowactor.storage.background_jobs import ask
-from flowactor.transport import Hello, facts_of
-from flowactor.transport.hello import outdated_hello
+from flowactor.transport.hello import Hello, facts_of, outdated_hello
 
 MARK_DIGITS: Final = 6
 """Length of the random word, which distinguishes two processes started from the same directory."""

@@ -24,7 +24,7 @@ from flowactor.limits import DELIVER_SECONDS
 from flowactor.machine.messages.deliveries import Route
 from flowactor.machine.messages.operations import Deliver, Delivered, Delivery, Settle
 from flowactor.machine.notices import MessageSent, Notice
-from flowactor.placement import Topology
+from flowactor.placement.state import Topology
 from flowactor.protocol.peers import Peers
 from flowactor.protocol.requests import Answer, Request
 from flowactor.protocol.validation import Serve

@@ -44,7 +44,7 @@ from flowactor.machine.queues.declared import Declaration
 from flowactor.machine.retention.attributes import DeclareRetention, Keep
 from flowactor.observability.connection_events import ignore
 from flowactor.observability.events import DeclarationIgnored, Observer
-from flowactor.placement import Topology
+from flowactor.placement.state import Topology
 from flowactor.ports import Clock
 
 _LEVEL_KEY: Final = NodeId(0)

@@ -89,8 +89,8 @@ from flowactor.protocol.workers import (
     Unknown,
 )
 from flowactor.security import EVERYTHING, Account
-from flowactor.transport import Outbox, pump
 from flowactor.transport import message_batches as frames
+from flowactor.transport.link import Outbox, pump
 from flowactor.workflow import StepCall, StepInfo
 from flowactor.workflow.names import has_label, is_label
 

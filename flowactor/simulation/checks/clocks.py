@@ -13,7 +13,7 @@ from flowactor.limits import NANOSECONDS
 from flowactor.raft import Configuration
 from flowactor.raft.quorum import reached
 from flowactor.simulation.failure import CheckFailed
-from flowactor.simulation.runtime import NodeClock
+from flowactor.simulation.runtime.clock import NodeClock
 
 ROUNDING_NS: Final = NANOSECONDS // 1000
 

@@ -9,14 +9,9 @@ from typing import Final
 
 from flowactor.cluster.group.state_machine import ApplyResult
 from flowactor.identity import GroupId, NodeId
-from flowactor.placement import (
-    MANAGEMENT_GROUP,
-    ManagementMachine,
-    MoveId,
-    MovePhase,
-    NodeState,
-    Topology,
-)
+from flowactor.placement.machine import ManagementMachine
+from flowactor.placement.state import MANAGEMENT_GROUP, NodeState, Topology
+from flowactor.placement.terms import MoveId, MovePhase
 from flowactor.raft import Configuration, Entry
 from flowactor.simulation.checks.consensus.group_members import is_quorum
 from flowactor.simulation.coverage import Coverage

@@ -27,7 +27,7 @@ from flowactor.simulation.core.workers import CorePools
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.generate.limits import draw_compaction, draw_pace
 from flowactor.simulation.machines import Machines
-from flowactor.simulation.runtime import stream
+from flowactor.simulation.runtime.random_streams import stream
 from flowactor.simulation.trace import Kind
 from flowactor.simulation.world import World
 from flowactor.workflow import App

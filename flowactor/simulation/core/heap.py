@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any, Final
 
 from flowactor.simulation.event_queue import EventQueue
-from flowactor.simulation.runtime import VirtualClock
+from flowactor.simulation.runtime.virtual_clock import VirtualClock
 
 SLOTS_NS: Final = (50_000, 200_000, 1_000_000)
 """Possible lengths of a time slot; each run draws one. All events of a slot happen at the same

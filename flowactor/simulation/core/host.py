@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Final
 from flowactor.simulation.core.heap import Heap
 from flowactor.simulation.core.snapshots import CoreStates, SnapshotStore
 from flowactor.simulation.core.storage import CoreLog
-from flowactor.simulation.runtime import NodeClock, stream
+from flowactor.simulation.runtime.clock import NodeClock
+from flowactor.simulation.runtime.random_streams import stream
 
 if TYPE_CHECKING:
     from flowactor.simulation.core.node_process import NodeProcess

@@ -53,7 +53,7 @@ from flowactor.simulation.core.step_tasks import (
     StepPlace,
 )
 from flowactor.simulation.late_code import LateCode
-from flowactor.simulation.runtime import SeededEntropy
+from flowactor.simulation.runtime.random_streams import SeededEntropy
 from flowactor.simulation.runtime.scheduling import unshield
 from flowactor.steps import InlineSteps
 from flowactor.storage import LogSize

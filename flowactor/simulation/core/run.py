@@ -15,7 +15,8 @@ from flowactor.simulation.generate.limits import draw_windows
 from flowactor.simulation.outcome import Outcome
 from flowactor.simulation.run_context import RunContext
 from flowactor.simulation.run_phases import SimulationRun, perform
-from flowactor.simulation.runtime import Runtime, stream
+from flowactor.simulation.runtime.random_streams import stream
+from flowactor.simulation.runtime.running import Runtime
 from flowactor.simulation.scenario import Scenario
 from flowactor.simulation.strike import Strike
 from flowactor.simulation.trace import Trace

@@ -24,7 +24,7 @@ from flowactor.protocol import validation
 from flowactor.protocol.requests import Answer, Request
 from flowactor.simulation.core.cluster_context import ClusterContext
 from flowactor.simulation.failure import CheckFailed
-from flowactor.simulation.runtime import SeededEntropy
+from flowactor.simulation.runtime.random_streams import SeededEntropy
 
 if TYPE_CHECKING:
     from flowactor.simulation.core.node_process import NodeProcess

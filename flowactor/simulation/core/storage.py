@@ -19,7 +19,7 @@ from flowactor.raft import (
 from flowactor.raft.log import size_bytes
 from flowactor.simulation.checks.consensus.durable_log import DurableLog
 from flowactor.simulation.core.heap import Heap
-from flowactor.simulation.disk import DiskSpeed
+from flowactor.simulation.disk.speed import DiskSpeed
 from flowactor.simulation.machines import ALWAYS
 from flowactor.storage import LogSize
 

@@ -18,11 +18,14 @@ from flowactor.identity import NodeId
 from flowactor.observability import ignore
 from flowactor.ports import Connection
 from flowactor.simulation.core.step_tasks import ProcessDied
-from flowactor.simulation.network import FrameTransport, Host, Network, address_of
-from flowactor.simulation.runtime import Runtime
+from flowactor.simulation.network.addresses import address_of
+from flowactor.simulation.network.frame_transport import FrameTransport
+from flowactor.simulation.network.network import Network
+from flowactor.simulation.network.streams import Host
+from flowactor.simulation.runtime.running import Runtime
 from flowactor.simulation.runtime.scheduling import unshield
 from flowactor.simulation.workers.fleet import FleetSite
-from flowactor.transport import Hello
+from flowactor.transport.hello import Hello
 from flowactor.worker import Worker
 
 

@@ -8,10 +8,3 @@ threads. When the process dies, ``SimulatedDisk.crash`` returns the device for t
     disk = SimulatedDisk(device, agenda, clock, "disk of node 1")   # a process starts
     device = disk.crash(power_cut=True)                             # and dies
 """
-
-from flowactor.simulation.disk.device import Device, Statistics
-from flowactor.simulation.disk.disk import SimulatedDisk
-from flowactor.simulation.disk.speed import DiskSpeed
-from flowactor.simulation.disk.worker import SimulatedWorker
-
-__all__ = ["Device", "DiskSpeed", "SimulatedDisk", "SimulatedWorker", "Statistics"]

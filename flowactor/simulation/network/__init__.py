@@ -14,23 +14,3 @@ How data travels from one process to another::
 A *path* is one direction between two machines. A *flow* is one direction of a connection, which has
 two *endpoints*. The network has no tasks, and schedules no events while no data is in flight.
 """
-
-from flowactor.simulation.network.addresses import address_of, host_of, machine_of
-from flowactor.simulation.network.endpoints import Told
-from flowactor.simulation.network.frame_transport import FrameConnection, FrameTransport
-from flowactor.simulation.network.network import Network, NetworkFault
-from flowactor.simulation.network.streams import Host, SimulatedListener, SimulatedStream
-
-__all__ = [
-    "FrameConnection",
-    "FrameTransport",
-    "Host",
-    "Network",
-    "NetworkFault",
-    "SimulatedListener",
-    "SimulatedStream",
-    "Told",
-    "address_of",
-    "host_of",
-    "machine_of",
-]

@@ -4,7 +4,7 @@ import errno
 import os
 from typing import Final
 
-from flowactor.transport import format_address
+from flowactor.transport.addresses import format_address
 
 PORT: Final = 7400
 OWN_NAMES: Final = frozenset(("", "0.0.0.0", "127.0.0.1", "localhost"))  # noqa: S104

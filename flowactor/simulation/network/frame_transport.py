@@ -19,7 +19,7 @@ from flowactor.observability.connection_events import ConnectionRefused
 from flowactor.ports import Connection
 from flowactor.simulation.network.endpoints import Endpoint
 from flowactor.simulation.network.streams import Host, SimulatedListener
-from flowactor.transport import format_address, parse_address
+from flowactor.transport.addresses import format_address, parse_address
 
 Handler = Callable[[Connection], Awaitable[None]]
 

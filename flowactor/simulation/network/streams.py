@@ -13,7 +13,7 @@ import trio
 from flowactor.limits import RECEIVE_BYTES_MAX
 from flowactor.simulation.network.addresses import host_of, machine_of
 from flowactor.simulation.network.endpoints import Endpoint, NetworkHost
-from flowactor.transport import format_address
+from flowactor.transport.addresses import format_address
 
 FREE_PORT: Final = 40_000
 

@@ -25,12 +25,13 @@ from flowactor.simulation.checks.clients import Held, ObservedCall, Wrote
 from flowactor.simulation.checks.deliveries import Accepted
 from flowactor.simulation.checks.features.answers import Observed, ObservedQuery
 from flowactor.simulation.checks.features.idempotency import Keyed
-from flowactor.simulation.network import Network
+from flowactor.simulation.network.network import Network
 from flowactor.simulation.nodes import calls
 from flowactor.simulation.nodes.cluster import transport_of
 from flowactor.simulation.nodes.variables import RecordedVariable
 from flowactor.simulation.orders import Order, request_of
-from flowactor.simulation.runtime import Runtime, SeededEntropy
+from flowactor.simulation.runtime.random_streams import SeededEntropy
+from flowactor.simulation.runtime.running import Runtime
 from flowactor.simulation.scenario import (
     Act,
     AskQuery,

@@ -29,19 +29,23 @@ from flowactor.machine.level import SEALED_VALUES
 from flowactor.node import Node
 from flowactor.node_config import NodeConfig
 from flowactor.node_config import World as Surroundings
-from flowactor.placement import MANAGEMENT_GROUP, NodeState
 from flowactor.placement.quorum_safety import quorum_at_risk
+from flowactor.placement.state import MANAGEMENT_GROUP, NodeState
 from flowactor.ports import Transport
 from flowactor.raft import RaftConfig
 from flowactor.simulation.changes import Change, Join, Remove, Replace, Reshape, Restart
 from flowactor.simulation.checks.checkers import FIRST_GROUP, Checkers, Copied
 from flowactor.simulation.checks.consensus.flow_control import USUAL, Windows
-from flowactor.simulation.disk import Device, SimulatedDisk
+from flowactor.simulation.disk.device import Device
+from flowactor.simulation.disk.disk import SimulatedDisk
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.generate.limits import draw_compaction, draw_pace
 from flowactor.simulation.late_code import open_late_code
 from flowactor.simulation.machines import Machines
-from flowactor.simulation.network import FrameTransport, Host, Network, address_of
+from flowactor.simulation.network.addresses import address_of
+from flowactor.simulation.network.frame_transport import FrameTransport
+from flowactor.simulation.network.network import Network
+from flowactor.simulation.network.streams import Host
 from flowactor.simulation.nodes.convergence import unsettled
 from flowactor.simulation.nodes.node_process import (
     MessageLog,
@@ -50,12 +54,14 @@ from flowactor.simulation.nodes.node_process import (
 )
 from flowactor.simulation.orders import Order
 from flowactor.simulation.places import ProcessPlace
-from flowactor.simulation.runtime import NodeClock, Runtime, SeededEntropy
+from flowactor.simulation.runtime.clock import NodeClock
+from flowactor.simulation.runtime.random_streams import SeededEntropy
+from flowactor.simulation.runtime.running import Runtime
 from flowactor.simulation.runtime.scheduling import unshield
 from flowactor.simulation.trace import Kind
 from flowactor.simulation.workers.fleet import Fleet, FleetPlan, FleetSite
 from flowactor.simulation.world import World, at_place
-from flowactor.transport import WebSocketTransport
+from flowactor.transport.websocket import WebSocketTransport
 from flowactor.workflow import App
 from flowactor.workflow.names import ALL_LABELS
 

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from typing import Final
 
 from flowactor.identity import GroupId, NodeId
-from flowactor.placement import MANAGEMENT_GROUP, GroupMembers, NodeState, Topology
+from flowactor.placement.state import MANAGEMENT_GROUP, GroupMembers, NodeState, Topology
 from flowactor.placement.voter_selection import desired_management_configuration
 from flowactor.raft import Configuration
 from flowactor.simulation.checks.checkers import Checkers

@@ -27,15 +27,18 @@ from flowactor.node_config import NodeConfig
 from flowactor.node_config import World as Surroundings
 from flowactor.raft import Effects, Entry, Raft, RaftEvent, Restored, Snapshot
 from flowactor.simulation.checks.features.backups import Continuation, History, check_keys
-from flowactor.simulation.disk import Device, SimulatedDisk
+from flowactor.simulation.disk.device import Device
+from flowactor.simulation.disk.disk import SimulatedDisk
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.faults import Disaster, end_of
-from flowactor.simulation.network import address_of
+from flowactor.simulation.network.addresses import address_of
 from flowactor.simulation.nodes.cluster import NodeCluster, transport_of
 from flowactor.simulation.nodes.node_process import SimulatedProcess
 from flowactor.simulation.places import ProcessPlace
 from flowactor.simulation.run_context import RunContext
-from flowactor.simulation.runtime import NodeClock, Runtime, SeededEntropy
+from flowactor.simulation.runtime.clock import NodeClock
+from flowactor.simulation.runtime.random_streams import SeededEntropy
+from flowactor.simulation.runtime.running import Runtime
 from flowactor.simulation.trace import Kind
 from flowactor.simulation.world import World, at_place
 from flowactor.stores import MemoryStore

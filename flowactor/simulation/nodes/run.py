@@ -14,7 +14,7 @@ from flowactor.simulation.nodes.disaster import OPERATOR, DisasterDrill
 from flowactor.simulation.outcome import Outcome
 from flowactor.simulation.run_context import RunContext
 from flowactor.simulation.run_phases import SimulationRun, perform
-from flowactor.simulation.runtime import Runtime
+from flowactor.simulation.runtime.running import Runtime
 from flowactor.simulation.scenario import Scenario
 from flowactor.simulation.strike import Strike
 from flowactor.simulation.trace import Trace

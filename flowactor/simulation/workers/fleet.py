@@ -30,9 +30,13 @@ from flowactor.simulation.faults import (
     WorkerPartition,
     WorkerPause,
 )
-from flowactor.simulation.network import Host, Network, address_of
+from flowactor.simulation.network.addresses import address_of
+from flowactor.simulation.network.network import Network
+from flowactor.simulation.network.streams import Host
 from flowactor.simulation.places import ProcessDied, ProcessPlace
-from flowactor.simulation.runtime import NodeClock, Runtime, SeededEntropy
+from flowactor.simulation.runtime.clock import NodeClock
+from flowactor.simulation.runtime.random_streams import SeededEntropy
+from flowactor.simulation.runtime.running import Runtime
 from flowactor.simulation.runtime.scheduling import unshield
 from flowactor.simulation.scenario import Scenario
 from flowactor.simulation.trace import Kind

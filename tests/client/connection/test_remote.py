@@ -28,7 +28,9 @@ from flowactor.protocol.requests import (
     SessionOpened,
     VariableView,
 )
-from flowactor.transport import Hello, MemoryTransport, dial_and_greet, greet
+from flowactor.transport.hello import Hello, greet
+from flowactor.transport.link import dial_and_greet
+from flowactor.transport.memory import MemoryTransport
 
 
 def ask(name: str, timeout_ms: int = 10_000) -> Request:

@@ -18,10 +18,10 @@ from flowactor.limits import (
     SILENCE_SECONDS,
     TICK_SECONDS,
 )
-from flowactor.placement import Topology
 from flowactor.placement.operations import AddMember, CreateGroup, MoveMember, RemoveNode
+from flowactor.placement.state import Topology
 from flowactor.protocol.peer_messages import Heartbeat
-from flowactor.transport import Outbox
+from flowactor.transport.link import Outbox
 from tests.cluster.harness import OUTSIDE, Cluster, cluster
 
 NOTICED_SECONDS = SILENCE_SECONDS + 2 * BEAT_SECONDS

@@ -16,7 +16,8 @@ from flowactor.errors import Refused
 from flowactor.identity import NodeId
 from flowactor.limits import KNOCK_SECONDS
 from flowactor.observability.events import ForeignCluster, LinkDown
-from flowactor.transport import PEER, Hello, MemoryNetwork, MemoryTransport, greet
+from flowactor.transport.hello import PEER, Hello, greet
+from flowactor.transport.memory import MemoryNetwork, MemoryTransport
 from tests.cluster.harness import TrioClock, cluster
 
 SUSPICION_SECONDS = 5.0

@@ -11,7 +11,7 @@ from flowactor.protocol.old_clients import serve_old_client
 from flowactor.protocol.requests import ExportHistory, Request
 from flowactor.stores import MemoryStore
 from flowactor.testing.replay import assert_replays
-from flowactor.transport import MemoryNetwork
+from flowactor.transport.memory import MemoryNetwork
 from flowactor.workflow.steps import checkpoints
 from tests.backups.test_restore import new_node, restore
 from tests.cli.conftest import Commands

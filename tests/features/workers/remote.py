@@ -12,8 +12,9 @@ import flowactor as fa
 from flowactor.codec import records
 from flowactor.limits import LEVEL
 from flowactor.protocol.workers import Beat, FromNode, Join, Nodes, Offer, Take
-from flowactor.transport import Hello, dial_and_greet, with_facts
 from flowactor.transport import message_batches as frames
+from flowactor.transport.hello import Hello, with_facts
+from flowactor.transport.link import dial_and_greet
 from tests.cluster.harness import OUTSIDE, Cluster, SeededEntropy, TrioClock, cluster
 
 QUICKLY = fa.RetryPolicy(initial_interval=0.1)

@@ -26,7 +26,8 @@ from flowactor.protocol.workers import (
     Take,
     Unknown,
 )
-from flowactor.transport import Hello, dial_and_greet, with_facts
+from flowactor.transport.hello import Hello, with_facts
+from flowactor.transport.link import dial_and_greet
 from tests.codec.payloads.test_costly_input import MAP
 from tests.features.workers.remote import JOIN_JSON, Parcel, numbers, ship
 

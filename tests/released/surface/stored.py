@@ -9,7 +9,7 @@ from typing import Any
 from flowactor.codec.payloads.types import find_imported, type_name
 from flowactor.codec.record_layouts import BY_CLASS, BY_TAG
 from flowactor.protocol import workers
-from flowactor.transport import Hello
+from flowactor.transport.hello import Hello
 from tests.released.surface import describe
 
 Document = dict[str, Any]

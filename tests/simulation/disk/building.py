@@ -6,7 +6,8 @@ from random import Random
 from flowactor.errors import StoragePoisoned, WorldError
 from flowactor.identity import ClusterId, NodeId
 from flowactor.ports import RowWrite
-from flowactor.simulation.disk import Device, SimulatedDisk
+from flowactor.simulation.disk.device import Device
+from flowactor.simulation.disk.disk import SimulatedDisk
 from flowactor.storage import (
     LogStore,
     LogWriter,

@@ -5,8 +5,7 @@ from random import Random
 
 import pytest
 
-from flowactor.simulation.disk import Device
-from flowactor.simulation.disk.device import DeviceFull, SyncFailed
+from flowactor.simulation.disk.device import Device, DeviceFull, SyncFailed
 from flowactor.simulation.disk.sectors import SECTOR_BYTES
 from tests.simulation.disk.building import make_device
 

@@ -7,7 +7,7 @@ import pytest
 
 from flowactor.errors import StorageError, StoragePoisoned
 from flowactor.identity import NodeId
-from flowactor.simulation.disk import Device
+from flowactor.simulation.disk.device import Device
 from flowactor.storage import LogStore, StateStore, open_identity, read_identity, remember
 from flowactor.storage.workers import InlineWorker
 from tests.simulation.disk.building import (

@@ -4,7 +4,7 @@ from itertools import pairwise
 
 import pytest
 
-from flowactor.simulation.disk import SimulatedWorker
+from flowactor.simulation.disk.worker import SimulatedWorker
 from tests.simulation.disk.building import HeapAgenda, make_device
 
 

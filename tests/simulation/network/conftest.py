@@ -11,13 +11,10 @@ import trio
 import trio.testing
 
 from flowactor.ports import Connection
-from flowactor.simulation.network import (
-    FrameTransport,
-    Network,
-    SimulatedStream,
-    address_of,
-    host_of,
-)
+from flowactor.simulation.network.addresses import address_of, host_of
+from flowactor.simulation.network.frame_transport import FrameTransport
+from flowactor.simulation.network.network import Network
+from flowactor.simulation.network.streams import SimulatedStream
 
 Handler = Callable[[Connection], Any]
 

@@ -11,14 +11,16 @@ import trio
 import trio.testing
 
 from flowactor.ports import Transport
-from flowactor.simulation.network import FrameTransport, Network, address_of
+from flowactor.simulation.network.addresses import address_of
+from flowactor.simulation.network.frame_transport import FrameTransport
+from flowactor.simulation.network.network import Network
 from flowactor.testing.conformance import (
     BackPressureConformance,
     GuardedTransportConformance,
     TransportConformance,
     TransportWorld,
 )
-from flowactor.transport import WebSocketTransport
+from flowactor.transport.websocket import WebSocketTransport
 from tests.simulation.network.conftest import HeapAgenda
 
 

@@ -16,7 +16,7 @@ from flowactor.simulation.faults import (
     Reset,
     SlowLink,
 )
-from flowactor.simulation.network import host_of
+from flowactor.simulation.network.addresses import host_of
 
 SILENCE = 5.0
 

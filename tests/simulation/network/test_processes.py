@@ -9,7 +9,8 @@ import trio
 from flowactor.errors import Unavailable
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, FRAME_BYTES_MAX
 from flowactor.simulation.faults import Block, Partition, SlowLink
-from flowactor.simulation.network import FrameTransport, address_of, host_of
+from flowactor.simulation.network.addresses import address_of, host_of
+from flowactor.simulation.network.frame_transport import FrameTransport
 
 SILENCE = 5.0
 WINDOW = 256 * 1024

@@ -6,7 +6,7 @@ import pytest
 import trio
 import trio.testing
 
-from flowactor.simulation.network import address_of, host_of, machine_of
+from flowactor.simulation.network.addresses import address_of, host_of, machine_of
 
 WINDOW = 256 * 1024
 

@@ -22,9 +22,11 @@ from flowactor.simulation.faults import (
     Reset,
     SlowLink,
 )
-from flowactor.simulation.network import Host, Network, address_of, host_of
+from flowactor.simulation.network.addresses import address_of, host_of
+from flowactor.simulation.network.network import Network
+from flowactor.simulation.network.streams import Host
 from flowactor.simulation.nodes.cluster import transport_of
-from flowactor.simulation.runtime import Runtime, simulate
+from flowactor.simulation.runtime.running import Runtime, simulate
 
 NODES = (1, 2, 3)
 CLIENT = 100

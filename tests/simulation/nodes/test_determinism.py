@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from flowactor.simulation.nodes import simulate_nodes
+from flowactor.simulation.nodes.run import simulate_nodes
 from tests.simulation.test_faults import FAULTS, scenario
 
 ROOT = Path(__file__).parents[3]

@@ -8,7 +8,7 @@ import flowactor as fa
 from flowactor.codec import records
 from flowactor.machine.events import RunStarted
 from flowactor.simulation.failure import SimulationEscape
-from flowactor.simulation.runtime import simulate
+from flowactor.simulation.runtime.running import simulate
 from flowactor.workflow import Interpreter, RunInfo, definition_of
 
 INFO = RunInfo("id", "run", "Careless", 1, 0)

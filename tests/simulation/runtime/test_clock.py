@@ -7,7 +7,8 @@ from hypothesis import strategies as st
 
 from flowactor.limits import NANOSECONDS
 from flowactor.simulation.faults import ClockDrift, ClockJump, ClockOffset
-from flowactor.simulation.runtime import EPOCH_NS, NodeClock, simulate
+from flowactor.simulation.runtime.clock import EPOCH_NS, NodeClock
+from flowactor.simulation.runtime.running import simulate
 
 
 class HandTime:

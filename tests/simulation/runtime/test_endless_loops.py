@@ -11,7 +11,8 @@ import trio
 import flowactor as fa
 from flowactor.simulation.failure import Endless
 from flowactor.simulation.outcome import Failure
-from flowactor.simulation.runtime import Limits, simulate
+from flowactor.simulation.runtime.running import simulate
+from flowactor.simulation.runtime.watchdog import Limits
 from tests.workflow.driver import Driver
 
 SHORT = Limits(turn_seconds=0.1)

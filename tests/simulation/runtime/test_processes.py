@@ -5,7 +5,7 @@ here, as under MockClock.
 import trio
 
 from flowactor.limits import NANOSECONDS
-from flowactor.simulation.runtime import simulate
+from flowactor.simulation.runtime.running import simulate
 
 
 def at(runtime, seconds, action):

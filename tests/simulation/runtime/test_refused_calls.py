@@ -23,7 +23,7 @@ import pytest
 import trio
 
 from flowactor.simulation.failure import SimulationEscape
-from flowactor.simulation.runtime import simulate
+from flowactor.simulation.runtime.running import simulate
 
 WAYS_OUT = {
     "time.time": (time, "time"),

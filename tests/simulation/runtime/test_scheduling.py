@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio._core import _run
 
-from flowactor.simulation.runtime import simulate
+from flowactor.simulation.runtime.running import simulate
 from flowactor.simulation.runtime.scheduling import Schedule, in_order
 
 

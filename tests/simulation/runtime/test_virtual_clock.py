@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from flowactor.limits import NANOSECONDS
-from flowactor.simulation.runtime import simulate
+from flowactor.simulation.runtime.running import simulate
 
 
 def test_a_month_takes_no_time():

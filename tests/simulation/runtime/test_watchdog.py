@@ -9,7 +9,8 @@ import trio
 
 from flowactor.limits import NANOSECONDS
 from flowactor.simulation.failure import CheckFailed, Deadlocked
-from flowactor.simulation.runtime import Limits, simulate
+from flowactor.simulation.runtime.running import simulate
+from flowactor.simulation.runtime.watchdog import Limits
 
 
 async def tick(runtime):

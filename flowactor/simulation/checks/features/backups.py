@@ -14,7 +14,7 @@ from attrs import frozen
 from flowactor.cluster.group.probe import AnyMachine
 from flowactor.identity import GroupId, RunId, Slot
 from flowactor.machine import Machine, notices
-from flowactor.placement import MANAGEMENT_GROUP
+from flowactor.placement.state import MANAGEMENT_GROUP
 from flowactor.simulation.checks.features.messages import MessagesChecker
 from flowactor.simulation.checks.slots import SlotsChecker
 from flowactor.simulation.failure import CheckFailed

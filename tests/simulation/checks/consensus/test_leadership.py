@@ -31,7 +31,7 @@ from flowactor.raft import (
 from flowactor.simulation.checks.consensus.leadership import LEASE_TICKS, LeadershipChecker
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.faults import ClockDrift
-from flowactor.simulation.runtime import NodeClock
+from flowactor.simulation.runtime.clock import NodeClock
 from tests.simulation.checks.consensus_story import Core, entry
 from tests.simulation.checks.violations import assert_violates, violations
 
