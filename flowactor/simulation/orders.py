@@ -104,7 +104,7 @@ class Dismiss:
 
 @frozen
 class Tune:
-    """Change settings of the cluster, by name (see ``placement.records.Settings``)."""
+    """Change settings of the cluster, by name (see ``placement.settings.Settings``)."""
 
     settings: tuple[tuple[str, int], ...]
     at: float = field(converter=to_seconds)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
+from attrs import frozen
 from click.core import ParameterSource
 from rich.console import Console
 from rich.progress import (
@@ -307,24 +308,16 @@ def simulate(
     call_to_exit(body, session.output)
 
 
+@frozen(eq=False)
 class _Session:
     """One invocation of the command."""
 
-    def __init__(
-        self,
-        plan: SimulationPlan,
-        output: Output,
-        timeline: Path | None,
-        jobs: int,
-        keep_going: bool,
-        budget: int,
-    ) -> None:
-        self.plan: Final = plan
-        self.output: Final = output
-        self._timeline: Final = timeline
-        self._jobs: Final = jobs
-        self._keep_going: Final = keep_going
-        self._budget: Final = budget
+    plan: SimulationPlan
+    output: Output
+    _timeline: Path | None
+    _jobs: int
+    _keep_going: bool
+    _budget: int
 
     def announce(self) -> None:
         """Warn that the steps have real effects. A program that reads JSON is not told."""

@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import Final
 
 import trio
-from attrs import evolve
+from attrs import evolve, frozen
 
 from flowactor.cluster.api.node_checks import NodeChecks
 from flowactor.cluster.runs.recent_logs import RecentLogs
@@ -32,6 +32,7 @@ _ANSWER_SECONDS: Final = 1.0
 """A frozen node must not delay the answer for long: the caller may be looking for that node."""
 
 
+@frozen(eq=False)
 class Inspector:
     """Answers the requests of ``protocol.inspection``.
 
@@ -42,25 +43,14 @@ class Inspector:
         keys: describes the node's encryption keys.
     """
 
-    def __init__(
-        self,
-        node: NodeId,
-        version: str,
-        clock: Clock,
-        logs: RecentLogs,
-        disk: Callable[[], tuple[int, int, int]] | None,
-        checks: NodeChecks,
-        workers: WorkerPool,
-        keys: Callable[[], NodeKeys],
-    ) -> None:
-        self._node: Final = node
-        self._version: Final = version
-        self._clock: Final = clock
-        self._logs: Final = logs
-        self._disk: Final = disk
-        self._checks: Final = checks
-        self._workers: Final = workers
-        self._keys: Final = keys
+    _node: NodeId
+    _version: str
+    _clock: Clock
+    _logs: RecentLogs
+    _disk: Callable[[], tuple[int, int, int]] | None
+    _checks: NodeChecks
+    _workers: WorkerPool
+    _keys: Callable[[], NodeKeys]
 
     async def answer(
         self, request: Request, body: Inspection, nodes: Iterable[NodeId], peers: Peers
