@@ -430,7 +430,8 @@ class RetryAfter(FlowactorError):
             self._delay = max(0.0, float(given))
         else:
             raise InvalidInput(
-                f"RetryAfter: delay is {delay!r:.80}, it must be seconds, a timedelta, a datetime"
+                f"RetryAfter: delay is {delay!r:.80}, but it must be seconds,"
+                " a timedelta, a datetime"
                 " or the value of a Retry-After header"
             )
 

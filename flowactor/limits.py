@@ -479,7 +479,7 @@ BULK_REFUSALS_MAX: Final = 1000
 """The refusals that its report names. More are counted."""
 
 BULK_KEPT_SECONDS: Final = 30 * 86_400
-"""How long its report is kept."""
+"""The retention period of its report."""
 
 FORK_BYTES_MAX: Final = OPERATION_BYTES_MAX - PAYLOAD_BYTES_MAX - 64 * 1024
 """The history that a fork keeps. It is one operation, together with the input of the run."""

@@ -72,7 +72,7 @@ def check_name(value: str) -> str:
 
 
 def check_json(_: click.Context, __: click.Parameter, value: str) -> str:
-    """Validate a JSON text, so that a typing error is a usage error. ``-`` reads stdin, and
+    """Validate JSON input, so that a typing error is a usage error. ``-`` reads stdin, and
     ``@FILE`` a file.
     """
     text = _read(value) if value == "-" or value.startswith("@") else check_text(value)

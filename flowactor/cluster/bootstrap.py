@@ -311,7 +311,7 @@ class Bootstrap:
 
     def _digest_of(self, directories: Mapping[NodeId, str]) -> str:
         """Return the digest of the founders' directories, or "" if some are unknown because their
-        nodes have left, or if this node is no founder.
+        nodes have left, or if this node is not a founder.
         """
         founders = self._membership.founders
         known = [directories[node] for node in founders if node in directories]

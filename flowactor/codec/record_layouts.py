@@ -253,7 +253,7 @@ def _tuple_shape(arguments: tuple[Any, ...]) -> _Shape:
 def to_plain(value: Any) -> tuple[Any, ...]:
     """See ``records.to_plain``."""
     layout = BY_CLASS.get(type(value))
-    assert layout is not None, f"{type(value).__name__} is no record"
+    assert layout is not None, f"{type(value).__name__} is not a record"
     if not layout.resolved:
         layout.resolve()
     plain = (layout.tag, *layout.get(value))

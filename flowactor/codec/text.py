@@ -10,7 +10,7 @@ from flowactor.errors import MalformedDataError
 def decode_text(data: bytes) -> str:
     """Decode UTF-8, UTF-16 or UTF-32, with or without a byte-order mark.
 
-    A text without a mark must begin with two ASCII characters, as JSON does.
+    Input without a mark must begin with two ASCII characters, as JSON does.
 
     Raises:
         MalformedDataError: it has another encoding. The message has the first byte that shows it.

@@ -58,7 +58,7 @@ async def supervise(
             if len(restarts) >= restarts_max:
                 raise RestartLimitExceeded(
                     f"{name} crashed with {error!r} after {len(restarts)} restarts within "
-                    f"{within_seconds:g} s, the limit is {restarts_max}"
+                    f"{within_seconds:g} s; the limit is {restarts_max}"
                 ) from error
         else:
             return

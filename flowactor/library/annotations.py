@@ -15,7 +15,7 @@ from typing import Any, Final
 from flowactor._support.lazy_annotations import read_signature
 from flowactor.errors import ConfigurationError
 from flowactor.library.graph_workflow import GraphWorkflow
-from flowactor.workflow import Step
+from flowactor.workflow import Step, worded
 
 _AWAITABLES: Final = (Awaitable, Coroutine, collections.abc.Awaitable, collections.abc.Coroutine)
 _WIDER: Final[dict[Any, tuple[type, ...]]] = {float: (int,), complex: (int, float)}
@@ -101,7 +101,7 @@ def check_async(function: Any, where: str = "") -> None:
         function.close()  # or Python warns that it was never awaited
         raise ConfigurationError(f"{start}pass the function {name}, not a call of it")
     if not callable(function):
-        raise ConfigurationError(f"{start}{function!r:.80} is no function")
+        raise ConfigurationError(f"{start}{function!r:.80} {worded('is not a function')}")
     if not is_async(function):
         name = name_of(function)
         raise ConfigurationError(

@@ -30,7 +30,7 @@ def _seconds(value: float | dt.timedelta) -> float:
 
 @frozen
 class BackOff:
-    """How long to wait before the next attempt. Times are seconds or a ``timedelta``.
+    """The delay before each retry. Times are seconds or a ``timedelta``.
 
     Attributes:
         initial: the first wait.
@@ -85,7 +85,9 @@ def exponential(
 ) -> BackOff:
     """Exponential backoff: each wait is ``factor`` times the previous one."""
     if not factor >= 1:
-        raise ConfigurationError(f"the factor of a back-off is {factor!r}, it must be 1 or more")
+        raise ConfigurationError(
+            f"the factor of a back-off is {factor!r}, {worded('but it must be')} 1 or more"
+        )
     return _checked(initial, factor, maximum, jitter)
 
 
@@ -97,7 +99,9 @@ def _checked(
 ) -> BackOff:
     for name, value in (("initial", initial), ("maximum", maximum), ("jitter", jitter)):
         if not 0 <= _seconds(value) < float("inf"):
-            raise ConfigurationError(f"{name} of a back-off is {value!r}, it must be 0 or more")
+            raise ConfigurationError(
+                f"{name} of a back-off is {value!r}, {worded('but it must be')} 0 or more"
+            )
     return BackOff(initial, factor, maximum, jitter)
 
 

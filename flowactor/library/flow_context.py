@@ -133,7 +133,7 @@ class _Ordered:
         self._base = _copied(value)  # a rule may change its first argument in place
         self._value = value
         self._merged = 0
-        """How many of the updates are in the value."""
+        """The number of updates that the value includes."""
         self._updates: list[_Update] = []
         self._settles_at = _SETTLE_MIN
 

@@ -274,7 +274,7 @@ class FlowRun:
     # -- what people see ------------------------------------------------------------------------
 
     def progress(self) -> list[NodeProgress]:
-        """How far each node is."""
+        """The progress of each node."""
         waiting = {name: len(join.values) for name, join in self._joins.items()}
         lost = {error.node for error in self._errors if not error.recovered}
         found = []
@@ -315,7 +315,7 @@ class FlowRun:
         return self._errors
 
     def metrics(self) -> dict[str, int]:
-        """How often nodes have started, ended and failed."""
+        """The number of times that nodes have started, ended and failed."""
         total: Counter[str] = Counter()
         for counts in self._counts.values():
             total.update(counts)

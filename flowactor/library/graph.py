@@ -38,6 +38,7 @@ from flowactor.library.graph_nodes import (
 from flowactor.library.graph_run import GraphPlan
 from flowactor.library.graph_workflow import GraphWorkflow, Place, make_workflow, receive
 from flowactor.library.pictures import Form
+from flowactor.workflow import worded
 
 I = TypeVar("I")  # noqa: E741  # as short as the others
 K = TypeVar("K")
@@ -184,7 +185,7 @@ class Graph(Generic[I]):
         """Call ``function`` for each item, at most ``limit`` at once. The results are in order."""
         if limit is not None and (type(limit) is not int or limit < 1):
             raise ConfigurationError(
-                f"{self.name}: limit is {limit!r}, it must be a positive integer"
+                f"{self.name}: limit is {limit!r}, {worded('but it must be')} a positive integer"
             )
         given = self._type_of(items)
         if not fits(given, Iterable):

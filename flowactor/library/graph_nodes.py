@@ -12,6 +12,7 @@ from flowactor.library.annotations import name_of
 from flowactor.library.branches import Branches
 from flowactor.library.copies import isolated
 from flowactor.library.pictures import Form
+from flowactor.workflow import worded
 
 
 class Tell(Protocol):
@@ -84,6 +85,9 @@ class NodeValue:
             raise AttributeError(name)
         _refuse(self, f".{name}")
 
+    def __format__(self, _spec: str) -> NoReturn:
+        _refuse(self, f" {worded('in a string')}")
+
     __hash__ = object.__hash__
 
 
@@ -110,7 +114,6 @@ _USES: Final = {
     "__contains__": " with 'in'",
     "__call__": "(...)",
     "__await__": " with await",
-    "__format__": " in a text",
     "__int__": " as a number",
     "__float__": " as a number",
     "__index__": " as a number",
@@ -208,7 +211,9 @@ def choose(
         chosen = cases.get(found, otherwise)
         if chosen is None:
             listed = ", ".join(map(repr, cases))
-            raise InvalidInput(f"{name} returned {found!r:.80}, the cases are: {listed}")
+            raise InvalidInput(
+                f"{name} returned {found!r:.80}{worded(', but the cases are')}: {listed}"
+            )
         tell(name_of(chosen))
         return await chosen(*args)
 

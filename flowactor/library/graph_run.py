@@ -37,7 +37,7 @@ from flowactor.workflow import Nursery, Step
 
 
 class State:
-    """How far a node is."""
+    """The progress of a node."""
 
     WAITING: Final = 0
     RUNNING: Final = 1
@@ -187,7 +187,7 @@ class GraphRun:
             self._errors.append(NodeError(node.name, described(error), recovered=False))
 
     def progress(self) -> list[NodeProgress]:
-        """How far each node is."""
+        """The progress of each node."""
         nodes = self._plan.nodes
         return [
             NodeProgress(
@@ -212,7 +212,7 @@ class GraphRun:
         return self._errors
 
     def metrics(self) -> dict[str, int]:
-        """How many nodes have started, are done and have failed."""
+        """The number of nodes that have started, are done and have failed."""
         counts = Counter(self.states[1:])
         done, failed = counts[State.DONE], counts[State.FAILED]
         started = done + failed + counts[State.RUNNING] + counts[State.STOPPED]

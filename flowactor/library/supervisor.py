@@ -161,5 +161,7 @@ def _check(children: tuple[object, ...], strategy: object, max_restarts: object)
 def _seconds(name: str, span: object) -> float:
     seconds = span.total_seconds() if isinstance(span, dt.timedelta) else span
     if not isinstance(seconds, int | float) or not seconds >= 0:
-        raise InvalidInput(f"supervise: {name} is {span!r}, it must be 0 or more seconds")
+        raise InvalidInput(
+            f"supervise: {name} is {span!r}, {worded('but it must be')} 0 or more seconds"
+        )
     return seconds

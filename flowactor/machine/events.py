@@ -203,7 +203,7 @@ RunEvent = (
 
 
 def handler_name(event: RunEvent) -> str:
-    """The handler of a keyed actor that the event calls; empty if it is no message."""
+    """The handler of a keyed actor that the event calls; empty if it is not a message."""
     if isinstance(event, ReplyReceived):
         return event.on_end
     return event.name if isinstance(event, UpdateReceived | SignalReceived | Reminder) else ""

@@ -239,7 +239,7 @@ class Journal:
 
     @property
     def ordinals(self) -> int:
-        """How many the current log entry has used: at least one for each of its rows."""
+        """The number that the current log entry has used: at least one for each of its rows."""
         return self._ordinal
 
     @property

@@ -452,7 +452,7 @@ class Machine:
         return self._migrations.page(move, after)
 
     def migration_phase(self, move: int, slots: Sequence[Slot]) -> MigrationPhase:
-        """How far this group has progressed with a move of these slots."""
+        """This group's phase in a move of these slots."""
         return self._migrations.phase(move, slots)
 
     def copied(self, move: int) -> CopyProgress | None:

@@ -16,6 +16,8 @@ PLAIN_WORDING: Final = 7
 """From this level on, the phrases below have their current form. ``level`` imports this module."""
 
 OLD_PHRASES: Final = {
+    ", but at most": ",",
+    ", but the cases are": ", the cases are",
     ", or it has finished": ", or no more",
     "a timeout": "a time-out",
     "already has a run": "has its run already",
@@ -25,7 +27,13 @@ OLD_PHRASES: Final = {
     "but it must be a finite, non-negative number": "it must be a finite number from 0 up",
     "but it must be a non-negative integer": "it must be a whole number from 0 up",
     "but it must be a positive integer": "it must be a whole number from 1 up",
+    "but it must be a string": "it must be a text",
+    "but it must be": "it must be",
+    "but this node supports only": "this node knows",
+    "in a string": "in a text",
     "is already being moved": "is on its way already",
+    "is not a function": "is no function",
+    "is not a queue": "is no queue",
     "is not a valid attribute name": "is no name for an attribute",
     "is not a valid name": "is no name",
     "is not a valid time of day": "is no time of day",

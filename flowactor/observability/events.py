@@ -414,7 +414,7 @@ Observer = Callable[[ObservedEvent], None]
 
 
 def describe(event: ObservedEvent) -> str:
-    """One line for a log: ``leader changed: group=1 term=2 leader=3``. A text of several lines,
+    """One line for a log: ``leader changed: group=1 term=2 leader=3``. A string of several lines,
     such as why a run was parked, is folded, and a traceback is left out. Points in time are in UTC.
     Control characters are escaped.
     """

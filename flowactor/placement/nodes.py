@@ -97,8 +97,9 @@ def _validate(topology: Topology, body: AdmitNode) -> Rejected | None:
         return Rejected("AlreadyExists", f"there is a node {body.node} with another data directory")
     if body.feature_level < topology.feature_level:
         message = (
-            f"the cluster is at feature level {topology.feature_level}, this node knows "
-            f"{body.feature_level}: upgrade it first"
+            f"the cluster is at feature level {topology.feature_level},"
+            f" {worded('but this node supports only', topology.feature_level)}"
+            f" {body.feature_level}: upgrade it first"
         )
         return Rejected("Refused", message)
     return None

@@ -164,7 +164,9 @@ def read_clock_ns(rows: RowReader) -> int:
 def _read_meta(rows: RowReader) -> Sequence[int]:
     meta = rows.get("meta", META_KEY) or (SCHEMA_VERSION, 0, 0, 0, 0, 0, 1)
     if meta[0] != SCHEMA_VERSION:
-        raise StorageRefused(f"the state has schema {meta[0]}, this version knows {SCHEMA_VERSION}")
+        raise StorageRefused(
+            f"the state has schema {meta[0]}, but this version supports {SCHEMA_VERSION}"
+        )
     return meta
 
 

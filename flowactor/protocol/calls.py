@@ -56,7 +56,7 @@ class UpdateState:
 @record(564)
 @frozen
 class SettlePromiseJson:
-    """``arguments`` is the value as a JSON text."""
+    """``arguments`` is the value as a JSON string."""
 
     span = "settle promise"
     needs = Role.OPERATOR
@@ -234,7 +234,7 @@ class FailedMessagePage:
 @record(850)
 @frozen
 class CheckCall:
-    """The arguments for a later start, as a ``payload`` or else as a JSON text. Answered with their
+    """The arguments for a later start, as a ``payload`` or else as JSON. Answered with their
     payload, if they fit the workflow.
     """
 

@@ -70,7 +70,7 @@ T = TypeVar("T")
 @record(200)
 @frozen
 class StartJson:
-    """``arguments`` is a JSON text: an array of all arguments, or the value of a single one."""
+    """``arguments`` is JSON: an array of all arguments, or the value of a single one."""
 
     needs = Role.OPERATOR
     span = "start {0.workflow_type}"
@@ -498,7 +498,7 @@ class EventView(_Decodable):
     Attributes:
         kind: ``started``, ``step_scheduled``, ``step_completed``, ``variable_set``,
             ``owner_changed``, ``completed`` and others.
-        detail: a short text.
+        detail: a short description.
         payload: the encoded value of the event, if any. See ``value``.
         group, index, ordinal: its position. ``index`` is -1 for events in another group, before the
             run was moved to this one.

@@ -42,7 +42,7 @@ class GetStatistics:
 @record(1461)
 @frozen
 class TypeStatistics:
-    """How many runs of one workflow type started, completed and failed in the period.
+    """The number of runs of one workflow type that started, completed and failed in the period.
 
     Attributes:
         failed: includes the runs that timed out.

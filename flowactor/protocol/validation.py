@@ -344,7 +344,7 @@ def checked_payload(
 
 
 def check_from_caller(where: str, decode: Callable[[T], object], given: T) -> None:
-    """Decode a value once that is no argument of a handler, but that a run will read later.
+    """Decode a value once that is not an argument of a handler, but that a run will read later.
 
     Raises:
         InvalidInput: reading it would run code of an undeclared class, or take too much memory.

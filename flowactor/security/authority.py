@@ -334,7 +334,7 @@ def _host(host: str) -> x509.GeneralName:
     try:
         return x509.DNSName(host)
     except ValueError as error:
-        raise InvalidInput(f"{host!r:.80} is no host name: {error}") from error
+        raise InvalidInput(f"{host!r:.80} is not a valid host name: {error}") from error
 
 
 def _usage(*, signs_certificates: bool) -> x509.KeyUsage:

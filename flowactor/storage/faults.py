@@ -18,7 +18,7 @@ KEEP: Final = (
     "keep the directory, which holds the writes that this node has acknowledged, "
     "and see docs/operating/troubleshooting.md, The disk"
 )
-"""The advice in errors about damaged files. Starting with an empty directory is no solution: votes
+"""The advice in errors about damaged files. Starting with an empty directory does not help: votes
 would be lost.
 """
 
@@ -48,8 +48,8 @@ _GROWTH_FAULTS: Final = frozenset({apsw.SQLITE_IOERR_WRITE, apsw.SQLITE_IOERR_SH
 def storage_error(
     error: BaseException, where: str, connection: apsw.Connection | None = None
 ) -> StorageError | None:
-    """Return the ``StorageError`` for an error about the file ``where``, or None if it is no
-    storage error.
+    """Return the ``StorageError`` for an error about the file ``where``, or None for any
+    other error.
 
     SQLite reports a full device as such, but an exhausted quota as a failed write. The
     ``connection`` has the error number of the operating system, which tells them apart.

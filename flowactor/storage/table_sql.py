@@ -57,7 +57,7 @@ class TableSql:
         return f"INSERT OR REPLACE INTO {self._table} VALUES {', '.join([self._row] * rows)}"
 
     def delete(self, rows: int) -> str:
-        """Deletes the rows with this many keys. Missing rows are no error."""
+        """Deletes the rows with this many keys. Missing rows are not an error."""
         keys = ", ".join(self._keys)
         listed = ", ".join([self._key] * rows)
         return f"DELETE FROM {self._table} WHERE ({keys}) IN (VALUES {listed})"

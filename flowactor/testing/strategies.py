@@ -156,7 +156,7 @@ def fault_schedules(
 
 
 def _wanted(kinds: Iterable[str]) -> tuple[str, ...]:
-    """Accepts an iterable, or a single text like the command line."""
+    """Accepts an iterable, or a single string like the command line."""
     return parse_kinds(kinds if isinstance(kinds, str) else ",".join(kinds) or "none")
 
 

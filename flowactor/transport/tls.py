@@ -225,7 +225,7 @@ class Tls:
         """Perform the client's side of the handshake.
 
         Raises:
-            Refused: the other side is no node of this cluster.
+            Refused: the other side is not a node of this cluster.
             ssl.SSLError, trio.BrokenResourceError: it does not speak TLS (``speaks_plain``).
         """
         if not self._is_watched:

@@ -47,7 +47,7 @@ class CallForm:
 
     Attributes:
         options: the fields that are not arguments, such as the id of a new run.
-        once: a random text that makes sending this form twice harmless.
+        once: a random token that makes sending this form twice harmless.
         found: the declared type, if it is known. Otherwise ``unknown`` says why not.
         arguments: the fields of the arguments, in the mode ``fields``.
         text: the arguments in the other modes, whose errors are ``text_errors``.

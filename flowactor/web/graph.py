@@ -54,7 +54,7 @@ class Drawing:
 
 
 async def graph_of(site: Site, handle: WorkflowHandle[Any], run: RunView) -> Drawing | None:
-    """The drawing, or None if the run is no graph. The site remembers which types are none."""
+    """The drawing, or None if the run is not a graph. The site remembers which types are none."""
     key = (run.workflow_type, run.version)
     if key in site.without_graph:
         return None

@@ -1,7 +1,7 @@
 """Checks each request before a page sees it, and adds the headers that restrict what pages can do.
 
 Requests that change something must come from a page of this site: a browser tells the origin, and
-the form repeats a random text from a cookie that other sites cannot read.
+the form repeats a random token from a cookie that other sites cannot read.
 """
 
 import ipaddress

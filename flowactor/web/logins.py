@@ -1,6 +1,6 @@
 """The logins of one dashboard.
 
-Browsers send cookies to all ports of a host. So a cookie has no token, but a random text that only
+Browsers send cookies to all ports of a host. So a cookie has no token, but a random id that only
 this process knows, and only for a while.
 """
 

@@ -131,7 +131,7 @@ def words(name: str) -> str:
 
 
 def cut(text: str) -> str:
-    """The beginning of a long text."""
+    """The beginning of a long string."""
     more = len(text) - _TEXT_MAX
     return text if more <= 0 else f"{text[:_TEXT_MAX]}\n… {more:,} more characters"
 

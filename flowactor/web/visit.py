@@ -48,7 +48,7 @@ class Site:
     entropy: Entropy = field(factory=SystemEntropy)
     clock: Clock = field(factory=SystemClock)
     without_graph: set[tuple[str, int]] = field(factory=set)
-    """Workflow types and versions that are no graphs."""
+    """Workflow types and versions that are not graphs."""
     histories: Histories = field(factory=Histories)
 
 
@@ -58,7 +58,7 @@ class Visit:
 
     Attributes:
         account: the visitor, if known. Pages that need one use ``user``.
-        form_token: the text that forms of this page must repeat.
+        form_token: the CSRF token that forms of this page must repeat.
         form: the fields of the form that was sent.
     """
 

@@ -76,7 +76,8 @@ def set_attributes(**attributes: Attribute | None) -> None:
     names = scheduler.attributes.difference(attributes) | {name for name, value in changes if value}
     if len(names) > ATTRIBUTES_MAX:
         raise InvalidInput(
-            f"the run would have set {len(names)} attributes, {ATTRIBUTES_MAX} are allowed: remove"
+            f"the run would have set {len(names)} attributes{worded(', but at most')}"
+            f" {ATTRIBUTES_MAX} are allowed: remove"
             " one by setting it to None"
         )
     scheduler.attributes = names

@@ -28,7 +28,10 @@ def checked_name(name: object, what: str, error: type[CallerError] = InvalidInpu
     except UnicodeEncodeError as cause:
         raise error(f"the name of a {what} cannot be stored: {cause}") from None
     if size > NAME_BYTES_MAX:
-        raise error(f"the name of a {what} has {size} bytes, {NAME_BYTES_MAX} are allowed")
+        raise error(
+            f"the name of a {what} has {size} bytes{worded(', but at most')}"
+            f" {NAME_BYTES_MAX} are allowed"
+        )
     return name
 
 
@@ -58,7 +61,8 @@ def checked_label(where: str, label: object) -> str:
     """
     if not is_label(label):
         raise ConfigurationError(
-            f'{where} is {label!r:.80}, it must be a label such as "gpu": up to 63 letters, digits'
+            f"{where} is {label!r:.80}, {worded('but it must be')} a label such as"
+            ' "gpu": up to 63 letters, digits'
             " and the characters _ . : / -, starting with a letter or a digit"
         )
     return str(label)
@@ -72,7 +76,9 @@ def checked_labels(labels: Iterable[str]) -> tuple[str, ...]:
     """
     given: object = labels
     if isinstance(given, str | bytes) or not isinstance(given, Iterable):
-        raise ConfigurationError(f'labels is {given!r:.80}, it must be a list, such as ["gpu"]')
+        raise ConfigurationError(
+            f'labels is {given!r:.80}, {worded("but it must be")} a list, such as ["gpu"]'
+        )
     return tuple(
         label if label == ALL_LABELS else checked_label("an item of labels", label)
         for label in labels

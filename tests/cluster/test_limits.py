@@ -347,7 +347,7 @@ async def test_names_in_workflows_have_a_limit(tmp_path, autojump_clock):
     """An empty or too long name is an error where the workflow code uses it."""
     async with cluster(tmp_path, APP, 1) as c:
         for name, text in [
-            ("x" * 2000, "has 2000 bytes, 1024 are allowed"),
+            ("x" * 2000, "has 2000 bytes, but at most 1024 are allowed"),
             ("", "must be a non-empty string"),
         ]:
             for kind in ("variable", "compute"):

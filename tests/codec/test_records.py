@@ -91,7 +91,7 @@ def test_a_tag_belongs_to_one_class():
         class Other:
             pass
 
-    with pytest.raises(AssertionError, match="int is no record"):
+    with pytest.raises(AssertionError, match="int is not a record"):
         records.encode(3)
 
 

@@ -171,7 +171,7 @@ def test_an_unknown_branch_fails():
     g = fa.Graph("switch", str)
     switch = g.returns(g.match(branch, g.input, cases={"a": upper}))
     assert Driver(switch, "a").result() == "A"
-    with pytest.raises(fa.InvalidInput, match="branch returned 'b', the cases are: 'a'"):
+    with pytest.raises(fa.InvalidInput, match="branch returned 'b', but the cases are: 'a'"):
         Driver(switch, "b").result()
 
 

@@ -402,7 +402,7 @@ def refusals():
             double, g.input, fallback=fail_late
         ),
         "g: map needs a list, but input is int": lambda g: g.map(double, g.input),
-        "g: None is no function": lambda g: g.choose(bool, g.input, then=double, otherwise=None),
+        "g: None is not a function": lambda g: g.choose(bool, g.input, then=double, otherwise=None),
         "limit is 0": lambda g: g.map(double, [1], limit=0),
         "signal cannot have the name 'run'": lambda g: g.returns(
             g.step(double, g.signal("run", int))
@@ -442,7 +442,7 @@ def test_an_unknown_case_fails_the_run():
     g = fa.Graph("g", int)
     digits = g.returns(g.match(last_digit, g.input, cases={1: double, 2: double}))
     assert Driver(digits, 11).result() == 22
-    with pytest.raises(fa.InvalidInput, match="last_digit returned 3, the cases are: 1, 2"):
+    with pytest.raises(fa.InvalidInput, match="last_digit returned 3, but the cases are: 1, 2"):
         Driver(digits, 13).result()
 
 

@@ -137,7 +137,10 @@ async def test_a_risen_cluster_lets_no_released_version_join(
     seed = alone.ready["address"]
     options = ("--listen", free_address, "--join", seed, "--data", str(tmp_path / "late"))
     refusal = refused(*options, starter=both[0].warm)
-    assert f"at feature level {LEVEL}, this node knows 1: upgrade it first" in refusal.line()
+    assert (
+        f"at feature level {LEVEL}, but this node supports only 1: upgrade it first"
+        in refusal.line()
+    )
 
 
 SESSION = {

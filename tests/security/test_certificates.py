@@ -77,7 +77,7 @@ def test_mistakes_are_explained(cert):
     assert "use `flowactor cert renew n1`" in cert("node", "n1", code=4)
     assert "cannot be restricted" in cert("client", "a", "--role", "admin", "--type", "B", code=4)
     assert "cannot be written" in cert("node", "n1/tls.crt/n2", code=4)
-    assert "is no host name" in cert("node", "n2", "--host", "ä", code=4)
+    assert "is not a valid host name" in cert("node", "n2", "--host", "ä", code=4)
 
 
 def test_only_own_certificates_are_renewed(cert):

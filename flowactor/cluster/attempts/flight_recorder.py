@@ -161,7 +161,7 @@ class FlightRecorder:
             self._free.append(entry)
 
     def close(self) -> None:
-        """Forget what is at work: the end of this process is no crash."""
+        """Forget what is at work: the end of this process is not a crash."""
         self._is_open = False
         used = set(range(_ENTRY.size, len(self.memory), _ENTRY.size)) - {*self._free}
         for entry in used - self._suspects.keys():

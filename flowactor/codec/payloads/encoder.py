@@ -595,7 +595,7 @@ def _field_encoders(hint: Any, layout: Layout) -> dict[str, Encode]:
 
 
 def _all_fields(value: Any, layout: Layout, fields: Mapping[str, Encode], write: Encode) -> Any:
-    """An object that its constructor would not rebuild: also with its fields that are no
+    """An object that its constructor would not rebuild: also with its fields that are not
     parameters.
 
     The last part of its annotation is ``[other fields, whether it has attributes]``. The attributes

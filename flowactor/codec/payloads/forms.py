@@ -1,7 +1,7 @@
 """The two forms of a payload: exact, and the first release's form.
 
 The form of the first release loses parts of some values: the zone of a ``datetime``, the order of a
-``dict``, fields that are no parameters. The exact form annotates such a value instead of replacing
+``dict``, fields that are not parameters. The exact form annotates such a value instead of replacing
 its first form: ``27([type name, first form, rest])``. Without annotations both forms are the same
 bytes. So the first form of any payload is found without knowing its types.
 

@@ -5,7 +5,7 @@ the GIL wakes up after each switch interval to ask for it again, and the kernel 
 wake-ups. They are missing while the whole process is suspended. A cgroup's limit may suspend
 only some of the threads, but the kernel counts that too.
 
-Preemptions are no sign of starvation, since every handover of the GIL can cause one.
+Preemptions are not a sign of starvation, since every handover of the GIL can cause one.
 """
 
 from typing import Final, NamedTuple

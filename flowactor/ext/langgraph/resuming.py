@@ -28,7 +28,7 @@ _Graph = Pregel[Any, Any, Any, Any]
 
 @dataclass
 class _Progress:
-    """How far a thread has come. A ``Command`` takes effect without writing a checkpoint.
+    """The progress of a thread. A ``Command`` takes effect without writing a checkpoint.
 
     Attributes:
         mark: names the call of ``invoke``.

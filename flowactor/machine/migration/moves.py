@@ -99,7 +99,7 @@ MOVES: Final = declare_table(
 
 
 class MigrationPhase(enum.Enum):
-    """How far a group has progressed with a move. Rows contain ``LEAVING``, ``ARRIVING`` and
+    """A group's phase in a move. Rows contain ``LEAVING``, ``ARRIVING`` and
     ``FORGETTING``; the others are derived.
     """
 
@@ -166,7 +166,7 @@ class SlotMigrations:
         self.moves: Mapping[int, SlotMigration] = MappingProxyType(self._moves)
 
     def phase(self, number: int, slots: Sequence[Slot]) -> MigrationPhase:
-        """How far this group has progressed with the move ``number`` of these slots."""
+        """This group's phase in the move ``number`` of these slots."""
         move = self._moves.get(number)
         if move is None:
             is_over = self._slots[slots[0]].move >= number

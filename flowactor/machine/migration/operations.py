@@ -40,7 +40,7 @@ class ExpectSlots:
 @record(83)
 @frozen
 class CopyProgress:
-    """How much of a move has been copied. ``place`` is where the next page starts; ``check`` is the
+    """The progress of copying a move. ``place`` is where the next page starts; ``check`` is the
     digest of all pages so far.
     """
 

@@ -228,7 +228,8 @@ class Declarations:
         because losing one would leak a queue slot.
         """
         if not actor.startswith(f"{QUEUE_TYPE}/"):
-            return Rejected("InvalidInput", f"{actor!r} is no queue")
+            reason = f"{actor!r} {worded('is not a queue', self._live.level)}"
+            return Rejected("InvalidInput", reason)
         item = (
             message.what,
             run.workflow_id,

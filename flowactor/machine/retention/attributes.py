@@ -74,9 +74,14 @@ def encode_attributes(given: object, *, may_remove: bool = False) -> Attributes:
         InvalidInput: a name or value is not allowed, or there are too many.
     """
     if not isinstance(given, Mapping):
-        raise InvalidInput(f"attributes is {given!r:.80}, it must be a dict: {{'tenant': 'acme'}}")
+        raise InvalidInput(
+            f"attributes is {given!r:.80}, {worded('but it must be')} a dict: {{'tenant': 'acme'}}"
+        )
     if len(given) > ATTRIBUTES_MAX:
-        raise InvalidInput(f"there are {len(given)} attributes, {ATTRIBUTES_MAX} are allowed")
+        raise InvalidInput(
+            f"there are {len(given)} attributes{worded(', but at most')}"
+            f" {ATTRIBUTES_MAX} are allowed"
+        )
     encoded = []
     for name, value in given.items():
         if not isinstance(name, str) or not _NAME.fullmatch(name):

@@ -9,7 +9,7 @@ from typing import Final
 from attrs import frozen
 
 Value = int | str
-"""One detail: a number, or a readable text."""
+"""One detail: a number, or a readable string."""
 
 LaneKey = tuple[str, int]
 """(kind of lane, number), such as ``("node", 2)``."""

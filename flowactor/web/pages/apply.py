@@ -55,7 +55,7 @@ async def act(visit: Visit) -> Response:
 
 
 async def progress(visit: Visit) -> Response:
-    """How far it is, and which runs have refused."""
+    """The progress of a bulk action, and the runs that refused it."""
     operation = visit.client.get_bulk(visit.asked("id"))
     report = await operation.report()
     action, wanted = action_named(report.action or visit.asked("action")), RunFilter.of(visit)

@@ -109,7 +109,7 @@ def actor_id(actor: object, key: object) -> str:
     """The id of an actor, given by its class or the name of its type: ``Cart/alice``.
 
     Raises:
-        InvalidInput: the class is no actor, or the key is no text.
+        InvalidInput: the class is not an actor, or the key is not a string.
     """
     if not isinstance(actor, str):
         found = vars(actor).get(DEFINITION) if isinstance(actor, type) else None
@@ -139,7 +139,9 @@ def _define(cls: object, name: str | None, idle: Span) -> ActorDefinition:
     except (TypeError, ValueError):
         idle_ns = 0
     if idle_ns <= 0:
-        raise ConfigurationError(f"{name}: idle is {idle!r}, it must be more than 0 seconds")
+        raise ConfigurationError(
+            f"{name}: idle is {idle!r}, {worded('but it must be')} more than 0 seconds"
+        )
     signals, queries, updates = handlers_of(cls, name)
     if not signals and not updates:
         raise ConfigurationError(f"{name} handles no message: decorate a method with @fa.update")

@@ -5,10 +5,11 @@ from uuid import UUID
 
 from flowactor.errors import InvalidInput
 from flowactor.limits import NAME_BYTES_MAX
+from flowactor.machine.old_wording import worded
 
 _END: Final = b"\x00"
 _ESCAPED: Final = b"\x00\x01"
-"""A zero byte within a string. Two zero bytes end the text, so a shorter text sorts first."""
+"""A zero byte within a string. Two zero bytes end the string, so a shorter string sorts first."""
 _INTEGER_BYTES: Final = 9
 _ZERO: Final = 1 << (8 * _INTEGER_BYTES - 1)
 _KINDS: Final = {str: b"s", bytes: b"b", int: b"i", UUID: b"u", tuple: b"t"}
@@ -23,7 +24,10 @@ def pack_key(key: object) -> bytes:
     """
     packed = _pack(key)
     if len(packed) > NAME_BYTES_MAX:
-        raise InvalidInput(f"a key of a Map has {len(packed)} bytes, {NAME_BYTES_MAX} are allowed")
+        raise InvalidInput(
+            f"a key of a Map has {len(packed)} bytes{worded(', but at most')}"
+            f" {NAME_BYTES_MAX} are allowed"
+        )
     return packed
 
 

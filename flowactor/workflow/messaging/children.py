@@ -157,7 +157,8 @@ def _start_of(
     policy, version = options.get("on_parent_close", "cancel"), options.get("version", 0)
     if policy not in ("cancel", "terminate", "abandon"):
         raise InvalidInput(
-            f"on_parent_close is {policy!r}, it must be 'cancel', 'terminate' or 'abandon'"
+            f"on_parent_close is {policy!r}, {worded('but it must be')} 'cancel',"
+            " 'terminate' or 'abandon'"
         )
     if type(version) is not int or not 0 <= version <= REQUEST_NUMBER_MAX:
         raise InvalidInput(f"version is {version!r}, {worded('but it must be a positive integer')}")
@@ -191,7 +192,7 @@ def _if_closed(given: object) -> IfTaken:
     choices = [choice.value for choice in IfTaken if choice.value]
     if given is not None and given not in choices:
         known = ", ".join(map(repr, choices))
-        raise InvalidInput(f"if_closed is {given!r:.80}, it must be one of {known}")
+        raise InvalidInput(f"if_closed is {given!r:.80}, {worded('but it must be')} one of {known}")
     return IfTaken(given or "")
 
 

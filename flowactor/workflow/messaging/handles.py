@@ -215,7 +215,7 @@ async def call_handler(
 
 def _checked(reason: object) -> str:
     if not isinstance(reason, str):
-        raise InvalidInput(f"reason is {reason!r:.80}, it {worded('must be a string')}")
+        raise InvalidInput(f"reason is {reason!r:.80}, {worded('but it must be a string')}")
     return shortened(reason, TEXT_BYTES_MAX)
 
 

@@ -10,6 +10,7 @@ from flowactor.codec.payloads import api as payloads
 from flowactor.errors import ConfigurationError, UpdateFailed
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.failures import Frame
+from flowactor.machine.old_wording import worded
 from flowactor.workflow.definition import HandlerDefinition, HandlerKind, declare_handler
 from flowactor.workflow.engine.failures import decode_failure, summary
 from flowactor.workflow.engine.signatures import looks_async
@@ -63,7 +64,9 @@ def update(
         ConfigurationError: ``function`` is not a method, or a setting is invalid.
     """
     if unfinished not in ("cancel", "wait"):
-        raise ConfigurationError(f"unfinished is {unfinished!r}, it must be 'cancel' or 'wait'")
+        raise ConfigurationError(
+            f"unfinished is {unfinished!r}, {worded('but it must be')} 'cancel' or 'wait'"
+        )
 
     def decorate(function: Any) -> Any:
         if not inspect.isfunction(function):

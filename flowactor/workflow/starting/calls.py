@@ -56,7 +56,7 @@ class RunOptions(RunSettings, total=False):
 
 
 def check_options(what: str, given: Collection[str], known: Collection[str]) -> None:
-    """Raise ``TypeError``, as Python does, for a keyword that is no option."""
+    """Raise ``TypeError``, as Python does, for a keyword that is not an option."""
     for name in given:
         if name not in known:
             raise TypeError(

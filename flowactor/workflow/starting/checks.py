@@ -24,7 +24,9 @@ def checked_label(what: str, name: object) -> str:
 def checked_count(what: str, count: object, least: int = 1, most: int = 10**15) -> int:
     if isinstance(count, bool) or not isinstance(count, int) or not least <= count <= most:
         limits = f"from {least} up" if most == 10**15 else f"from {least} to {most}"
-        raise InvalidInput(f"{what} is {count!r:.80}, it must be a whole number {limits}")
+        raise InvalidInput(
+            f"{what} is {count!r:.80}, {worded('but it must be')} a whole number {limits}"
+        )
     return int(count)
 
 
@@ -32,7 +34,8 @@ def checked_seconds(what: str, span: object, least: float = 0) -> float:
     seconds = span.total_seconds() if isinstance(span, dt.timedelta) else span
     if not isinstance(seconds, int | float) or span is True or not least <= seconds <= _SECONDS_MAX:
         raise InvalidInput(
-            f"{what} is {span!r:.80}, it must be seconds or a timedelta, from {least:g} s to 100"
+            f"{what} is {span!r:.80}, {worded('but it must be')} seconds or a timedelta,"
+            f" from {least:g} s to 100"
             " years"
         )
     return float(seconds)

@@ -5,6 +5,7 @@ from typing import TypeVar
 
 from flowactor.errors import InvalidInput
 from flowactor.identity import QUEUE_TYPE, SCHEDULE_TYPE
+from flowactor.machine.old_wording import worded
 from flowactor.machine.queues.declared import Declaration
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.starting.checks import checked_count
@@ -20,7 +21,9 @@ def listed(given: object, kind: type[T]) -> tuple[T, ...]:
     found: dict[str, T] = {}
     for each in given if isinstance(given, Iterable) else [None]:
         if not isinstance(each, kind):
-            raise InvalidInput(f"{what}s is {given!r:.80}, it must be a list of fa.{kind.__name__}")
+            raise InvalidInput(
+                f"{what}s is {given!r:.80}, {worded('but it must be')} a list of fa.{kind.__name__}"
+            )
         if each.name in found:
             raise InvalidInput(f"{what} {each.name} is declared twice")
         found[each.name] = each
@@ -30,7 +33,7 @@ def listed(given: object, kind: type[T]) -> tuple[T, ...]:
 def declarations_of(
     queues: Iterable[Queue], schedules: Iterable[Schedule], release: int
 ) -> Iterator[Declaration]:
-    """Raises ``InvalidInput`` if the release is no number."""
+    """Raises ``InvalidInput`` if the release is not a number."""
     checked_count("release", release, 0)
     for queue in queues:
         arguments = Signature(_queue, "queue").encode((queue, release), {})

@@ -121,7 +121,8 @@ def place_of(queue: object, key: object, priority: object) -> QueuePlace | None:
     data = str(key).encode(errors="replace")
     if data.decode() != key or len(data) > QUEUE_KEY_BYTES_MAX:
         raise InvalidInput(
-            f"key is {key!r:.80}, it {worded('must be a string')} of up to {QUEUE_KEY_BYTES_MAX}"
+            f"key is {key!r:.80}, {worded('but it must be a string')}"
+            f" of up to {QUEUE_KEY_BYTES_MAX}"
             " bytes"
         )
     rank = checked_count("priority", priority or 0, -QUEUE_PRIORITY_MAX, QUEUE_PRIORITY_MAX)

@@ -11,6 +11,7 @@ from attrs import field, frozen
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.errors import InvalidInput
 from flowactor.machine.level import ONE_CRON
+from flowactor.machine.old_wording import worded
 from flowactor.machine.retention.attributes import decode_attributes
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.scopes import Span
@@ -126,7 +127,9 @@ class Schedule(_Unstored):
             raise InvalidInput(f"{where}: an interval has no time zone; use cron for local times")
         if self.overlap not in get_args(Overlap):
             known = ", ".join(get_args(Overlap))
-            raise InvalidInput(f"{where}: overlap is {self.overlap!r}, it must be one of {known}")
+            raise InvalidInput(
+                f"{where}: overlap is {self.overlap!r}, {worded('but it must be')} one of {known}"
+            )
         standard = (checked_cron(expression, f"{where}: cron") for expression in self.cron)
         crons = [Cron(expression, self.timezone) for expression in standard]
         object.__setattr__(self, "cron", tuple(cron.expression for cron in crons))

@@ -35,7 +35,7 @@ _COMPARABLE: Final = (str, bytes, int, Decimal, UUID, PurePath, date, Enum)
 
 
 class Position(NamedTuple):
-    """How far a step had come at a heartbeat.
+    """A step's progress at a heartbeat.
 
     Attributes:
         beat: the number of this heartbeat. Only those with new details count.

@@ -96,7 +96,8 @@ def _error_types(
     is_list = isinstance(given, tuple | list | set | frozenset)
     if not is_list or not all(_is_error_type(item) for item in given):
         raise ConfigurationError(
-            f"RetryPolicy.non_retryable_error_types is {given!r}, it must be a list of exception "
+            f"RetryPolicy.non_retryable_error_types is {given!r},"
+            f" {worded('but it must be')} a list of exception "
             "classes or of their names, as in [ValueError]"
         )
     return tuple(given)
@@ -194,7 +195,8 @@ def _limit_ns(where: str, name: str, seconds: Span | None) -> int:
         return 0
     if limit <= 0 or isinstance(seconds, bool):
         raise ConfigurationError(
-            f"{where}: {name} is {seconds!r}, it must be a time span greater than 0: "
+            f"{where}: {name} is {seconds!r},"
+            f" {worded('but it must be')} a time span greater than 0: "
             "seconds, or a timedelta"
         )
     return limit
@@ -228,7 +230,9 @@ def checked_loop(where: str, loop: object) -> LoopKind:
         if loop == kind:
             found: LoopKind = kind
             return found
-    raise ConfigurationError(f'{where}: loop is {loop!r}, it must be "trio" or "asyncio"')
+    raise ConfigurationError(
+        f'{where}: loop is {loop!r}, {worded("but it must be")} "trio" or "asyncio"'
+    )
 
 
 def _check_importable(function: Any) -> None:
@@ -258,7 +262,7 @@ def _rule(where: str, retry: RetryPolicy | None) -> RetryRule:
     policy: object = _DEFAULT_RETRY if retry is None else retry
     if not isinstance(policy, RetryPolicy):
         raise ConfigurationError(
-            f"{where}: retry is {policy!r}, it must be a policy, as in "
+            f"{where}: retry is {policy!r}, {worded('but it must be')} a policy, as in "
             "retry=fa.RetryPolicy(maximum_attempts=3)"
         )
     return policy.rule()
@@ -268,7 +272,7 @@ def _step_rule(where: str, retry: RetryPolicy | None, at_most_once: object) -> R
     rule = _rule(where, retry)
     if type(at_most_once) is not bool:
         raise ConfigurationError(
-            f"{where}: at_most_once is {at_most_once!r}, it must be True or False"
+            f"{where}: at_most_once is {at_most_once!r}, {worded('but it must be')} True or False"
         )
     if not at_most_once:
         return rule

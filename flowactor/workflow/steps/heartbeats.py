@@ -34,7 +34,9 @@ def heartbeat(details: object = None) -> None:
     if len(data) > HEARTBEAT_BYTES_MAX:
         data = without_description(data)
     if len(data) > HEARTBEAT_BYTES_MAX:
-        raise InvalidInput(f"{_WHERE}: {len(data)} bytes, {HEARTBEAT_BYTES_MAX} are allowed")
+        raise InvalidInput(
+            f"{_WHERE}: {len(data)} bytes, but at most {HEARTBEAT_BYTES_MAX} are allowed"
+        )
     if data and (checkpoints := step_info().checkpoints):
         data = checkpoints.with_position(data, reporter.last_details)
     reporter.heartbeat(data)

@@ -117,7 +117,7 @@ async def test_open_runs_and_other_types_are_never_replaced(node, autojump_clock
         await run.delete()
         assert [await outcome(client, "step", n, "replace") for n in (1, 2)] == ["2", "4"]
         wrong = await client.execute(Manager.run, "method", 1, {"if_closed": "again"})
-        assert "if_closed is 'again', it must be one of 'attach'" in wrong
+        assert "if_closed is 'again', but it must be one of 'attach'" in wrong
 
 
 @pytest.mark.long

@@ -479,7 +479,7 @@ def test_settings_of_a_policy_are_checked(setting: dict[str, Any], text: str):
 @pytest.mark.parametrize("limit", ["x", 0, -1, math.nan, -math.inf, True, dt.timedelta(0)])
 def test_limits_of_a_step_are_time_spans(limit: Any):
     """An invalid limit is rejected with the name of its step and the correct form."""
-    text = f"step add_later: start_to_close is {limit!r}, it must be a time span greater than 0"
+    text = f"step add_later: start_to_close is {limit!r}, but it must be a time span greater than 0"
     with pytest.raises(fa.ConfigurationError, match=re.escape(text)):
         fa.step(start_to_close=limit)(add_later)
 

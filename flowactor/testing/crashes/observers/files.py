@@ -197,7 +197,7 @@ def _is_users_own(file: Any) -> bool:
 
 
 def _watch_open_files(attempt: Attempt) -> None:
-    """Writes to a file that is already open are no crash points, but its contents are compared."""
+    """Writes to a file that is already open are not crash points, but its contents are compared."""
 
     def measure() -> dict[Path, tuple[int, int]]:
         found = {}
