@@ -4,9 +4,11 @@ import gc
 import logging
 import os
 import re
+import shutil
 import signal
 import socket
 import sys
+import tempfile
 from itertools import takewhile
 from pathlib import Path
 
@@ -48,6 +50,10 @@ SHARING = frozenset(
     }
 )
 LASTING_SECONDS = frozenset({"simulation", "testing", "workflow"})
+ON_DISK = frozenset({"deploy", "docs", "examples", "ext", "processes"})
+MEMORY = Path("/dev/shm")
+MEMORY_BYTES_MIN = 1 << 30
+"""Containers often have a small ``/dev/shm``."""
 LONG_SECONDS_MAX = 400
 A_TEST = re.compile(r"^(?:async def test|def test|class Test|Test\w* =)", re.MULTILINE)
 ALL_LONG = re.compile(r"^pytestmark = .*pytest\.mark\.long", re.MULTILINE)
@@ -77,23 +83,31 @@ def pytest_report_header(config):
     return f"task order: {config.getoption('task_order')}"
 
 
-@pytest.fixture(autouse=True)
-def task_order(request):
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item):
+    """Undo what the ``node`` command does to the engine's logger if a test calls it directly.
+
+    This and the next hook are not autouse fixtures, which would cost more than many tests do.
+    """
+    logger = logging.getLogger("flowactor")
+    handlers, level, propagate = logger.handlers[:], logger.level, logger.propagate
+    try:
+        return (yield)
+    finally:
+        logger.handlers[:], logger.propagate = handlers, propagate
+        if logger.level != level:
+            logger.setLevel(level)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
     """Trio shuffles its tasks, and so decides who wins an election. With a seed, a test in
     simulated time passes or fails every time. pytest-trio has made the shuffle repeatable.
     """
-    _run._r.seed(f"{request.config.getoption('task_order')} {request.node.nodeid}")
+    _run._r.seed(f"{item.config.getoption('task_order')} {item.nodeid}")
 
 
-@pytest.fixture(autouse=True)
-def engine_logger():
-    """The ``node`` command configures this logger for good, also when a test calls it directly."""
-    logger = logging.getLogger("flowactor")
-    handlers, level, propagate = logger.handlers[:], logger.level, logger.propagate
-    yield
-    logger.handlers[:], logger.propagate = handlers, propagate
-    if logger.level != level:
-        logger.setLevel(level)
+pytest_runtest_call = pytest_runtest_setup  # again, as only the first test sets up shared fixtures
 
 
 def pytest_sessionstart(session):
@@ -142,7 +156,7 @@ def pytest_xdist_make_scheduler(config, log):
 
     class Scheduling(LoadScopeScheduling):
         def _split_scope(self, nodeid):
-            return shared_by(nodeid)
+            return shared_by(nodeid, by_file=config.option.markexpr == "not long")
 
         def _pending_of(self, workload):
             """The inherited method scans all finished tests after each test."""
@@ -152,17 +166,18 @@ def pytest_xdist_make_scheduler(config, log):
     return Scheduling(config, log)
 
 
-def shared_by(nodeid):
+def shared_by(nodeid, *, by_file):
     """What all tests have in common that run in the worker of this one.
 
     Those that start processes are together: two clusters of three at a time are more than two cores
     keep in step, and each wants ports that nobody else takes. So are those that share a fixture
-    which takes longer than they do.
+    which takes longer than they do. The default tests are so short that each file stays together,
+    and sets up its fixtures and caches only once.
     """
     path = nodeid.partition("::")[0].removeprefix("tests/")
     if path.partition("/")[0] in STARTING_PROCESSES:
         return "processes"
-    return path if path in SHARING or path.startswith("ext/") else nodeid
+    return path if by_file or path in SHARING or path.startswith("ext/") else nodeid
 
 
 def pytest_collection_finish():
@@ -211,6 +226,21 @@ def compiled_once(tmp_path_factory):
         patch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
         patch.setenv("PYTHONPYCACHEPREFIX", str(shared_folder(tmp_path_factory) / "bytecode"))
         yield
+
+
+@pytest.fixture
+def tmp_path(request):
+    """A folder in memory, if possible. No test cuts the power, so waiting for syncs proves nothing.
+
+    Tests of processes and of other programs use the disk, because containers often forbid running
+    programs from ``/dev/shm``.
+    """
+    has_room = MEMORY.is_dir() and shutil.disk_usage(MEMORY).free >= MEMORY_BYTES_MIN
+    if not has_room or folder_of(request.node) in ON_DISK:
+        yield request.getfixturevalue("tmp_path")  # that of pytest
+        return
+    with tempfile.TemporaryDirectory(prefix="flowactor-", dir=MEMORY) as folder:
+        yield Path(folder)
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ start recovers them from the log.
 
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
-from functools import partial
+from functools import cache, partial
 from importlib.metadata import version
 from random import Random
 from typing import Any, Final
@@ -407,7 +407,7 @@ class Assembly:
 
     def _create_router(self, closing: ExitStack) -> Router:
         membership, replicas, links = self.membership, self.replicas, self._links
-        controller, release = self.controller, version("flowactor")
+        controller, release = self.controller, _version()
 
         def groups() -> dict[GroupId, GroupActor[Any]]:
             return {key: replica.group for key, replica in replicas.replicas.items()}
@@ -474,7 +474,7 @@ class Assembly:
                 self.controller.topology, self._world.level, self._incarnation
             ),
             cluster=lambda: (self.controller.topology.origin, self.membership.identity.cluster),
-            version=version("flowactor"),
+            version=_version(),
             clock=self._world.clock,
             observer=self._observe,
             steps=self.steps,
@@ -520,3 +520,8 @@ class Assembly:
 def _members(topology: Topology, group: GroupId) -> tuple[NodeId, ...]:
     known = topology.groups.get(group)
     return () if known is None else known.members
+
+
+@cache
+def _version() -> str:
+    return version("flowactor")  # searches the path and parses the README

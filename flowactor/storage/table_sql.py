@@ -73,6 +73,27 @@ def create(connection: apsw.Connection, table: Table, where: str) -> None:
     Raises:
         StorageRefused: the table exists with other columns.
     """
+    if connection.table_exists("main", table.name):
+        _check_columns(connection, table, where)
+        _create_indexes(connection, table)
+        _drop_other_tallies(connection, table)
+    else:  # nothing to look up, which would take as long as creating it
+        _create_table(connection, table, table.name)
+        for index, columns in _indexes(table).items():
+            _create_index(connection, index, table.name, columns)
+    key = ", ".join(_name(name) for name, _ in table.key)
+    for column in table.rare:
+        connection.execute(
+            f"CREATE INDEX IF NOT EXISTS {_name(f'{table.name}_with_{column}')}"
+            f" ON {_name(table.name)} ({key}) WHERE {_name(column)} IS NOT NULL"
+        )
+    for tally in table.tallies:
+        _create_tally(connection, table, tally)
+    for derived in table.derived:
+        _create_derived(connection, table, derived)
+
+
+def _check_columns(connection: apsw.Connection, table: Table, where: str) -> None:
     declared = [(*column, 1) for column in table.key] + [(*column, 0) for column in table.columns]
     found = [
         (name, kind, int(bool(key)))
@@ -80,24 +101,11 @@ def create(connection: apsw.Connection, table: Table, where: str) -> None:
             "SELECT name, type, pk FROM pragma_table_info(?) ORDER BY cid", (table.name,)
         )
     ]
-    if found and found != declared:
+    if found != declared:
         raise StorageRefused(
             f"{where}: the table {table.name} has the columns {_listed(found)}, but this flowactor"
             f" expects {_listed(declared)}: reinstall the version that wrote it"
         )
-    _create_table(connection, table, table.name)
-    _create_indexes(connection, table)
-    key = ", ".join(_name(name) for name, _ in table.key)
-    for column in table.rare:
-        connection.execute(
-            f"CREATE INDEX IF NOT EXISTS {_name(f'{table.name}_with_{column}')}"
-            f" ON {_name(table.name)} ({key}) WHERE {_name(column)} IS NOT NULL"
-        )
-    _drop_other_tallies(connection, table)
-    for tally in table.tallies:
-        _create_tally(connection, table, tally)
-    for derived in table.derived:
-        _create_derived(connection, table, derived)
 
 
 def conversion(

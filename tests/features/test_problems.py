@@ -17,13 +17,13 @@ from flowactor.protocol.validation import readable_at, readable_by_peer
 from flowactor.protocol.views import GroupView, ReplicasView
 from flowactor.security import Account, Role
 from flowactor.workflow.steps.definition import STEP_NAMES
-from tests.cluster.conftest import _fresh_world, tmp_path
+from tests.cluster.conftest import _fresh_world
 from tests.cluster.harness import cluster
 from tests.features.messages.conftest import add_group
 from tests.features.queues.jobs import Job, Parent
 from tests.metrics.test_metrics import scrape
 
-__all__ = ["_fresh_world", "tmp_path"]
+__all__ = ["_fresh_world"]
 
 
 @fa.step

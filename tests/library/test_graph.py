@@ -575,4 +575,7 @@ def test_the_library_uses_public_names_only():
             "resuming_context",
         },
         "supervisor": {"must_await", "worded"},
+        "annotations": {"worded"},
+        "graph": {"worded"},
+        "graph_nodes": {"worded"},
     }

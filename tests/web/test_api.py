@@ -12,7 +12,6 @@ from types import SimpleNamespace
 import httpx
 import pytest
 import trio
-from fastapi import FastAPI
 
 import flowactor as fa
 from flowactor.machine.interaction.promises import token_of
@@ -355,6 +354,7 @@ def test_the_document_has_the_app_s_types(http):
 
 def test_a_service_mounts_the_api(tmp_path):
     """Under asyncio: the service's context wins, and a run's own version decides the types."""
+    from fastapi import FastAPI  # slow to import
 
     async def call():
         config = fa.NodeConfig(listen="127.0.0.1:0", data=tmp_path, bootstrap=True)

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import httpx
 import pytest
 import trio
-from fastapi import FastAPI
 
 import flowactor as fa
 from flowactor.cluster.api.access import Access
@@ -136,6 +135,8 @@ def test_the_prefix_can_be_a_setting(tmp_path):
 @pytest.mark.parametrize("known", ["", "/api"])
 async def test_a_mounted_dashboard_has_the_prefix_once(tmp_path, known):
     """The server of the service may or may not know the prefix as its root path."""
+    from fastapi import FastAPI  # slow to import
+
     async with fa.Node(app, config(tmp_path, web=None)) as node:
         service = FastAPI()
         service.mount("/flows", fa.web.asgi(node.client))

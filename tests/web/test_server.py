@@ -8,7 +8,6 @@ import attrs
 import httpx
 import pytest
 import trio
-from fastapi import FastAPI
 from starlette.responses import PlainTextResponse
 
 import flowactor as fa
@@ -55,6 +54,7 @@ async def test_addresses_that_cannot_be_used_are_refused(tmp_path):
 @pytest.mark.long
 def test_a_service_mounts_the_dashboard(tmp_path):
     """Under asyncio and below a path: all links stay there, and forms work."""
+    from fastapi import FastAPI  # slow to import
 
     async def visit():
         async with fa.Node(fa.App([Greet]), config(tmp_path, None)) as node:

@@ -3,10 +3,10 @@
 import pytest
 
 import flowactor as fa
-from tests.cluster.conftest import _fresh_world, tmp_path
+from tests.cluster.conftest import _fresh_world
 from tests.cluster.harness import cluster
 
-__all__ = ["_fresh_world", "tmp_path"]
+__all__ = ["_fresh_world"]
 
 
 @fa.workflow

@@ -9,7 +9,6 @@ from typing import Any, Generic, Literal, TypeVar
 
 import pydantic
 import pytest
-from sqlalchemy import orm
 
 import flowactor as fa
 from flowactor.codec.payloads.api import decode_payload, encode_arguments, encode_payload
@@ -47,16 +46,6 @@ class User(pydantic.BaseModel):
 
 class Page(pydantic.BaseModel, Generic[T]):
     items: list[T]
-
-
-class Table(orm.MappedAsDataclass, orm.DeclarativeBase):
-    pass
-
-
-class Row(Table):
-    __tablename__ = "rows"
-    id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
-    price: orm.Mapped[Decimal]
 
 
 @dataclasses.dataclass
@@ -175,12 +164,14 @@ def test_a_random_attribute_does_not_depend_on_luck():
     assert [coin.side for coin in round_trip(coins, list[Coin])] == [coin.side for coin in coins]
 
 
-@pytest.mark.parametrize("hint", [Row, Any])
-def test_a_mapped_dataclass_comes_back_or_is_refused(hint):
+@pytest.mark.parametrize("has_hint", [True, False])
+def test_a_mapped_dataclass_comes_back_or_is_refused(has_hint):
     """Which of the two happens depends on the version of SQLAlchemy."""
+    from tests.codec.payloads.mapped_row import Row
+
     row = Row(1, Decimal(2))
     try:
-        outcome = round_trip(row, hint)
+        outcome = round_trip(row, Row if has_hint else Any)
     except fa.UnencodableValue as error:
         outcome = str(error)
-    assert outcome == row or f"field 'id' of {__name__}.Row is a descriptor" in outcome
+    assert outcome == row or f"field 'id' of {Row.__module__}.Row is a descriptor" in outcome

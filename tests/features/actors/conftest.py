@@ -1,5 +1,5 @@
 """Keyed actors on complete nodes."""
 
-from tests.cluster.conftest import _fresh_world, tmp_path
+from tests.cluster.conftest import _fresh_world
 
-__all__ = ["_fresh_world", "tmp_path"]
+__all__ = ["_fresh_world"]

@@ -7,11 +7,11 @@ import pytest
 import trio
 
 from flowactor.placement.operations import ChangeSettings, CreateGroup
-from tests.cluster.conftest import _fresh_world, tmp_path
+from tests.cluster.conftest import _fresh_world
 from tests.cluster.harness import cluster
 from tests.features.messages.family import APP
 
-__all__ = ["_fresh_world", "tmp_path"]
+__all__ = ["_fresh_world"]
 
 
 async def add_group(c, *, apart=False):
