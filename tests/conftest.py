@@ -13,6 +13,7 @@ from itertools import takewhile
 from pathlib import Path
 
 import pytest
+from _pytest.runner import runtestprotocol
 from hypothesis import HealthCheck, settings
 from trio._core import _run
 
@@ -55,6 +56,8 @@ MEMORY = Path("/dev/shm")
 MEMORY_BYTES_MIN = 1 << 30
 """Containers often have a small ``/dev/shm``."""
 LONG_SECONDS_MAX = 400
+SHOWN_SECONDS = 0.005
+"""``--durations`` hides shorter times."""
 A_TEST = re.compile(r"^(?:async def test|def test|class Test|Test\w* =)", re.MULTILINE)
 ALL_LONG = re.compile(r"^pytestmark = .*pytest\.mark\.long", re.MULTILINE)
 
@@ -83,20 +86,40 @@ def pytest_report_header(config):
     return f"task order: {config.getoption('task_order')}"
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_protocol(item):
-    """Undo what the ``node`` command does to the engine's logger if a test calls it directly.
+def pytest_configure(config):
+    if hasattr(config, "workerinput") and config.option.verbose <= 0 and not config.option.xmlpath:
+        config.pluginmanager.register(FewerReports())
 
-    This and the next hook are not autouse fixtures, which would cost more than many tests do.
+
+class FewerReports:
+    """A worker of pytest-xdist sends five messages about each test, which cost more than most tests
+    do. This leaves out those that only ``-v`` and ``--junitxml`` would show.
     """
+
+    def pytest_runtest_protocol(self, item, nextitem):
+        for report in runtestprotocol(item, log=False, nextitem=nextitem):
+            is_notable = not report.passed or report.sections or report.duration >= SHOWN_SECONDS
+            if report.when == "call" or is_notable:
+                item.ihook.pytest_runtest_logreport(report=report)
+        return True
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol():
+    """Clean up after each test. An autouse fixture would cost more than many tests do."""
     logger = logging.getLogger("flowactor")
     handlers, level, propagate = logger.handlers[:], logger.level, logger.propagate
     try:
         return (yield)
     finally:
+        # The ``node`` command configures this logger, also when a test calls it directly.
         logger.handlers[:], logger.propagate = handlers, propagate
         if logger.level != level:
             logger.setLevel(level)
+        # Every simulation ends with a full garbage collection. That would take seconds if it had to
+        # scan the modules and caches that earlier tests have left behind.
+        gc.collect()
+        gc.freeze()
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -185,14 +208,6 @@ def pytest_collection_finish():
     gc.freeze()
     gc.set_threshold(10_000)
     gc.enable()
-
-
-def pytest_runtest_logfinish():
-    """Every simulation ends with a full garbage collection. That would take seconds if it had to
-    scan the modules and caches that earlier tests have left behind.
-    """
-    gc.collect()
-    gc.freeze()
 
 
 def urgency(item):
