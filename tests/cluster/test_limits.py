@@ -309,38 +309,36 @@ async def test_oversized_activation_parks_the_run(tmp_path, autojump_clock, monk
         await c.converge()
 
 
-@pytest.mark.parametrize(
-    "body",
-    [
-        requests.GetResult("", "", -1),
-        requests.FollowEvents((requests.EventPlace(1, 2**70, 0),), 10, 0),
-        requests.FollowEvents((requests.EventPlace(1, 0, 2**70),), 10, 0),
-        requests.ListRuns("", "", -2, 10),
-        requests.ListRuns("", "", 2**70, 10),
-        requests.GetHistory("", "", -2, 10),
-        requests.WatchVariable("x", 0, 2**70),
-        requests.DescribeRun("x" * (NAME_BYTES_MAX + 1), ""),
-        requests.DescribeRun("\N{SNOWMAN}" * 400, ""),
-        requests.Query("", "", "", bytes(PAYLOAD_BYTES_MAX + 1)),
-        CancelRun("", "", "x" * (TEXT_BYTES_MAX + 1)),
-        OpenSession("x" * 2000),
-    ],
-    ids=lambda body: f"{body!r:.40}",
-)
-async def test_requests_out_of_range_are_refused(tmp_path, autojump_clock, body):
+OUT_OF_RANGE = [
+    requests.GetResult("", "", -1),
+    requests.FollowEvents((requests.EventPlace(1, 2**70, 0),), 10, 0),
+    requests.FollowEvents((requests.EventPlace(1, 0, 2**70),), 10, 0),
+    requests.ListRuns("", "", -2, 10),
+    requests.ListRuns("", "", 2**70, 10),
+    requests.GetHistory("", "", -2, 10),
+    requests.WatchVariable("x", 0, 2**70),
+    requests.DescribeRun("x" * (NAME_BYTES_MAX + 1), ""),
+    requests.DescribeRun("\N{SNOWMAN}" * 400, ""),
+    requests.Query("", "", "", bytes(PAYLOAD_BYTES_MAX + 1)),
+    CancelRun("", "", "x" * (TEXT_BYTES_MAX + 1)),
+    OpenSession("x" * 2000),
+]
+
+
+async def test_requests_out_of_range_are_refused(tmp_path, autojump_clock):
     """Values that flowactor's own clients never send are refused with the name of the field. The
     connection stays open.
     """
     async with cluster(tmp_path, APP, 1) as c, remote(c, "memory:1") as client:
         ask = client._sender._channel.request
-        answer = await ask(Request(0, 1000, SessionId("s"), 1, 1, body))
-        assert isinstance(answer, Rejected)
-        assert answer.code == "InvalidInput"
-        assert answer.message.split()[0].rstrip(":") in {f.name for f in attrs.fields(type(body))}
-        assert isinstance(
-            await ask(Request(0, 1000, SessionId("s"), 1, 1, requests.DescribeCluster())),
-            ClusterView,
-        )
+        for body in OUT_OF_RANGE:
+            answer = await ask(Request(0, 1000, SessionId("s"), 1, 1, body))
+            assert isinstance(answer, Rejected), f"{body!r:.80}"
+            assert answer.code == "InvalidInput"
+            fields = {field.name for field in attrs.fields(type(body))}
+            assert answer.message.split()[0].rstrip(":") in fields
+            view = await ask(Request(0, 1000, SessionId("s"), 1, 1, requests.DescribeCluster()))
+            assert isinstance(view, ClusterView)
 
 
 async def test_names_in_workflows_have_a_limit(tmp_path, autojump_clock):

@@ -249,15 +249,15 @@ REFUSED = [
 ]
 
 
-@pytest.mark.parametrize(("body", "code", "words"), REFUSED)
-def test_an_impossible_command_is_refused_with_the_reason(settled, body, code, words):
+def test_an_impossible_command_is_refused_with_the_reason(settled):
     """The refusal names the reason. Nothing changes except the session."""
     before = list(settled.topology.groups.items()), dict(settled.topology.nodes)
-    reply = settled.request(body)
-    assert isinstance(reply, Rejected)
-    assert reply.code == code
-    assert words in reply.message
-    assert (list(settled.topology.groups.items()), dict(settled.topology.nodes)) == before
+    for body, code, words in REFUSED:
+        reply = settled.request(body)
+        assert isinstance(reply, Rejected), body
+        assert reply.code == code
+        assert words in reply.message
+        assert (list(settled.topology.groups.items()), dict(settled.topology.nodes)) == before
 
 
 def test_a_node_that_cannot_be_admitted_is_told_why(settled):

@@ -6,6 +6,7 @@ from flowactor.errors import ConfigurationError
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Depth
 from simulations.disasters import draw_disaster
+from simulations.mutants import backups
 from simulations.payers import draw_payers
 
 
@@ -18,8 +19,6 @@ def test_disaster_needs_node_depth():
 @pytest.mark.long
 def test_inconsistent_cut_is_found():
     """A backup without a hold has a message that was handled, but never sent."""
-    from simulations.mutants import backups  # slow to import
-
     mutant = backups.cut_without_a_hold
     with mutant.applied():
         outcomes = (simulate(mutant.workload.draw(n), Depth.NODE) for n in range(mutant.seeds))

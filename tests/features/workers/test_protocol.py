@@ -116,34 +116,31 @@ async def test_arguments_that_json_lacks_fail_the_step(sites, autojump_clock):
             await handle.result()
 
 
-@pytest.mark.parametrize(
-    ("first", "reason"),
-    [
-        ([], "must send Join"),
-        ([Beat(1)], "must send Join"),
-        ([evolve(JOIN_JSON, name="")], "the name must"),
-        ([evolve(JOIN_JSON, steps=())], "list of steps is empty"),
-        ([evolve(JOIN_JSON, steps=(("a b", "c"),))], "valid label"),
-        ([evolve(JOIN_JSON, slots=0)], "slots must"),
-        ([evolve(JOIN_JSON, lease_ms=10**30)], "lease_ms must"),
-        ([evolve(JOIN_JSON, values="xml")], "values must"),
-        ([(1280, "name")], "Join"),
-        ([JOIN_JSON, JOIN_JSON], "only once"),
-        ([JOIN_JSON, Take(1)], "Take has a number that the node has not assigned"),
-        ([JOIN_JSON, Nothing(1)], "Nothing is not allowed"),
-        ([JOIN_JSON, (99_999,)], "99999"),
-    ],
-    ids=lambda each: each if isinstance(each, str) else "",
-)
-async def test_a_malformed_start_closes_the_connection_with_the_reason(
-    sites, autojump_clock, first, reason
-):
+MALFORMED_STARTS = [
+    ([], "must send Join"),
+    ([Beat(1)], "must send Join"),
+    ([evolve(JOIN_JSON, name="")], "the name must"),
+    ([evolve(JOIN_JSON, steps=())], "list of steps is empty"),
+    ([evolve(JOIN_JSON, steps=(("a b", "c"),))], "valid label"),
+    ([evolve(JOIN_JSON, slots=0)], "slots must"),
+    ([evolve(JOIN_JSON, lease_ms=10**30)], "lease_ms must"),
+    ([evolve(JOIN_JSON, values="xml")], "values must"),
+    ([(1280, "name")], "Join"),
+    ([JOIN_JSON, JOIN_JSON], "only once"),
+    ([JOIN_JSON, Take(1)], "Take has a number that the node has not assigned"),
+    ([JOIN_JSON, Nothing(1)], "Nothing is not allowed"),
+    ([JOIN_JSON, (99_999,)], "99999"),
+]
+
+
+async def test_a_malformed_start_closes_the_connection_with_the_reason(sites, autojump_clock):
     """The worker learns what was wrong, and the node forgets it."""
     async with sites() as site:
-        raw = await site.raw(*first)
-        with pytest.raises(fa.Unavailable, match=reason):
-            await raw.receive()
-        assert site.pool().workers() == []
+        for first, reason in MALFORMED_STARTS:
+            raw = await site.raw(*first)
+            with pytest.raises(fa.Unavailable, match=reason):
+                await raw.receive()
+            assert site.pool().workers() == [], reason
 
 
 async def test_a_worker_that_joins_too_late_is_told_so(sites, autojump_clock):
