@@ -362,6 +362,7 @@ class _Part:
             has_fields
             and self.name not in ("", "dict")
             and self._class(hint) is not origin_of(hint)
+            and not same_name(self.name, type_name(origin_of(hint)))  # a copy in another module
         ):
             return self.plain  # it is of another class, and the reader will say so
         if self._kind(self.old) == ENUM or is_enum(hint):

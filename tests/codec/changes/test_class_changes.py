@@ -2,6 +2,8 @@
 
 import random
 import sys
+from contextlib import suppress
+from types import ModuleType
 from typing import Any
 
 import cbor2
@@ -66,6 +68,27 @@ def test_random_edits_keep_the_meaning_or_are_refused(seeds, monkeypatch):
     ambiguous.
     """
     assert {check_edit(seed, monkeypatch) for seed in seeds} == {True, False}
+
+
+@pytest.mark.long
+def test_an_edited_copy_in_another_module_keeps_the_meaning(monkeypatch):
+    """The class that a value names still exists, but the reader's hint is an edited copy of it."""
+    for seed in range(100):
+        rng = random.Random(seed)
+        old = first_version(rng)
+        new = edited(rng, old)
+        hints = {new.place, *(each.hint for each in new.fields)}
+        if new.sort == "typed_dict" or hints & {"Any", "object"}:  # no hint names the copy
+            continue
+        before, after = deployed(old.source(), monkeypatch), ModuleType("copied")
+        monkeypatch.setitem(sys.modules, "copied", after)
+        exec(new.source(), vars(after))
+        for hint in (before.HINT, Any):
+            data = encode_payload(eval(old.value(), vars(before)), hint, "value")
+            with suppress(fa.InvalidInput):
+                found = read(data, after.HINT)
+                assert not is_ambiguous(old, new), (seed, hint, found)
+                assert same(found, eval(new.value(with_new_fields=False), vars(after))), seed
 
 
 @pytest.mark.long
