@@ -51,7 +51,8 @@ SHARING = frozenset(
     }
 )
 LASTING_SECONDS = frozenset({"simulation", "testing", "workflow"})
-ON_DISK = frozenset({"deploy", "docs", "examples", "ext", "processes"})
+OF_CLUSTERS = frozenset({"backups", "cluster", "features"})
+OF_PROGRAMS = frozenset({"deploy", "docs", "examples", "ext", "processes"})
 MEMORY = Path("/dev/shm")
 MEMORY_BYTES_MIN = 1 << 30
 """Containers often have a small ``/dev/shm``."""
@@ -136,7 +137,18 @@ pytest_runtest_call = pytest_runtest_setup  # again, as only the first test sets
 def pytest_sessionstart(session):
     """A module that is first imported during a monkey patch would keep the replacement."""
     if not session.config.pluginmanager.has_plugin("dsession"):  # which only directs the workers
+        if sys.dont_write_bytecode:
+            keep_bytecode_in(shared_folder(session.config._tmp_path_factory) / "bytecode")
         import_everything()
+
+
+def keep_bytecode_in(folder):
+    """Where Python keeps no bytecode, each worker and each process that a test starts would compile
+    everything again, for longer than most processes live.
+    """
+    sys.dont_write_bytecode, sys.pycache_prefix = False, str(folder)
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    os.environ["PYTHONPYCACHEPREFIX"] = str(folder)
 
 
 def pytest_ignore_collect(collection_path, config):
@@ -220,7 +232,7 @@ def folder_of(item):
 
 
 @pytest.fixture(scope="session")
-def starter(compiled_once, tmp_path_factory):
+def starter(tmp_path_factory):
     """Starts nodes at a tenth of what a start of Python costs. There is one: whoever needs it runs
     in the same worker.
     """
@@ -229,32 +241,21 @@ def starter(compiled_once, tmp_path_factory):
         yield warm
 
 
-@pytest.fixture(scope="session", autouse=True)
-def compiled_once(tmp_path_factory):
-    """Where Python keeps no bytecode, each process that a test starts would compile everything
-    again, for longer than most of them live. All workers of a run share one place.
-    """
-    if not sys.dont_write_bytecode:
-        yield
-        return
-    with pytest.MonkeyPatch.context() as patch:
-        patch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
-        patch.setenv("PYTHONPYCACHEPREFIX", str(shared_folder(tmp_path_factory) / "bytecode"))
-        yield
-
-
 @pytest.fixture
 def tmp_path(request):
-    """A folder in memory, if possible. No test cuts the power, so waiting for syncs proves nothing.
+    """A folder in memory, which saves waiting for syncs.
 
-    Tests of processes and of other programs use the disk, because containers often forbid running
-    programs from ``/dev/shm``.
+    Long tests use the real disk, except those of clusters in one process. So do tests of other
+    programs, because containers often forbid running programs from ``/dev/shm``.
     """
-    has_room = MEMORY.is_dir() and shutil.disk_usage(MEMORY).free >= MEMORY_BYTES_MIN
-    if not has_room or folder_of(request.node) in ON_DISK:
+    subject, is_long = folder_of(request.node), request.node.get_closest_marker("long") is not None
+    wants_disk = subject not in OF_CLUSTERS if is_long else subject in OF_PROGRAMS
+    if wants_disk or not MEMORY.is_dir() or shutil.disk_usage(MEMORY).free < MEMORY_BYTES_MIN:
         yield request.getfixturevalue("tmp_path")  # that of pytest
         return
-    with tempfile.TemporaryDirectory(prefix="flowactor-", dir=MEMORY) as folder:
+    with tempfile.TemporaryDirectory(
+        prefix="flowactor-", dir=MEMORY, ignore_cleanup_errors=True
+    ) as folder:
         yield Path(folder)
 
 

@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from flowactor.cli import main
-from tests.processes.nodes import NodeProcess, Starter
+from tests.processes.nodes import NodeProcess
 
 APP = '''
 """An app for tests of the command line."""
@@ -76,7 +76,7 @@ def start_node(app_folder, starter):
     """Starts node processes on free ports. They are stopped at the end of the module."""
     started = []
 
-    def start(*options: str, starter: Starter = starter) -> NodeProcess:
+    def start(*options: str) -> NodeProcess:
         everywhere = ("--listen", "127.0.0.1:0", "--data", "data", "--app", "cli_app:app")
         log = app_folder / f"node-{len(started)}.log"
         node = NodeProcess([*everywhere, *options], log, cwd=app_folder, starter=starter)

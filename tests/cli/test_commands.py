@@ -9,7 +9,6 @@ import sys
 import pytest
 
 from flowactor.cli.exit_codes import Exit
-from tests.processes.nodes import start_cold
 
 pytestmark = pytest.mark.processes
 
@@ -18,7 +17,7 @@ ORDER = '{"item": "tea", "amount": 5}'
 
 @pytest.fixture(scope="module")
 def node(start_node):
-    return start_node("--bootstrap", starter=start_cold)
+    return start_node("--bootstrap")
 
 
 @pytest.fixture

@@ -3,8 +3,7 @@ that a start of Python does.
 
 A node that is started here is a process like any other, with its own memory, sockets and signals,
 and runs the command line from its first option on. What it does not show is that ``python -m
-flowactor`` finds that command line; nodes that do show it are in ``test_node_command.py`` and in
-``tests/cli``.
+flowactor`` finds that command line; nodes that do show it are in ``test_node_command.py``.
 """
 
 import json

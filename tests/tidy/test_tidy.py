@@ -98,7 +98,7 @@ def texts() -> Iterator[tuple[str, str]]:
     folders = [ROOT / name for name in (*CODE_FOLDERS, ".ci")]
     top = [path for path in ROOT.iterdir() if path.is_file() and path.suffix in TEXT_SUFFIXES]
     for path in top + [path for folder in folders for path in folder.rglob("*")]:
-        if path.is_file() and (path.suffix in TEXT_SUFFIXES or path.parent.name == ".ci"):
+        if (path.suffix in TEXT_SUFFIXES or path.parent.name == ".ci") and path.is_file():
             yield name(path), path.read_text()
 
 
@@ -386,6 +386,7 @@ def test_decisions_are_numbered_without_gaps():
 
 def test_the_source_cites_only_pages_that_exist():
     """A docstring that sends its reader to the manual names a file that is there."""
-    cited = {page for _, text in texts() for page in re.findall(r"\bdocs/[\w/-]+\.md", text)}
+    citing = (text for _, text in texts() if "docs/" in text)
+    cited = {page for text in citing for page in re.findall(r"\bdocs/[\w/-]+\.md", text)}
     assert cited
     assert {page for page in cited if not (ROOT / page).exists()} == set()

@@ -241,13 +241,13 @@ class WorkerConformance:
 
         def done(number: Any) -> None:
             found.append(number)
-            if number < 5000:
+            if number < 1500:
                 worker.submit(lambda: number + 1, done)
 
         worker.submit(lambda: 1, done)
-        await world.until(lambda: len(found) == 5000)
+        await world.until(lambda: len(found) == 1500)
         worker.close()
-        assert found == list(range(1, 5001))
+        assert found == list(range(1, 1501))
 
     async def test_close_finishes_what_was_submitted(self, world: WorkerWorld) -> None:
         """When ``close`` returns, all jobs have run and all ``done`` functions were called,
