@@ -33,6 +33,7 @@ OLD_PHRASES: Final = {
     "in a string": "in a text",
     "is already being moved": "is on its way already",
     "is not a function": "is no function",
+    "is not a majority": "is no majority",
     "is not a queue": "is no queue",
     "is not a valid attribute name": "is no name for an attribute",
     "is not a valid name": "is no name",

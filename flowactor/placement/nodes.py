@@ -52,9 +52,10 @@ def admit(topology: Topology, body: AdmitNode) -> Admitted | Rejected:
             )
             return Rejected("Refused", message)
         if at_risk := quorum_at_risk(topology, existing.id):
+            loss = at_risk.explain(topology.feature_level)
             message = (
                 f"{body.address} is the address of node {existing.id}, which is silent; if it were "
-                f"given up for another data directory, {at_risk}. If that of node {existing.id} is "
+                f"given up for another data directory, {loss}. If that of node {existing.id} is "
                 f"there, start it with that{_or_start_others(at_risk, existing)}; if it is lost, "
                 "give this node another address"
             )
@@ -211,8 +212,9 @@ def remove(topology: Topology, body: RemoveNode) -> Done | Rejected:
         topology.nodes[node.id] = evolve(node, state=NodeState.LEAVING)
         return Done(changed=node.state is not NodeState.LEAVING)
     if at_risk := quorum_at_risk(topology, node.id):
+        loss = at_risk.explain(topology.feature_level)
         message = (
-            f"node {node.id} does not answer, and if it were given up {at_risk}. Start it "
+            f"node {node.id} does not answer, and if it were given up {loss}. Start it "
             f"again{_or_start_others(at_risk, node)}, then remove it"
         )
         return Rejected("InvalidInput", message)

@@ -16,6 +16,7 @@ from collections.abc import Iterable, Iterator
 from attrs import frozen
 
 from flowactor.identity import GroupId, NodeId
+from flowactor.machine.old_wording import worded
 from flowactor.placement.state import (
     MANAGEMENT_GROUP,
     Liveness,
@@ -41,14 +42,15 @@ class QuorumAtRisk:
     answering: tuple[NodeId, ...]
     silent: tuple[NodeId, ...]
 
-    def __str__(self) -> str:
+    def explain(self, level: int) -> str:
+        """Describe the loss, as a refusal words it at this level."""
         what = "the management group, and with it the cluster,"
         if self.group != MANAGEMENT_GROUP:
             what = f"group {self.group}, with {self.slots} slots and what is in them,"
         left = f"only {_names(self.answering)}" if self.answering else "none"
         return (
             f"{what} would be lost: of its voters {_names(self.voters)} {left} would be left, which"
-            " is no majority"
+            f" {worded('is not a majority', level)}"
         )
 
 
