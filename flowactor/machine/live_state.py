@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from flowactor.codec import records
+from flowactor.codec.old_wording import worded
 from flowactor.identity import NodeId, RunId, Slot, TimerKey, slot_of
 from flowactor.limits import SWEEP_ROWS
 from flowactor.machine.events import RunEvent, TimerFired
@@ -46,7 +47,6 @@ from flowactor.machine.notices import (
     RunOpened,
     StepsDue,
 )
-from flowactor.machine.old_wording import worded
 from flowactor.machine.queues.queued_runs import QueuedRuns
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.index import RetentionIndex

@@ -4,9 +4,9 @@ from typing import Final
 
 from attrs import evolve
 
+from flowactor.codec.old_wording import worded
 from flowactor.identity import NodeId
 from flowactor.limits import NAME_BYTES_MAX, NANOSECONDS
-from flowactor.machine.old_wording import worded
 from flowactor.machine.replies import Done, Rejected
 from flowactor.placement.groups import set_members
 from flowactor.placement.operations import (

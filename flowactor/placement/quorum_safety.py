@@ -15,8 +15,8 @@ from collections.abc import Iterable, Iterator
 
 from attrs import frozen
 
+from flowactor.codec.old_wording import worded
 from flowactor.identity import GroupId, NodeId
-from flowactor.machine.old_wording import worded
 from flowactor.placement.state import (
     MANAGEMENT_GROUP,
     Liveness,

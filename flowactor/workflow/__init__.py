@@ -44,10 +44,10 @@ from typing import TYPE_CHECKING
 from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
+    from flowactor.codec.old_wording import worded
     from flowactor.codec.payloads.context import FAITHFUL_VALUES
     from flowactor.machine.failure_members import members_of
     from flowactor.machine.level import APP_ROLLBACKS, DUE_TIMES_STAY, ISOLATED_NODES, ONE_CRON
-    from flowactor.machine.old_wording import worded
     from flowactor.workflow.app import App, built_in
     from flowactor.workflow.attributes import Retention, set_attributes
     from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew

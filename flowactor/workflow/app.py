@@ -6,10 +6,10 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
 from flowactor._support.lazy_names import FIRST_USE, import_everything
+from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads.declared_classes import declare
 from flowactor.errors import ConfigurationError, InvalidInput, UnknownWorkflowType
 from flowactor.identity import BACKUP_TYPE, BUILT_IN_TYPES, describe_types, describe_version
-from flowactor.machine.old_wording import worded
 from flowactor.workflow.attributes import Retention, encode_retention
 from flowactor.workflow.definition import WorkflowDefinition, definition_of
 from flowactor.workflow.functions import WorkflowType

@@ -4,10 +4,10 @@ import datetime as dt
 
 from attrs import frozen
 
+from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput
 from flowactor.limits import ATTRIBUTES_MAX, RETENTION_SECONDS_MIN
 from flowactor.machine.commands import SetAttributes
-from flowactor.machine.old_wording import worded
 from flowactor.machine.retention.attributes import Attribute, Filing, Keep, encode_attributes
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import current

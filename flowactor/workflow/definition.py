@@ -11,8 +11,8 @@ from typing import Any, Final, Literal, ParamSpec, Protocol, Self, TypeVar, over
 from attrs import field, frozen
 
 from flowactor._support.lazy_annotations import read_annotations, read_signature, set_annotations
+from flowactor.codec.old_wording import worded
 from flowactor.errors import ConfigurationError, InvalidInput, NotFound
-from flowactor.machine.old_wording import worded
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.engine.signatures import Signature, looks_async
 from flowactor.workflow.functions import WorkflowFunction

@@ -8,8 +8,8 @@ from abc import ABC, abstractmethod
 from types import TracebackType
 from typing import Final, Self
 
+from flowactor.codec.old_wording import worded
 from flowactor.errors import WorkflowMisuse
-from flowactor.machine.old_wording import worded
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.tasks import Task, Wait, suspend

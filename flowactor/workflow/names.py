@@ -4,9 +4,9 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+from flowactor.codec.old_wording import worded
 from flowactor.errors import CallerError, ConfigurationError, InvalidInput
 from flowactor.limits import NAME_BYTES_MAX
-from flowactor.machine.old_wording import worded
 
 ALL_LABELS: Final = "*"
 """In a list of labels, stands for every label."""

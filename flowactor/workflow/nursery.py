@@ -4,8 +4,8 @@ from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType
 from typing import Any, Literal, Self, TypeVar, TypeVarTuple, overload
 
+from flowactor.codec.old_wording import worded
 from flowactor.errors import WorkflowMisuse
-from flowactor.machine.old_wording import worded
 from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import current

@@ -8,12 +8,12 @@ import sys
 from types import TracebackType
 from typing import Final, Literal, Self
 
+from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads.context import FAITHFUL_VALUES
 from flowactor.errors import InvalidInput, TooSlowError, WorkflowMisuse
 from flowactor.identity import TimerKey
 from flowactor.limits import ENDLESS_NS, NANOSECONDS
 from flowactor.machine.level import EDGE_DURATIONS
-from flowactor.machine.old_wording import worded
 from flowactor.workflow.cancellation import Cancelled, CancelStatus
 from flowactor.workflow.engine.context import ACTIVE, current
 from flowactor.workflow.engine.run_level import has_level

@@ -64,7 +64,8 @@ def test_arguments_from_json():
     assert signature.decode(signature.encode_json('["ada", "hi"]')) == (("ada", "hi"), {})
     assert signature.decode(signature.encode_json('"ada"')) == (("ada",), {})
     with pytest.raises(
-        fa.InvalidInput, match="arguments of Hello: 0 arguments given, the parameters are: name, g"
+        fa.InvalidInput,
+        match="arguments of Hello: 0 arguments given, but the parameters are: name, g",
     ):
         signature.encode_json("[]")
     with pytest.raises(fa.InvalidInput, match="arguments of Hello: not JSON"):
@@ -250,7 +251,9 @@ def test_code_without_parameters_takes_no_arguments():
         fa.InvalidInput, match="arguments of Lonely: it takes no arguments, 1 given"
     ):
         signature.encode_json("1")
-    with pytest.raises(fa.InvalidInput, match="it takes no arguments, given were 2 by position"):
+    with pytest.raises(
+        fa.InvalidInput, match="it takes no arguments, but the call has 2 by position"
+    ):
         signature.encode((1, 2), {})
 
 

@@ -237,7 +237,7 @@ def test_query_unknown(driver: Driver):
         fa.InvalidInput, match=r"arguments of query texts: \$.prefix: expected str, got 1"
     ):
         driver.interpreter.query("texts", b"\x81\x01")
-    with pytest.raises(fa.InvalidInput, match="2 arguments given, the parameters are: prefix"):
+    with pytest.raises(fa.InvalidInput, match="2 arguments given, but the parameters are: prefix"):
         driver.interpreter.query("texts", b"\x82\x61a\x61b")
     with pytest.raises(LookupError, match="nothing here"):
         driver.query(Notes.raises)

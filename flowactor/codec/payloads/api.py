@@ -41,6 +41,7 @@ from flowactor.codec.generated.readers import reader_of
 from flowactor.codec.generated.writers import writer_of
 from flowactor.codec.json.numbers import parse_number
 from flowactor.codec.json.untyped import from_json_form, to_json_form
+from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import numpy_values
 from flowactor.codec.payloads.compact_form import expanded, may_have_short_models
 from flowactor.codec.payloads.context import (
@@ -576,7 +577,7 @@ def _arguments(
     if not required <= len(plain) <= len(hints):
         listed = ", ".join(hints)
         given = f"{len(plain)} argument{'s' * (len(plain) != 1)} given"
-        raise InvalidInput(f"{where}: {given}, the parameters are: {listed}")
+        raise InvalidInput(f"{where}: {given}{worded(', but the parameters are')}: {listed}")
     source = "json" if from_json else "cbor" if strict else ""
     return tuple(
         item

@@ -22,6 +22,7 @@ from cbor2 import CBORTag
 
 from flowactor._support.lazy_annotations import required_keys
 from flowactor.codec.cbor import FrozenMap
+from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import numpy_values
 from flowactor.codec.payloads.context import (
     CALL,
@@ -723,8 +724,9 @@ def _constructed_attributes(value: Any, layout: Layout) -> list[Any]:
         made = rebuild(cls, {name: getattr(value, name) for name in layout.names}, initialize=True)
     except Exception as error:  # runs users' code
         raise TypeMismatch(
-            f"{type_name(cls)} has attributes that are no fields, and its constructor does not"
-            f" accept its own fields again ({first_mismatch(error)}): declare them as fields",
+            f"{type_name(cls)} has attributes that {worded('are not fields')}, and its constructor"
+            f" does not accept its own fields again ({first_mismatch(error)}): declare them as"
+            " fields",
             unencodable=True,
         ) from error
     if is_undeclared_in_request(cls):

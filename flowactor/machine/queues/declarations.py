@@ -15,6 +15,7 @@ from typing import Any, Final
 from attrs import evolve, frozen
 
 from flowactor.codec import records
+from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.record_layouts import record
 from flowactor.identity import QUEUE_TYPE, NodeId, RunId, actor_of, shard_id
@@ -24,7 +25,6 @@ from flowactor.machine.events import SignalReceived
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Address, TellQueue
 from flowactor.machine.migration.slots import Slots
-from flowactor.machine.old_wording import worded
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.queues.declared import Declaration
 from flowactor.machine.replies import Done, Rejected

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from attrs import evolve
 
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads.marks import InputDigest, NotPayload, StartInput
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import (
@@ -41,7 +42,6 @@ from flowactor.machine.level import (
     RETENTION,
     version_in_reply,
 )
-from flowactor.machine.old_wording import worded
 from flowactor.machine.queues.queued_runs import QueuedRun
 from flowactor.machine.replies import Rejected, Reply, RunStatus, Started
 from flowactor.machine.requests import rules

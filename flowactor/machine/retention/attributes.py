@@ -12,11 +12,11 @@ from typing import Final
 
 from attrs import frozen
 
+from flowactor.codec.old_wording import worded
 from flowactor.codec.record_layouts import record
 from flowactor.errors import InvalidInput
 from flowactor.identity import NodeId
 from flowactor.limits import ATTRIBUTE_BYTES_MAX, ATTRIBUTES_MAX, NANOSECONDS, RETENTION_SECONDS_MIN
-from flowactor.machine.old_wording import worded
 
 Attribute = str | int | float | bool | datetime
 Attributes = tuple[tuple[str, str], ...]

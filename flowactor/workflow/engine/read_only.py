@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from functools import cache
 from typing import Any, Final
 
+from flowactor.codec.old_wording import worded
 from flowactor.errors import ReadOnlyViolation
-from flowactor.machine.old_wording import worded
 
 _ATOMS: Final = frozenset({str, int, float, bool, bytes, type(None)})
 _COPIES: Final[dict[int, "_Copies"]] = {}

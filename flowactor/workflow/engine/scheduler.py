@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from attrs import frozen
 
+from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads.context_envelope import NO_CONTEXT, Context
 from flowactor.errors import ReadOnlyViolation, WorkflowMisuse
 from flowactor.identity import ACTOR_VERSION, RunId, StepKey, TimerKey
@@ -41,7 +42,6 @@ from flowactor.machine.level import (
     ENDLESS_LOOPS_FAIL,
     EVERY_AWAIT_IS_CHECKED,
 )
-from flowactor.machine.old_wording import worded
 from flowactor.workflow.cancellation import Cancelled, CancelStatus, ContinuedAsNew
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.causes import Cause

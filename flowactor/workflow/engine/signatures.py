@@ -7,6 +7,7 @@ from typing import Any, Final, Optional
 from weakref import WeakKeyDictionary
 
 from flowactor._support.lazy_annotations import read_signature
+from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.declared_classes import declare_hints_of
 from flowactor.codec.payloads.types import TypeMismatch
@@ -188,7 +189,9 @@ class Signature:
             listed = (
                 f"the parameters are ({', '.join(self.names)})" if self.names else _NO_PARAMETERS
             )
-            raise InvalidInput(f"{self.where}: {listed}, given were {_shown(args, kwargs)}")
+            raise InvalidInput(
+                f"{self.where}: {listed}{worded(', but the call has')} {_shown(args, kwargs)}"
+            )
         given.update(kwargs)
         last = max((i for i, name in enumerate(self.names) if name in given), default=-1)
         names = self.names[: last + 1]

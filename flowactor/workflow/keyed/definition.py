@@ -8,10 +8,10 @@ from typing import Any, ClassVar, Final, TypeVar, overload
 from attrs import field, frozen
 
 from flowactor._support.lazy_annotations import read_signature
+from flowactor.codec.old_wording import worded
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.identity import ACTOR_VERSION
 from flowactor.limits import ACTOR_IDLE_SECONDS
-from flowactor.machine.old_wording import worded
 from flowactor.workflow.definition import (
     DEFINITION,
     HandlerKind,

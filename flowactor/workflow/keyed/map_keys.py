@@ -3,9 +3,9 @@
 from typing import Any, Final, get_origin
 from uuid import UUID
 
+from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput
 from flowactor.limits import NAME_BYTES_MAX
-from flowactor.machine.old_wording import worded
 
 _END: Final = b"\x00"
 _ESCAPED: Final = b"\x00\x01"

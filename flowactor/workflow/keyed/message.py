@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import Any, get_args
 
 from flowactor.codec import records
+from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context_envelope import context_of
 from flowactor.errors import InvalidInput, ReadOnlyViolation
@@ -22,7 +23,6 @@ from flowactor.machine.events import (
 )
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import FAILED_MESSAGES
-from flowactor.machine.old_wording import worded
 from flowactor.machine.replies import Done
 from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition

@@ -9,6 +9,7 @@ from typing import Any, Literal, TypeVar, TypeVarTuple, Unpack, overload
 
 from attrs import evolve
 
+from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput, WorkflowMisuse
 from flowactor.identity import ACTOR_VERSION, RunId
 from flowactor.limits import REQUEST_NUMBER_MAX
@@ -21,7 +22,6 @@ from flowactor.machine.messages.kinds import (
     Wanted,
     id_of_message,
 )
-from flowactor.machine.old_wording import worded
 from flowactor.machine.start_policy import IfTaken
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.definition import definition_of

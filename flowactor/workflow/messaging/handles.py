@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Generic, TypeVar, TypeVarTuple, overload
 
+from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.truncation import shortened
 from flowactor.errors import (
@@ -24,7 +25,6 @@ from flowactor.machine.messages.kinds import (
     SendTerminate,
     SendUpdate,
 )
-from flowactor.machine.old_wording import worded
 from flowactor.machine.replies import Rejected, RunStatus
 from flowactor.workflow.definition import HandlerKind, definition_of
 from flowactor.workflow.engine.context import inside

@@ -6,11 +6,11 @@ from functools import partial
 from typing import Any, Concatenate, Literal, ParamSpec, Protocol, Self, TypeVar, overload
 
 from flowactor._support.lazy_annotations import read_signature
+from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import ConfigurationError, UpdateFailed
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.failures import Frame
-from flowactor.machine.old_wording import worded
 from flowactor.workflow.definition import HandlerDefinition, HandlerKind, declare_handler
 from flowactor.workflow.engine.failures import decode_failure, summary
 from flowactor.workflow.engine.signatures import looks_async

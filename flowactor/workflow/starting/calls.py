@@ -7,13 +7,13 @@ from attrs import evolve, field, frozen
 
 from flowactor.codec import records
 from flowactor.codec.changes.envelope import HEAD, split_description, without_descriptions
+from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.codec.payloads.context_envelope import context_of, with_context, without_context
 from flowactor.errors import InvalidInput
 from flowactor.identity import BUILT_IN_TYPES
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.messages.kinds import StartChild
-from flowactor.machine.old_wording import worded
 from flowactor.machine.retention.attributes import Attribute, Filing, check_filing
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.workflow.attributes import Retention, encode_start_options

@@ -4,8 +4,8 @@ import datetime as dt
 import re
 from typing import Final
 
+from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput
-from flowactor.machine.old_wording import worded
 
 _LABEL: Final = re.compile(r"\w[\w.:-]{0,63}")
 _SECONDS_MAX: Final = 100 * 365 * 24 * 3600

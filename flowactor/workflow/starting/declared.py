@@ -3,9 +3,9 @@
 from collections.abc import Iterable, Iterator
 from typing import TypeVar
 
+from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput
 from flowactor.identity import QUEUE_TYPE, SCHEDULE_TYPE
-from flowactor.machine.old_wording import worded
 from flowactor.machine.queues.declared import Declaration
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.starting.checks import checked_count

@@ -4,9 +4,9 @@ import datetime as dt
 
 from attrs import field, frozen
 
+from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput
 from flowactor.limits import QUEUE_KEY_BYTES_MAX, QUEUE_PRIORITY_MAX, QUEUE_SHARDS_MAX
-from flowactor.machine.old_wording import worded
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.workflow.scopes import Span
 from flowactor.workflow.starting.checks import checked_count, checked_label, checked_seconds

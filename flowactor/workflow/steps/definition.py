@@ -38,6 +38,7 @@ from attrs import define, evolve, field, frozen
 
 from flowactor._support.conversions import to_seconds
 from flowactor._support.lazy_annotations import read_signature
+from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context_envelope import Context
 from flowactor.errors import ConfigurationError, InvalidInput
@@ -47,7 +48,6 @@ from flowactor.machine.call_identities import STABLE_KEYS, key_prefix
 from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import ONLY_FAILURES_COUNT
-from flowactor.machine.old_wording import worded
 from flowactor.workflow.definition import single_step
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import ACTIVE, current

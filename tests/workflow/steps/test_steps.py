@@ -72,9 +72,9 @@ class Misuses:
 @pytest.mark.parametrize(
     ("kind", "text"),
     [
-        ("missing", "the parameters are (order, currency, urgent), given were 0 by position"),
-        ("unknown", "given were 1 by position, colour="),
-        ("many", "given were 4 by position"),
+        ("missing", "the parameters are (order, currency, urgent), but the call has 0 by position"),
+        ("unknown", "the call has 1 by position, colour="),
+        ("many", "the call has 4 by position"),
         ("type", "arguments of step charge_card: $.order.amount: expected int, got '3'"),
         ("socket", "$.order: a value of type type cannot be stored"),
     ],

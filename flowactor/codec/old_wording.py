@@ -13,16 +13,19 @@ from flowactor.codec.payloads.context import level_in_effect
 from flowactor.limits import LEVEL
 
 PLAIN_WORDING: Final = 7
-"""From this level on, the phrases below have their current form. ``level`` imports this module."""
+"""From this level on, the phrases below have their current form."""
 
 OLD_PHRASES: Final = {
     ", but at most": ",",
     ", but the cases are": ", the cases are",
+    ", but the call has": ", given were",
+    ", but the parameters are": ", the parameters are",
     ", or it has finished": ", or no more",
     "a timeout": "a time-out",
     "already has a run": "has its run already",
     "already has its arguments": "has its arguments already",
     "already holds the lock": "has the lock already",
+    "are not fields": "are no fields",
     "at least one node must vote": "somebody has to vote",
     "but it must be a finite, non-negative number": "it must be a finite number from 0 up",
     "but it must be a non-negative integer": "it must be a whole number from 0 up",

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import flowactor as fa
-from flowactor.machine.old_wording import OLD_PHRASES, PLAIN_WORDING
+from flowactor.codec.old_wording import OLD_PHRASES, PLAIN_WORDING
 from tests.workflow.driver import Driver
 
 
