@@ -1,4 +1,4 @@
-"""The integrations keep what eeb5ec55 released. See ``tests/released/README.md``."""
+"""The integrations keep what was released. See ``tests/released/README.md``."""
 
 import json
 import subprocess
@@ -9,18 +9,21 @@ import pytest
 
 from tests.released.opening import DATA
 from tests.released.surface import stored
-from tests.released.surface.integrations import breaks, pinned
+from tests.released.surface.integrations import RELEASES, breaks, pinned
 
 
 @pytest.mark.parametrize("name", ["langgraph", "pydantic_ai", "sqlalchemy"])
-def test_names_and_signatures(name):
+@pytest.mark.parametrize("release", RELEASES)
+def test_names_and_signatures(release, name):
     """Each public name can be called as before, and its classes keep their stored names."""
-    assert not breaks(f"flowactor.ext.{name}")
+    assert not breaks(release, f"flowactor.ext.{name}")
 
 
-def test_the_tables_of_sqlalchemy():
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_tables_of_sqlalchemy(release):
     """The tables that users have created still fit."""
-    assert not list(stored.table_breaks(pinned("tables")["sqlalchemy"], stored.sqlalchemy_tables()))
+    old = pinned(release, "tables")["sqlalchemy"]
+    assert not list(stored.table_breaks(old, stored.sqlalchemy_tables()))
 
 
 def test_a_script_of_format_7_continues(tmp_path):

@@ -16,7 +16,7 @@ from flowactor.cli import main
 from tests.processes.nodes import NodeProcess
 from tests.released.surface import command_line, describe, http_api, plugin, session, stored, web
 
-RELEASED = "eeb5ec55"
+RELEASED = "fafea870"
 HERE = Path(__file__).parent / "surface" / RELEASED
 WIDTH = 100
 
@@ -94,9 +94,13 @@ def take() -> None:
         with session.office_node(folder / "later", "--api") as node:
             operations = [play_later(command, node.address) for command in session.OPERATIONS]
             requests = [ask_later(node, request) for request in http_api.REQUESTS]
-            write("http_api", {"operations": http_api.operations(node), "requests": requests})
+            session.report_an_outbox(node)
+            repairs = [play_later(command, node.address) for command in session.REPAIRS]
+            keyed = [ask_later(node, request) for request in http_api.KEYED_REQUESTS]
+            answers = {"requests": requests, "keyed": keyed}
+            write("http_api", {"operations": http_api.operations(node), **answers})
     parts = {"cluster": cluster, "office": office, "alone": alone, "demo": demo}
-    write("outputs", parts | {"operations": operations})
+    write("outputs", parts | {"operations": operations, "repairs": repairs})
 
 
 if __name__ == "__main__":

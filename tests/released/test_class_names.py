@@ -1,7 +1,8 @@
 """Stored values name their classes, so released classes keep their stored names when they move."""
 
-import json
 from pathlib import Path
+
+import pytest
 
 import flowactor.flows
 import flowactor.sync
@@ -9,6 +10,7 @@ import flowactor.testing
 from flowactor.codec.payloads.types import find_imported, type_name
 from tests.released.moved_classes_app import app
 from tests.released.surface import stored
+from tests.released.surface.integrations import RELEASES, pinned
 
 DATA = Path(__file__).parent / "data"
 
@@ -22,9 +24,10 @@ def test_released_classes_keep_their_stored_names():
     assert not changed, "add these to flowactor/codec/moved_classes.py"
 
 
-def test_the_classes_of_the_third_release_keep_their_stored_names():
-    """So does each class that eeb5ec55 exports or returns. ``tests/ext`` checks the rest."""
-    names = json.loads((DATA.parent / "surface/eeb5ec55/class_names.json").read_text())
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_classes_of_later_releases_keep_their_stored_names(release):
+    """So does each class that they export or return. ``tests/ext`` checks the rest."""
+    names = pinned(release, "class_names")
     changed = stored.renamed(name for name in names if not name.startswith("flowactor.ext."))
     assert not changed, "add these to flowactor/codec/moved_classes.py"
 

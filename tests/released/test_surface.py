@@ -34,7 +34,7 @@ from tests.released.surface import (
 pytestmark = pytest.mark.processes
 
 HERE = Path(__file__).parent
-FIRST, SECOND, THIRD = RELEASES = ("9954ed2", "2c508785", "eeb5ec55")
+FIRST, SECOND, THIRD, FOURTH = RELEASES = ("9954ed2", "2c508785", "eeb5ec55", "fafea870")
 PROGRAMS = session.PROGRAMS
 MODULES = {"desk", "shop"}
 """Imported by others."""
@@ -107,15 +107,16 @@ def test_command_lines(release):
     assert_works(command_line.breaks(old, command_line.describe(main)))
 
 
-@pytest.mark.parametrize("release", [SECOND, THIRD])
+@pytest.mark.parametrize("release", [SECOND, THIRD, FOURTH])
 def test_routes_and_metrics(release):
     """Each route still exists for the same role, and each metric keeps its kind and its labels."""
     assert_works(web.breaks(released(release, "web"), web.describe()))
 
 
-def test_worker_protocol():
+@pytest.mark.parametrize("release", [THIRD, FOURTH])
+def test_worker_protocol(release):
     """Workers in other languages read and write each message by its tag and its field positions."""
-    assert_works(stored.message_breaks(released(THIRD, "worker_protocol")))
+    assert_works(stored.message_breaks(released(release, "worker_protocol")))
 
 
 def test_bind_dashboard_takes_both_released_forms(tmp_path):
@@ -132,9 +133,9 @@ def test_bind_dashboard_takes_both_released_forms(tmp_path):
 # -- what commands print --------------------------------------------------------------------------
 
 
-def recorded(part, releases=RELEASES):
+def recorded(part, releases=RELEASES, name="outputs"):
     """For each command of a part of the session, what each of the releases printed."""
-    return list(zip(*(released(each, "outputs")[part] for each in releases), strict=True))
+    return list(zip(*(released(each, name)[part] for each in releases), strict=True))
 
 
 def differences(olds, new):
@@ -179,7 +180,7 @@ def test_outputs_and_exit_codes_of_a_cluster(folder):
 @pytest.mark.long
 def test_outputs_of_queues_schedules_repairs_and_probes(folder):
     """So do the commands that the second release added, and the probes of a node."""
-    *records, health, ready, end = recorded("office", [SECOND, THIRD])
+    *records, health, ready, end = recorded("office", [SECOND, THIRD, FOURTH])
     with session.office_node(folder) as node:
         assert_works(broken(records, node.address))
         now = [*web.probes(node), session.end_of(node)]
@@ -189,14 +190,18 @@ def test_outputs_of_queues_schedules_repairs_and_probes(folder):
 
 @pytest.mark.long
 def test_outputs_of_operations_and_the_http_api(folder):
-    """So do the commands that the third release added. The HTTP API takes the same requests, and
-    answers with the same statuses and at least the same JSON.
+    """So do the commands that the third and fourth releases added. The HTTP API takes the same
+    requests, and answers with the same statuses and at least the same JSON.
     """
-    api = released(THIRD, "http_api")
     with session.office_node(folder, "--api") as node:
-        assert_works(broken(recorded("operations", [THIRD]), node.address))
-        assert_works(http_api.operation_breaks(api["operations"], http_api.operations(node)))
-        assert_works(http_api.broken(api["requests"], node))
+        assert_works(broken(recorded("operations", [THIRD, FOURTH]), node.address))
+        for release in (THIRD, FOURTH):
+            old = released(release, "http_api")["operations"]
+            assert_works(http_api.operation_breaks(old, http_api.operations(node)))
+        assert_works(http_api.broken(recorded("requests", [THIRD, FOURTH], "http_api"), node))
+        session.report_an_outbox(node)
+        assert_works(broken(recorded("repairs", [FOURTH]), node.address))
+        assert_works(http_api.broken(recorded("keyed", [FOURTH], "http_api"), node))
 
 
 @pytest.mark.long

@@ -1,10 +1,15 @@
-"""The Django integration keeps what eeb5ec55 released. See ``tests/released/README.md``."""
+"""The Django integration keeps what was released. See ``tests/released/README.md``."""
+
+import pytest
 
 from tests.released.surface import stored
-from tests.released.surface.integrations import breaks, pinned
+from tests.released.surface.integrations import RELEASES, breaks, pinned
 
 
-def test_names_signatures_and_tables():
+@pytest.mark.parametrize("release", RELEASES)
+def test_names_signatures_and_tables(release):
     """Programs still work, and so do the tables that their migration has created."""
-    assert not breaks("flowactor.ext.django")
-    assert not list(stored.table_breaks(pinned("tables")["django"], stored.django_tables()))
+    assert not breaks(release, "flowactor.ext.django")
+    assert not list(
+        stored.table_breaks(pinned(release, "tables")["django"], stored.django_tables())
+    )

@@ -1,7 +1,7 @@
 """The HTTP API of the app in ``office.py.txt``: what it accepts, and the form of its answers."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from http.client import HTTPConnection
 from typing import Any
@@ -35,11 +35,26 @@ POST /actors/Counter/queries/value?id=b {}
 """.strip().splitlines()
 """The method, the path below ``/api``, and the body. They follow ``session.OPERATIONS``."""
 
+KEYED_REQUESTS = """
+POST /workflows/Approval/start#first {"item": "tea"}
+POST /workflows/Approval/start#first { "item":"tea" }
+POST /workflows/Approval/start#first {"item": "jam"}
+POST /actors/Counter/updates/add?id=b#first {"number": 1}
+POST /actors/Counter/updates/add?id=b#first {"number": 2}
+POST /workflows/Parent/signals/poke?id=parent#first {}
+GET /run?id=denied
+""".strip().splitlines()
+"""What is new in version 0.4.0. The ``Idempotency-Key`` follows the ``#``. These requests follow
+``session.REPAIRS``.
+"""
+
 
 def _ask(node: NodeProcess, request: str) -> tuple[int, str]:
     method, path, *body = request.split(" ", 2)
     with closing(HTTPConnection(node.ready["web"], timeout=30)) as connection:
         headers = {"Content-Type": "application/json"} if body else {}
+        path, _, key = path.partition("#")
+        headers |= {"Idempotency-Key": key} if key else {}
         connection.request(method, f"/api{path}", "".join(body) or None, headers)
         answer = connection.getresponse()
         return answer.status, answer.read().decode()
@@ -51,12 +66,15 @@ def play(node: NodeProcess, request: str) -> Record:
     return {"command": request, "code": status, "stdout": session.form_of_lines(text), "stderr": {}}
 
 
-def broken(records: list[Record], node: NodeProcess) -> Iterator[str]:
-    """Send the requests of these records in order. Reads are repeated until the runs catch up."""
-    for old in records:
-        for _ in range(500 if old["command"].startswith("GET") else 1):
-            new = play(node, old["command"])
-            if not (worse := list(session.breaks(old, new))):
+def broken(records: Iterable[Sequence[Record]], node: NodeProcess) -> Iterator[str]:
+    """Send the requests in order, and compare each answer with the records of the releases. Reads
+    are repeated until the runs catch up.
+    """
+    for olds in records:
+        (request,) = {old["command"] for old in olds}
+        for _ in range(500 if request.startswith("GET") else 1):
+            new = play(node, request)
+            if not (worse := [each for old in olds for each in session.breaks(old, new)]):
                 break
         yield from worse
 

@@ -1,4 +1,4 @@
-"""Compares one integration with its release. ``tests/ext`` does that, as it has the libraries."""
+"""Compares one integration with a release. ``tests/ext`` does that, as it has the libraries."""
 
 import json
 from pathlib import Path
@@ -6,16 +6,19 @@ from typing import Any
 
 from tests.released.surface import compare, describe, stored
 
+RELEASES = ("eeb5ec55", "fafea870")
+"""The releases that have integrations."""
 
-def pinned(name: str) -> Any:
-    return json.loads((Path(__file__).parent / f"eeb5ec55/{name}.json").read_text())
+
+def pinned(release: str, name: str) -> Any:
+    return json.loads((Path(__file__).parent / f"{release}/{name}.json").read_text())
 
 
-def breaks(package: str) -> list[str]:
+def breaks(release: str, package: str) -> list[str]:
     """What no longer works for users of this module or package."""
-    old = pinned("integrations")
+    old = pinned(release, "integrations")
     old["modules"] = {name: x for name, x in old["modules"].items() if name.startswith(package)}
     assert old["modules"], f"{package} was not released"
-    renamed = stored.renamed(name for name in pinned("class_names") if name.startswith(package))
+    renamed = stored.renamed(x for x in pinned(release, "class_names") if x.startswith(package))
     found = compare.breaks(old, describe.describe(old["modules"]))
     return found + [f"the stored name {name} has changed" for name in renamed]

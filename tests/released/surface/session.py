@@ -8,14 +8,18 @@ import json
 import re
 import shlex
 import socket
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+import trio
 from click.testing import CliRunner
 
+import flowactor as fa
 from flowactor.cli import main
+from flowactor.extending import OutboxReport, report_outbox
 from tests.processes.nodes import NodeProcess
 
 Form = dict[str, str]
@@ -208,6 +212,19 @@ backup verify nowhere --json
 """.strip().splitlines()
 """The commands that are new in eeb5ec55, asked of a node like that of ``OFFICE``."""
 
+REPAIRS = """
+start Approval '"jam"' --id denied --json
+show denied --json
+reject {promises.0.token} never --json
+result denied --json
+retry denied --id again --json
+show denied --json
+list status=failed --json
+backup create backups --blobs blobs --take-over-blobs --json
+status --json
+""".strip().splitlines()
+"""What is new in version 0.4.0. These follow ``OPERATIONS`` and ``report_an_outbox``."""
+
 READING = ("health", "list", "show", "queues list", "schedules show", "schedules list", "versions")
 """Commands that change nothing, so they can be repeated until the runs have got far enough."""
 
@@ -283,6 +300,17 @@ def two_nodes(folder: Path) -> Iterator[list[NodeProcess]]:
     finally:
         for node in nodes:
             node.close()
+
+
+def report_an_outbox(node: NodeProcess) -> None:
+    """Do what a relay does, so that ``status`` has an outbox to show."""
+
+    async def report() -> None:
+        async with fa.connect(node.address) as client:
+            now = time.time()
+            await report_outbox(client, "shop", OutboxReport(2, now - 1, 1, "NotFound"), now)
+
+    trio.run(report)
 
 
 def end_of(node: NodeProcess) -> Record:
