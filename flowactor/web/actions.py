@@ -38,7 +38,7 @@ OPEN: Final = tuple(status for status in RunStatus if status.is_open)
 
 @frozen
 class Field:
-    """Something to fill in. ``lines`` more than 1 gives a text area."""
+    """A form field. With more than one line, it is shown as a textarea."""
 
     name: str
     title: str
