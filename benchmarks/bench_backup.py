@@ -3,7 +3,8 @@
 The state consists of closed runs with 4 KB of input each, written straight into
 the files of the stopped nodes. The backup goes to a directory. Every node, the backup and the
 restore have a process of their own. Meanwhile a client writes a variable every 5 ms, and the time
-of its slowest write is the longest pause. The largest size needs 6 GB in the temporary directory.
+of its slowest write is the longest pause. A plain file is synced beside it, which shows how long
+the disk itself stalls. The largest size needs 6 GB in the temporary directory.
 """
 
 import json
@@ -17,6 +18,7 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import apsw
@@ -46,6 +48,7 @@ COLUMNS = {
     "node_peak_mb": "node peak MB",
     "calm_write_ms": "slowest write ms before",
     "pause_ms": "slowest write ms",
+    "bare_sync_ms": "slowest bare sync ms",
     "restore_seconds": "restore s",
     "restore_peak_mb": "restore peak MB",
 }
@@ -143,33 +146,41 @@ def in_child(*arguments: str) -> list[float]:
     return figures
 
 
-def slowest_write_ms(client: fa.sync.Client, is_over: Callable[[], bool]) -> float:
-    variable, slowest = client.variable("counter", int), 0.0
+def slowest_ms(action: Callable[[], object], is_over: Callable[[], bool]) -> float:
+    slowest = 0.0
     while not is_over():
         began = time.perf_counter()
-        variable.set(1)
+        action()
         slowest = max(slowest, time.perf_counter() - began)
         time.sleep(0.005)
     return slowest * 1000
 
 
+def slowest_sync_ms(path: Path, is_over: Callable[[], bool]) -> float:
+    with path.open("wb", buffering=0) as file:
+        return slowest_ms(lambda: (file.write(bytes(120)), os.fdatasync(file.fileno())), is_over)
+
+
 def measure(size_mb: int, folder: Path) -> dict[str, float]:
     store = str(folder / "store")
-    with members(__file__, 3) as nodes, ThreadPoolExecutor(1) as thread:
+    with members(__file__, 3) as nodes, ThreadPoolExecutor(2) as threads:
         progress(f"building {size_mb:,} MB of state")
         figures = {"state_mb": build_state(nodes, size_mb * 10**6) / 1e6}
         leader = leader_of(nodes)
         follower = next(node for node in nodes if node is not leader)
         with fa.sync.connect(leader.address) as client:
-            client.variable("counter", int).set(0)
+            write = partial(client.variable("counter", int).set, 1)
+            write()
             time.sleep(1)
             end = time.monotonic() + 2
-            figures["calm_write_ms"] = slowest_write_ms(client, lambda: time.monotonic() > end)
+            figures["calm_write_ms"] = slowest_ms(write, lambda: time.monotonic() > end)
             figures["node_before_mb"] = max(peak_mb(node.process.pid) for node in nodes)
             progress("backing up, through a node that has to relay the data")
             cpu_before = sum(node.cpu_seconds() for node in nodes)
-            backup = thread.submit(in_child, "--backup", store, follower.address)
-            figures["pause_ms"] = slowest_write_ms(client, backup.done)
+            backup = threads.submit(in_child, "--backup", store, follower.address)
+            bare = threads.submit(slowest_sync_ms, folder / "bare", backup.done)
+            figures["pause_ms"] = slowest_ms(write, backup.done)
+            figures["bare_sync_ms"] = bare.result()
         figures["backup_seconds"], figures["backup_peak_mb"], cpu = backup.result()
         cpu += sum(node.cpu_seconds() for node in nodes) - cpu_before
         figures["backup_cpu_seconds"] = cpu

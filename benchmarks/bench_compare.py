@@ -142,6 +142,7 @@ def simulate_here() -> None:
 
 PARTS: dict[str, tuple[int, Callable[[Any], Figures]]] = {
     "commits": (3, partial(commits, 256)),
+    "overload": (3, partial(commits, 1024)),
     "latency": (3, partial(commits, 1)),
     "idle": (3, idle),
     "counts": (3, counts),

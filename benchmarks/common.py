@@ -24,7 +24,6 @@ import trio
 from rich.console import Console
 from rich.table import Table
 
-from flowactor.concurrency import Promise
 from flowactor.storage import ThreadWorker
 
 
@@ -224,8 +223,8 @@ def bare_thread_hop(seconds: float) -> Row:
         begun, cpu = time.perf_counter(), time.process_time()
         while time.perf_counter() - begun < seconds:
             start = time.perf_counter()
-            back: Promise[None] = Promise()
-            worker.submit(lambda: None, back.set)
+            back = trio.Event()
+            worker.submit(lambda: None, lambda _, back=back: back.set())
             await back.wait()
             latencies.append(time.perf_counter() - start)
         elapsed, used = time.perf_counter() - begun, time.process_time() - cpu

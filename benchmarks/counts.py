@@ -5,11 +5,11 @@ from collections.abc import Callable
 from typing import Any
 
 import cbor2
+from moved import Scheduler
 from trio._core._run import Runner
 
 import flowactor as fa
 from flowactor.storage import LogStore, StateStore
-from flowactor.workflow.engine.scheduler import Scheduler
 
 COUNTS: Counter[str] = Counter()
 

@@ -55,11 +55,23 @@ async def embedded(folder: Path, settings: dict[str, Any]) -> None:
 
 
 async def connected(peers: str, nodes: int) -> None:
-    async with fa.connect(peers) as client:
-        async with asyncio.timeout(START_SECONDS_MAX):
-            while not await is_complete(client, nodes):  # noqa: ASYNC110
-                await asyncio.sleep(0.1)
+    async with fa.connect(peers) as client, asyncio.timeout(START_SECONDS_MAX):
+        while not await is_complete(client, nodes):  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+        addresses = await followers_first(client)
+    async with fa.connect(addresses) as client:
         await serve_with(client)
+
+
+async def followers_first(client: fa.Client) -> str:
+    """The addresses of the nodes, with the execution group's leader last.
+
+    The caller's node executes the runs, and each step is cheaper if that node also leads. An
+    election decides that, so without a fixed order the rounds would not be comparable.
+    """
+    status = await client.status()
+    leader = status.groups[-1].leader
+    return ",".join(n.address for n in sorted(status.nodes, key=lambda n: n.node == leader))
 
 
 async def is_complete(client: fa.Client, nodes: int) -> bool:
@@ -68,7 +80,7 @@ async def is_complete(client: fa.Client, nodes: int) -> bool:
         groups = (await client.status()).groups
     except fa.Unavailable:
         return False
-    return len(groups) > 1 and all(len(group.voters) == nodes for group in groups)
+    return len(groups) > 1 and all(g.leader and len(g.voters) == nodes for g in groups)
 
 
 def main(folder: Path, nodes: int, encrypt: bool) -> None:
