@@ -55,12 +55,7 @@ class ClusterVariable(Generic[T]):
         """Set the value if the version is still ``expected`` (0: the variable does not exist).
         Returns whether it was set.
         """
-        body = CompareAndSetVariable(self.name, expected, self._encode(value))
-        try:
-            self._sender.change(body)
-        except VersionMismatch:
-            return False
-        return True
+        return bool(self._set_if(expected, value))
 
     def update(self, function: Callable[[T | None], T]) -> T:
         """Atomically replace the value with ``function(value)``, and return the new value.
@@ -98,6 +93,14 @@ class ClusterVariable(Generic[T]):
         skipped, but the latest value is always delivered.
         """
         return VariableWatch(self._sender, self.name, self._type)
+
+    def _set_if(self, expected: int, value: T) -> int:
+        """Return the new version, or 0 if the version was not ``expected``."""
+        body = CompareAndSetVariable(self.name, expected, self._encode(value))
+        try:
+            return expect(self._sender.change(body), Written).version
+        except VersionMismatch:
+            return 0
 
     def _encode(self, value: T) -> bytes:
         where = f"variable {self.name!r}"

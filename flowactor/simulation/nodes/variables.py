@@ -61,15 +61,14 @@ class RecordedVariable(ClusterVariable[int]):
         """See ``ClusterVariable``."""
         return await self._change("delete", (), super().delete(), Deleted)
 
-    async def compare_and_set(self, expected: int, value: int) -> bool:
-        """See ``ClusterVariable``."""
+    async def _set_if(self, expected: int, value: int) -> int:
         if self._seen:
             self._record_read(self._update_ns, Held(self._seen.pop(), expected))
         return await self._change(
             "compare_and_set",
             (expected, value),
-            super().compare_and_set(expected, value),
-            lambda was_set: Wrote(expected + 1) if was_set else Mismatched(),
+            super()._set_if(expected, value),
+            lambda version: Wrote(version) if version else Mismatched(),
         )
 
     async def update(self, function: Callable[[int | None], int]) -> int:
