@@ -93,6 +93,7 @@ class NodeClock(Clock):
                 self._rates.append(_billionths(rate))
             case ClockOffset(seconds=seconds) | ClockJump(seconds=seconds):
                 self._offset_ns += round(seconds * NANOSECONDS)
+        self._furthest_ns = self.furthest_ns
 
     def end(self, fault: ClockOffset | ClockDrift | ClockJump) -> None:
         """End a clock fault. The effects of a drift or a jump remain."""
@@ -105,6 +106,7 @@ class NodeClock(Clock):
                 self._offset_ns -= round(seconds * NANOSECONDS)
             case ClockJump():
                 pass
+        self._furthest_ns = self.furthest_ns
 
     def _rebase(self) -> None:
         self._gained_ns = self.gained_ns

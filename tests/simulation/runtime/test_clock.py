@@ -129,3 +129,13 @@ def test_a_stopped_process_oversleeps():
         return woken
 
     assert simulate(main, seed=1) == [3.0]
+
+
+def test_a_slow_clock_was_furthest_ahead_when_it_was_set():
+    """Log time may follow it at that moment, so the checker must remember it."""
+    time = HandTime()
+    clock = NodeClock(time)
+    clock.begin(ClockDrift(1, 0.5, at=0))
+    clock.begin(ClockOffset(1, 1.0, at=0))
+    time.now_ns = NANOSECONDS
+    assert clock.furthest_ns == NANOSECONDS
