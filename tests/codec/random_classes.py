@@ -274,6 +274,7 @@ typed = _types(*_USUAL)
 """Types with a value, several levels deep."""
 any_typed = _types(*_USUAL, _generic, _converting, _deriving, _root_model)
 """Also classes whose objects have more than JSON can express."""
+without_generics = _types(*_USUAL, _converting, _deriving, _root_model)
 
 
 def same(left: Any, right: Any) -> bool:

@@ -161,10 +161,11 @@ def test_the_life_of_a_cluster(operator):
     with operator.connect() as client:
         until(lambda: client.status().nodes[2].liveness != "alive")
     operator.run_as_shown("members remove 3")
-    for _ in range(2):  # it hears of its removal from the others, and then remembers it
+    # It hears of its removal from the others, and then remembers it.
+    for text in ("was taken out of the cluster", "was permanently removed from the cluster"):
         removed = operator.type(nodes[3].command)
         removed.wait(code=4)
-        assert "was taken out of the cluster" in removed.said()
+        assert text in removed.said()
     confirm(operator, "127.0.0.1:7401", orders)
 
 

@@ -26,7 +26,8 @@ def load(name):
 
 
 @pytest.fixture
-def member():
+def member(monkeypatch):
+    monkeypatch.syspath_prepend(ROOT / "benchmarks")
     return load("member")
 
 

@@ -22,7 +22,8 @@ from flowactor.codec.payloads.api import (
 )
 from flowactor.codec.payloads.forms import DEPTH_MAX, EXACT_VALUES, first_form
 from flowactor.errors import InvalidInput, UnencodableValue
-from tests.codec.random_classes import Size, any_typed, same
+from flowactor.limits import LEVEL
+from tests.codec.random_classes import Size, any_typed, same, without_generics
 from tests.codec.unusual_values import LOCAL, REFUSED, UNUSUAL, Cached, Filled, Numbers
 
 WHERE = "result of step charge_card"
@@ -144,14 +145,25 @@ def test_a_text_without_a_utf8_form_is_refused_with_its_path():
 # -- the form of the first release ----------------------------------------------------------------
 
 
-@pytest.mark.long
-@given(any_typed)
-def test_the_first_form_can_be_read_without_types(pair):
-    """Older runs write it directly; for others it is made from the bytes. Both are the same."""
-    hint, value = pair
-    data = encode_payload(value, hint, WHERE, compact=False)
+def check_first_form(hint: Any, value: Any, level: int) -> None:
+    data = encode_payload(value, hint, WHERE, level=level, compact=False)
     with suppress(UnencodableValue):  # the first release could not store it
         assert first_form(data) == encode_payload(value, hint, WHERE, level=2)
+
+
+@pytest.mark.long
+@given(without_generics)
+def test_the_first_form_can_be_read_without_types(pair):
+    """Older runs write it directly; for others it is made from the bytes. Both are the same."""
+    check_first_form(*pair, LEVEL)
+
+
+@pytest.mark.long
+@given(any_typed)
+def test_the_first_form_of_generic_classes(pair):
+    """Only up to level 6: later, a field with an open type variable names its value's class."""
+    with suppress(UnencodableValue):  # level 6 refuses a few of the other classes
+        check_first_form(*pair, 6)
 
 
 def test_a_value_without_a_first_form_waits_for_the_upgrade():

@@ -1,6 +1,6 @@
 """The linearizability checker, on histories with known results and on generated ones."""
 
-from itertools import permutations
+from itertools import permutations, product
 from random import Random
 
 import pytest
@@ -71,6 +71,11 @@ GOOD = {
     "of two swaps one succeeds": [
         swap(1, 0, 9, 0, "a", Mismatched(1)),
         swap(2, 0, 9, 0, "b", Wrote(1)),
+    ],
+    "versions continue after a delete": [
+        write(1, 0, 1, "a", 1),
+        delete(1, 2, 3, changed=True),
+        swap(1, 4, 5, 0, "b", Wrote(2)),
     ],
     "a mismatch that does not say with what": [
         write(1, 0, 1, "a", 1),
@@ -239,10 +244,14 @@ PLANS = st.lists(
 
 
 class Variable:
-    """A variable that executes each request at once. Its answers are correct by construction."""
+    """A variable that executes each request at once. Its answers are correct by construction.
 
-    def __init__(self):
-        self.value, self.version = None, 0
+    ``lasting`` says for each delete whether versions continue after it. By default they do not.
+    """
+
+    def __init__(self, lasting=()):
+        self.value, self.version, self._last = None, 0, 0
+        self._lasting = iter(lasting)
 
     def perform(self, what, *arguments):
         if what == "read":
@@ -250,12 +259,14 @@ class Variable:
         if what == "delete":
             changed = self.version > 0
             self.value, self.version = None, 0
+            self._last *= next(self._lasting, False)
             return Deleted(changed)
         if what == "compare_and_set":
             expected, *arguments = arguments
             if expected != self.version:
                 return Mismatched(self.version)
-        self.value, self.version = arguments[0], self.version + 1
+        self._last += 1
+        self.value, self.version = arguments[0], self._last
         return Wrote(self.version)
 
 
@@ -338,7 +349,12 @@ def explains(order):
             if later.returned_ns is not None
         ):
             return False
-    variable = Variable()
+    deletes = sum(one.what == "delete" for one in order)
+    variables = map(Variable, product((False, True), repeat=deletes))
+    return any(gives_the_answers(variable, order) for variable in variables)
+
+
+def gives_the_answers(variable, order):
     for one in order:
         answer = variable.perform(one.what, *one.arguments)
         if isinstance(answer, Mismatched) and one.answer == Mismatched():
