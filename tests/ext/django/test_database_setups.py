@@ -83,6 +83,8 @@ def test_the_relay_is_killed_at_every_statement(setup, tmp_path):
             assert node.client.get_handle(name).result(30) == ["1", "2", "end"]
             if not kills[0]:
                 break
+    models.Lease.objects.using(setup).delete()  # the next cluster would have to take it over
+    connections[setup].commit()
     assert number > 10
     assert not any(rows.filter(workflow_id__startswith="killed-") for rows in tables)
 

@@ -33,6 +33,11 @@ checks.positive_data_acceptance.expected-statuses = ["2xx", "404", "409", "422"]
 include-path-regex = "^/(promises|runs)"
 checks.positive_data_acceptance.expected-statuses = ["2xx", "400", "404", "409"]
 
+# Schemathesis repeats an Idempotency-Key with other bodies.
+[[operations]]
+include-path-regex = "/start$|^/actors/.*/updates/"
+checks.positive_data_acceptance.expected-statuses = ["2xx", "404", "409", "422"]
+
 # Pydantic converts some values of other types, such as 0 for a date.
 [[operations]]
 include-path = "/workflows/register/start"
