@@ -12,9 +12,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flowactor.codec.generated import recent_rows
+from flowactor.codec.generated.common import CAN_FIND_TREES
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput
 from flowactor.limits import RECENT_ROWS_BYTES_MAX
+
+NEEDS_TREES = pytest.mark.skipif(not CAN_FIND_TREES, reason="this Python decodes each table once")
 
 
 class Key(StrEnum):
@@ -125,6 +128,7 @@ def test_rows_are_decoded_once_for_several_steps(rows):
     assert first[0][title] is second[0][title]
 
 
+@NEEDS_TREES
 def test_many_runs_can_take_turns():
     """Each of 32 runs passes its own rows to four steps, and no table displaces another."""
     results = [returned(query(100), list[dict])[1] for _ in range(32)]
@@ -134,6 +138,7 @@ def test_many_runs_can_take_turns():
     assert [*recent_rows._BY_CELLS.values()][-32:] == tables
 
 
+@NEEDS_TREES
 def test_steps_that_start_together_all_get_copies():
     """``gather`` encodes the same rows several times before any step decodes them."""
     rows, hints = query(), {"rows": list[dict]}
