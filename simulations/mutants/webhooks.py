@@ -7,7 +7,7 @@ from attrs import evolve
 
 from flowactor.cluster.attempts import builtin_steps
 from flowactor.machine.failures import Failure
-from flowactor.machine.interaction.signal_ids import SIGNAL_IDS, SignalIds
+from flowactor.machine.interaction import signal_ids
 from flowactor.machine.migration import rows as slot_rows
 from flowactor.simulation.scenario import Depth, Scenario
 from simulations import swarm
@@ -24,16 +24,17 @@ WEBHOOKS: Final = Workload(lambda seed: _draw(seed, Depth.CORE))
 MOVING_WEBHOOKS: Final = Workload(lambda seed: _draw(seed, Depth.NODE), Depth.NODE)
 
 
-@mutant(SignalIds.sweep, rule="signal_id_delivers_once", workload=WEBHOOKS)
-def signal_ids_expire_early(original: Original, ids: SignalIds, now_ns: int) -> None:
-    """An id is deleted after half a second instead of a day."""
-    original(ids, now_ns + 86_399_500_000_000)
+@mutant(signal_ids._expiry, rule="signal_id_delivers_once", workload=WEBHOOKS)
+def signal_ids_expire_early(original: Original, now_ns: int) -> int:
+    """An id expires after half a second instead of a day."""
+    expires_ns: int = original(now_ns)
+    return expires_ns - 86_399_500_000_000
 
 
 @mutant(slot_rows._others, rule="signal_id_delivers_once", workload=MOVING_WEBHOOKS)
 def signal_ids_stay_behind(original: Original, rows: Any, slot: int, after: Any) -> Iterator[Any]:
     """A run moves to another group without the ids of its signals."""
-    return (row for row in original(rows, slot, after) if row[1] != SIGNAL_IDS.name)
+    return (row for row in original(rows, slot, after) if row[1] != signal_ids.SIGNAL_IDS.name)
 
 
 @mutant(builtin_steps._query, rule="query_from_a_run_is_answered", workload=MOVING_WEBHOOKS)
