@@ -58,4 +58,4 @@ def turns_end_at_once(
 @mutant(DirectChange._done, rule="errors_are_values", workload=UPDATES, seeds=10)
 def direct_refusal_ignored(original: Original, change: DirectChange, answer: Answer | None) -> None:
     """A client in the node's process reports a refused write as successful."""
-    original(change, Written(0) if isinstance(answer, Rejected) else answer)
+    original(change, Written(1) if isinstance(answer, Rejected) else answer)
