@@ -6,7 +6,7 @@ their order. Now and then code blocks, and is given up after a while.
 """
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from random import Random
@@ -33,6 +33,7 @@ from flowactor.identity import RunId
 from flowactor.limits import CODE_TRIES_MAX
 from flowactor.simulation.event_queue import EventQueue
 
+R = TypeVar("R")
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
@@ -88,6 +89,15 @@ class LateCode:
         self.answer(0, answered.set)
         await answered.wait()
         return function(*args)
+
+    async def replay(
+        self,
+        key: Hashable,  # noqa: ARG002
+        function: Callable[[Iterable[R]], T],
+        rows: Iterable[R],
+    ) -> T:
+        """See ``UserCode``."""
+        return await self.call(function, rows)
 
     def blocks(self, run_id: RunId) -> bool:
         """Draw whether the code blocks until it is given up. A run that does so too often would be

@@ -34,6 +34,7 @@ class HistoryPages:
     The iteration raises ``Unavailable`` if rows were deleted meanwhile.
 
     Attributes:
+        last: the number of the last row.
         total: the number of rows.
         done: how many of them were taken.
     """
@@ -48,14 +49,14 @@ class HistoryPages:
         run = group.state.get("runs", (run_id,))
         if run is None:
             raise Unavailable(f"run {run_id} has moved to another group")
-        self._last: Final = history_length(run)
+        self.last: Final = history_length(run)
         self._count = min(_FIRST_ROWS, REPLAY_PAGE_ROWS)
         self._page = self._read(max(first, history_start(group.state, run_id)))
-        self.total: Final[int] = self._last - self._page[0][1] + 1 if self._page else 0
+        self.total: Final[int] = self.last - self._page[0][1] + 1 if self._page else 0
         self.done = 0
 
     def _read(self, first: int) -> list[tuple[Any, ...]]:
-        count = self._fitting(first, min(self._count, self._last - first + 1))
+        count = self._fitting(first, min(self._count, self.last - first + 1))
         state, page, size_bytes = self._group.state, [], 0
         for row in state.page("history", (self._run_id,), first, count):
             whole = whole_row(state, row)
@@ -81,7 +82,7 @@ class HistoryPages:
 
     def __iter__(self) -> Iterator[bytes]:
         page, self._page = iter(self._page), []
-        for number in range(self._last - self.total + 1, self._last + 1):
+        for number in range(self.last - self.total + 1, self.last + 1):
             row = next(page, None)
             if row is None:
                 page = iter(self._side.in_engine(self._read)(number))

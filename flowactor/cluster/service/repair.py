@@ -1,5 +1,6 @@
 """Handles forks, imports of runs, and the start of bulk operations."""
 
+from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
@@ -53,18 +54,19 @@ async def fork_run(context: RequestContext, request: Request, body: ForkRun) -> 
             Call.from_bytes(records.encode(send.message))
     refusals = await context.code.call(refusals_in, body)
     await check_recorded(refusals, body.plan.origin, context.serve, request.timeout_ms)
-    await context.code.call(partial(_replay, definition, body))
+    kept = (
+        Activated(one.now_ns, one.events, one.commands, one.last_turn) for one in body.plan.kept
+    )
+    key = (body.start.run_id, body.plan.origin.run_id, len(body.plan.kept))
+    await context.code.replay(key, partial(_replay, definition, body), kept)
     start = evolve(body.start, origin=NodeId(0), policy=StartPolicy(place=body.start.place))
     start = await with_digest(context.group, context.code, evolve(start, fingerprint=b"", key=""))
     return await context.change(request, evolve(body, start=start))
 
 
-def _replay(definition: WorkflowDefinition, fork: ForkRun) -> None:
+def _replay(definition: WorkflowDefinition, fork: ForkRun, kept: Iterable[Activated]) -> None:
     origin = fork.plan.origin
     info = RunInfo(origin.workflow_id, origin.run_id, definition.name, definition.version, 0)
-    kept = (
-        Activated(one.now_ns, one.events, one.commands, one.last_turn) for one in fork.plan.kept
-    )
     try:
         replay(definition, info, kept, without_trio).close()
     except DeterminismViolation as error:

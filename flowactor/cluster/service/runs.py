@@ -175,12 +175,12 @@ async def query(context: RequestContext, request: Request, body: Query | QueryJs
         if has_interpreter:
             answer = await context.run_actors.query(run.run_id, body.name, arguments)
         else:
-            answer = await context.code.call(
-                query_history,
-                source_of(run, definition, context.group.sealer),
-                HistoryPages(context.group, run.run_id, context.code),
-                body.name,
-                arguments,
+            source = source_of(run, definition, context.group.sealer)
+            rows = HistoryPages(context.group, run.run_id, context.code)
+            answer = await context.code.replay(
+                (run.run_id, rows.last, body.name, arguments),
+                partial(query_history, source, name=body.name, arguments=arguments),
+                rows,
             )
     except Exception as error:  # noqa: BLE001  # user code may raise anything
         raise validation.query_error(body.name, error) from None

@@ -2,13 +2,14 @@
 each request at once.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Iterable
 from typing import Final, TypeVar, TypeVarTuple
 
 from flowactor.cluster.user_code.hosted_actor import hosted
 from flowactor.cluster.user_code.hosted_run import HostedRun
 from flowactor.cluster.user_code.interface import CodeSource, OnAnswer, Request, RunCode, Ticket
 
+R = TypeVar("R")
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
@@ -29,6 +30,15 @@ class InlineCode:
     async def call(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
         """See ``UserCode``."""
         return function(*args)
+
+    async def replay(
+        self,
+        key: Hashable,  # noqa: ARG002
+        function: Callable[[Iterable[R]], T],
+        rows: Iterable[R],
+    ) -> T:
+        """See ``UserCode``."""
+        return function(rows)
 
 
 class _InlineRun:

@@ -5,7 +5,7 @@ handled in order, one at a time. Answers may be late. Each carries the ticket of
 that the engine recognizes those that it must discard.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import NamedTuple, Protocol, TypeVar, TypeVarTuple
 
 from attrs import Factory, frozen
@@ -19,6 +19,7 @@ from flowactor.machine.events import RunEvent
 from flowactor.machine.operations import Advance, Consumed
 from flowactor.workflow import CallUserCode, RunInfo, StepCall, WorkflowDefinition
 
+R = TypeVar("R")
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
@@ -245,4 +246,12 @@ class UserCode(Protocol):
     async def call(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
         """Return ``function(*args)``, which may call classes of users. Both the result and the
         error must be free of users' objects.
+        """
+
+    async def replay(
+        self, key: Hashable, function: Callable[[Iterable[R]], T], rows: Iterable[R]
+    ) -> T:
+        """Like ``call(function, rows)``, for the replay of a history. The time limits apply to each
+        row. A replay may take longer than one attempt of a request, so it continues when its caller
+        is cancelled, and the next caller with an equal ``key`` gets its outcome.
         """

@@ -12,7 +12,7 @@ and the GIL is free. Answers come back in bursts, too.
 import threading
 from _queue import Empty, SimpleQueue  # gevent replaces the class in ``queue``
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from itertools import count
@@ -53,6 +53,7 @@ from flowactor.limits import NANOSECONDS
 from flowactor.observability.events import Observer
 from flowactor.ports import Clock
 
+R = TypeVar("R")
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
@@ -62,6 +63,8 @@ _CLOSED_SECONDS: Final = 0.1
 """How often a thread that waits for the engine checks whether the node has stopped."""
 _FLUSH_NS: Final = NANOSECONDS // 250
 """Answers wait for at most 4 ms for others, so that they share a wake-up of the engine."""
+_REPLAYS_KEPT: Final = 16
+"""How many replays are remembered for callers that will ask again. Each may hold a large answer."""
 
 
 class _Work(Task, Protocol):
@@ -88,6 +91,7 @@ class CodeThreads(trio.abc.Instrument):
         self._clock: Final = clock
         self._collected: Final[list[_Work]] = []
         self._ready: Final[deque[_Work]] = deque()
+        self._replays: Final[dict[Hashable, _Call]] = {}
         self.back: Final = Crossing()
         self.back.open(waker())
         self._is_closed = False
@@ -131,6 +135,24 @@ class CodeThreads(trio.abc.Instrument):
             return result
         finally:
             call.is_closed = True
+
+    async def replay(
+        self, key: Hashable, function: Callable[[Iterable[R]], T], rows: Iterable[R]
+    ) -> T:
+        """See ``UserCode``."""
+        if key in self._replays:
+            call = self._replays[key]
+        else:
+            call = self._replays[key] = _Call(self.back, lambda: function(call.counted(rows)))
+            self.submit(call)
+            if len(self._replays) > _REPLAYS_KEPT:
+                del self._replays[next(iter(self._replays))]
+        try:
+            result: T = await call.outcome.wait()
+            return result
+        finally:
+            if call.outcome.done and self._replays.get(key) is call:
+                del self._replays[key]
 
     async def watch(self) -> None:
         """Look after blocked code. Runs as long as the node."""
@@ -334,6 +356,12 @@ class _Call:
         self.is_closed = False
         self._back: Final = back
         self._function: Callable[[], Any] | None = function
+
+    def counted(self, rows: Iterable[R]) -> Iterator[R]:
+        """Yield the rows, and count each as progress."""
+        for row in rows:
+            self.progress += 1
+            yield row
 
     def answers_request(self, item: None) -> bool:  # noqa: ARG002
         """See ``Task``."""
