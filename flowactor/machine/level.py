@@ -289,6 +289,16 @@ CHECKPOINT_POSITIONS: Final = 7
 before them, each task of a graph counts its own checkpoints, and an agent's tool calls store what
 they changed in its ``deps``.
 """
+
+CHECKPOINT_DATA: Final = 8
+"""In runs that start at this level or a later one, each checkpoint stores a digest of its call's
+data, and a call with other data that gets its result is reported.
+"""
+
+NONE_ATTRIBUTES: Final = 8
+"""In messages that begin at this level or a later one, an actor's attribute whose initial value is
+None can store None, whatever its type hint.
+"""
 LIBRARY_ERRORS: Final = 7
 """In runs that start at this level or a later one, validation errors and HTTP errors keep their
 contents, and an attribute of an error that was not stored is not replaced by a string.

@@ -43,7 +43,7 @@ from flowactor.limits import (
     TEXT_BYTES_MAX,
 )
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import CHECKPOINT_POSITIONS, STEP_CHECKPOINTS
+from flowactor.machine.level import STEP_CHECKPOINTS
 from flowactor.protocol.workers import (
     JSON,
     Begin,
@@ -60,7 +60,7 @@ from flowactor.protocol.workers import (
 from flowactor.steps import Outcome
 from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import Cancelled, StepCall, StepInfo, encode_failure
-from flowactor.workflow.steps.checkpoint_positions import without_note
+from flowactor.workflow.steps.checkpoint_positions import for_level, without_note
 from flowactor.workflow.steps.checkpoints import checkpoint_bytes
 
 _LATE_SECONDS: Final = 2 * STEP_GRACE_SECONDS
@@ -232,8 +232,7 @@ class Loan:
 
     def _readable(self, payload: bytes) -> bytes:
         """Heartbeat details or a checkpoint, in the form that the worker's version can read."""
-        is_old = self._borrower is not None and self._borrower.taker.level < CHECKPOINT_POSITIONS
-        return without_note(payload) if is_old else payload
+        return payload if self._borrower is None else for_level(payload, self._borrower.taker.level)
 
     def _begin(
         self,

@@ -8,17 +8,18 @@ import typing
 from collections.abc import Mapping
 from copy import deepcopy
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, Optional
 
 from attrs import evolve, frozen
 
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import DESCRIBED_VALUES, blob_advice
+from flowactor.codec.payloads.types import bare
 from flowactor.errors import InvalidInput
 from flowactor.identity import BUILT_IN_TYPES
 from flowactor.limits import PAYLOAD_BYTES_MAX
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, LAYOUT
-from flowactor.machine.level import TRACEBACKS
+from flowactor.machine.level import NONE_ATTRIBUTES, TRACEBACKS
 from flowactor.workflow.engine.failures import encode_failure, error_texts
 from flowactor.workflow.engine.read_only import fields_of
 from flowactor.workflow.engine.run_level import has_level
@@ -141,6 +142,9 @@ class ActorObject:
             else _attribute(definition, name, initial[name])
             for name in sorted({*initial, *definition.hints})
         }
+        self._optional = {
+            name for name in definition.hints if getattr(self.instance, name, _MISSING) is None
+        }
         self._layout = layout = self._find_layout()
         for name, place in layout.places.items():
             self._attributes[name] = self._attributes[name].at(place)
@@ -162,6 +166,10 @@ class ActorObject:
         except InvalidInput as error:
             raise lose(self._rows, error) from None
 
+    def _hint(self, attribute: _Attribute, hint: Any) -> Any:
+        """``customer: Customer = None`` also accepts None."""
+        return Optional[bare(hint)] if attribute.name in self._optional else hint  # noqa: UP045
+
     def _load(self, attribute: _Attribute) -> None:
         rows, key, where = self._rows, attribute.row, attribute.where
         value: Any
@@ -180,10 +188,11 @@ class ActorObject:
         elif plain := attribute.plain:  # earlier code had a dict or list here
             arguments = typing.get_args(attribute.hint)
             hint = plain[arguments] if arguments else plain
-            value = attribute.declared(read_value(rows, key, hint, where))
+            value = read_value(rows, key, self._hint(attribute, hint), where)
+            value = None if value is None else attribute.declared(value)
             self._declare_keys(attribute, value)
         else:
-            value = read_value(rows, key, attribute.hint, where)
+            value = read_value(rows, key, self._hint(attribute, attribute.hint), where)
             if type(value) in _IMMUTABLE:
                 self._as_stored[attribute.name] = rows.decoded[key] = value
         object.__setattr__(self.instance, attribute.name, value)
@@ -241,7 +250,10 @@ class ActorObject:
             sizes, replaces = attribute.entries(self._rows).store(value, writes)
             head = _write_head(*sizes.items())
         elif value is not _MISSING:
-            plain = payloads.encode_exact(value, attribute.hint, attribute.where)
+            hint = attribute.hint
+            if value is None and attribute.name in self._optional and has_level(NONE_ATTRIBUTES):
+                hint = Any
+            plain = payloads.encode_exact(value, hint, attribute.where)
         rows = ((attribute.row, plain), (attribute.head, head))
         writes.update((key, data) for key, data in rows if data != self._rows.get(key))
         return replaces

@@ -6,7 +6,7 @@ arguments. The counts say where a resumed loop continues. The digests reveal a b
 calls although it has read its heartbeat, such as the setup before its loop.
 
 These notes are inside the payloads, so they are recorded and encrypted together with them. Nodes
-remove them for workers below level 7.
+convert them for older workers.
 """
 
 import dataclasses
@@ -23,6 +23,7 @@ import attrs
 import cbor2
 
 from flowactor.codec.cbor import load_one
+from flowactor.machine.level import CHECKPOINT_DATA, CHECKPOINT_POSITIONS
 
 POSITION_BYTES_MAX: Final = 16 * 1024
 """The size that a position may add to the details of a heartbeat."""
@@ -53,17 +54,20 @@ class Origin(NamedTuple):
     Attributes:
         beat: the number of the last heartbeat before the call returned.
         digest: see ``digest_of``.
+        data: see ``call_data``. It is left out of the note if it is empty, as below level
+            ``CHECKPOINT_DATA``.
     """
 
     beat: int = 0
     digest: bytes = b""
+    data: bytes = b""
 
 
-def with_note(payload: bytes, note: Position | Origin) -> bytes:
+def with_note(payload: bytes, note: tuple[Any, ...]) -> bytes:
     """Add a note to a payload. The result has the shape of an annotation (``payloads.forms``), so
     views and older clients show only the value. It ends with the size of the note.
     """
-    encoded = cbor2.dumps(list(note))
+    encoded = cbor2.dumps(list(note if note[-1] else note[:2]))
     return b"".join((_HEAD, payload, b"\x82", encoded, b"\x42", len(encoded).to_bytes(2)))
 
 
@@ -72,13 +76,22 @@ def without_note(data: bytes) -> bytes:
     return data[len(_HEAD) : _note_start(data) - 1] if data.startswith(_HEAD) else data
 
 
+def for_level(payload: bytes, level: int) -> bytes:
+    """Heartbeat details or a checkpoint, in the form that a worker of this level can read."""
+    if level >= CHECKPOINT_DATA or not payload.startswith(_HEAD):
+        return payload
+    if level < CHECKPOINT_POSITIONS:
+        return without_note(payload)
+    return with_note(without_note(payload), _note_in(payload)[:2])
+
+
 def position_in(details: bytes) -> Position | None:
     """The note of a heartbeat, if it has one."""
     return Position(*_note_in(details)) if details.startswith(_HEAD) else None
 
 
 def origin_in(checkpoint: bytes) -> Origin:
-    """The note of a checkpoint. It has none if the step had not used heartbeats yet."""
+    """The note of a checkpoint. Older runs have one only if the step has used heartbeats."""
     return Origin(*_note_in(checkpoint)) if checkpoint.startswith(_HEAD) else Origin()
 
 
@@ -132,8 +145,9 @@ def is_ambiguous(saved: Position, name: str, recorded: Sequence[Origin], digest:
 
 
 def digest_of(inputs: tuple[Any, ...]) -> bytes:
-    """A digest of those arguments that identify a call, or no bytes if there are none. Objects such
-    as clients are left out, and so are floats and times, which are often timestamps.
+    """A digest that helps to find a call's number, or no bytes if no argument can help. Objects
+    such as clients are left out, and so are floats and times, which are often timestamps. Whether
+    the checkpoint with that number has the call's data is checked afterwards.
     """
     digest, is_empty = blake2b(digest_size=8), True
     waiting = list(inputs)

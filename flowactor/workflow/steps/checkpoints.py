@@ -4,13 +4,20 @@ A call's key consists of its name, the number of earlier calls with that name, a
 enclosing call: ``plan``, ``plan#1``, ``plan#1/search``. Each task of a LangGraph graph counts
 like an enclosing call (``graph_tasks``). An attempt that resumes from a heartbeat continues the
 counts of that heartbeat (``checkpoint_positions``).
+
+Each checkpoint also stores a digest of its call's data (``call_data``). A call with other data gets
+the result all the same, with a warning.
+
+**Why only a warning.** The next time window looks exactly like a fresh timestamp, and the next item
+like a fresh request id. Calling the function again would pay twice for the latter, and failing
+would stop steps that work. Looking for another checkpoint with equal data would silently skip the
+second of two equal items.
 """
 
 import inspect
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, Protocol, cast
 
@@ -24,10 +31,11 @@ from flowactor.limits import (
     LEVEL,
     PAYLOAD_BYTES_MAX,
 )
-from flowactor.machine.level import CHECKPOINT_POSITIONS
+from flowactor.machine.level import CHECKPOINT_DATA, CHECKPOINT_POSITIONS
 from flowactor.workflow.engine.signatures import signature_of
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.steps import checkpoint_positions as positions
+from flowactor.workflow.steps.call_data import data_digest, inputs_of
 from flowactor.workflow.steps.calls import StepInfo, current_step, described_by, outside_a_step
 from flowactor.workflow.steps.graph_tasks import graph_task
 
@@ -35,6 +43,8 @@ _LOGGER: Final = logging.getLogger("flowactor")
 _ESCAPES: Final = str.maketrans({"%": "%25", "/": "%2F", "#": "%23"})
 _NAME_BYTES: Final = 16
 """The size of a count in a position, in addition to its name."""
+_WARNINGS_MAX: Final = 10
+"""How many calls with other data one attempt reports. A loop with a timestamp has thousands."""
 
 
 class CheckpointStore(Protocol):
@@ -119,6 +129,7 @@ class _Attempt:
         self.recent: Final[dict[str, _Name]] = {}
         self._position: positions.Position | None = None
         self._details = b""
+        self._mismatches = 0
 
     async def load(self, store: CheckpointStore) -> _Results:
         values = await store.load_checkpoints()
@@ -133,11 +144,28 @@ class _Attempt:
             self._position = positions.position_in(last_details)
             self.beat = self._position.beat if self._position else 0
 
-    def with_origin(self, payload: bytes, digest: bytes) -> bytes:
-        if not self.uses_heartbeats:
+    def with_origin(self, payload: bytes, digest: bytes, data: bytes) -> bytes:
+        if not (self.uses_heartbeats or data):
             return payload
-        noted = positions.with_note(payload, positions.Origin(self.beat, digest))
+        noted = positions.with_note(payload, positions.Origin(self.beat, digest, data))
         return noted if len(noted) <= PAYLOAD_BYTES_MAX else payload
+
+    def report_other_data(self, info: StepInfo, name: str, key: str) -> None:
+        self._mismatches += 1
+        if self._mismatches <= _WARNINGS_MAX:
+            _LOGGER.warning(
+                "fa.compute(%r, ...) in step %s of %r gets the result of checkpoint %r, which was"
+                " recorded for other arguments. If this call is for another item, that result is"
+                " wrong: put the item's id into the name. If only a timestamp or a random id"
+                " differs, create it inside the function%s",
+                name,
+                info.name,
+                info.workflow_id,
+                key,
+                ". Further calls of this attempt are not reported"
+                if self._mismatches == _WARNINGS_MAX
+                else "",
+            )
 
     def returned(self, name: str, calls: _Name) -> None:
         if calls.first_beat < 0:
@@ -241,6 +269,7 @@ class Checkpoints:
                 _skip(calls, full_name, digest, attempt.saved, results)
             key = _key(full_name, calls.count)
             where = f"result of compute {key}"
+            data = data_digest(function, args) if self.level >= CHECKPOINT_DATA else b""
             if key not in results.values:
                 inner = Checkpoints(self.level, f"{key}/", attempt, self._task)
                 own_key = _idempotency_key(info.idempotency_key, key)
@@ -249,7 +278,9 @@ class Checkpoints:
                     if inspect.isawaitable(value):
                         value = await value
                 payload = payloads.encode_payload(value, returns, where)
-                results.add(key, attempt.with_origin(payload, digest))
+                results.add(key, attempt.with_origin(payload, digest, data))
+            elif data and positions.origin_in(results.values[key]).data not in (b"", data):
+                attempt.report_other_data(info, name, key)
             if key in results.uncommitted:
                 await results.commit(key)
             calls.count, calls.failed = calls.count + 1, None
@@ -370,17 +401,8 @@ def _idempotency_key(outer: str, key: str) -> str:
 
 def _inputs(function: object, args: tuple[Any, ...]) -> tuple[Any, ...]:
     """The arguments of a call, including those that a partial, a method or a lambda has bound."""
-    if isinstance(function, partial):
-        return _inputs(function.func, (*function.args, *args, *function.keywords.values()))
-    if inspect.ismethod(function):
-        return (*args, function.__self__)
-    if not inspect.isfunction(function):
-        return args
-    bound = list(function.__defaults__ or ())
-    for cell in function.__closure__ or ():
-        with suppress(ValueError):  # the variable has no value yet
-            bound.append(cell.cell_contents)
-    return (*args, *bound)
+    given, captured = inputs_of(function, args)
+    return (*given, *captured)
 
 
 def _differ(before: tuple[Any, ...], now: tuple[Any, ...]) -> bool:

@@ -642,7 +642,8 @@ async def compute(
     Inside an async step, this is a checkpoint. The result is committed before the call returns,
     and later attempts and forks of the step get it without calling ``function`` again. Calls are
     matched by their name and by how many calls of that name came before, so concurrent calls need
-    different names. Errors are not recorded, and ``retry`` is not allowed.
+    different names. A call that gets a result which was recorded for other data logs a warning.
+    Errors are not recorded, and ``retry`` is not allowed.
 
     Raises:
         WorkflowMisuse: the caller is neither workflow code nor an async step, or a later attempt

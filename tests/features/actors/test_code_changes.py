@@ -253,3 +253,35 @@ async def test_an_actor_with_a_bad_key_can_be_removed(autojump_clock, tmp_path):
             assert await account.skip()
         await account.delete()
         assert await c.client(1).select(type="Account").count() == 0
+
+
+@fa.actor(name="Cart")
+@dataclass
+class EmptyCart:
+    best: Item = None
+    count: int | str = None
+    prices: fa.Map[str, int] = None
+    total: int = 0
+
+    @fa.update
+    def choose(self, item: Item | None) -> None:
+        self.best, self.count, self.prices = item, item and 1, item and fa.Map({"tea": 3})
+
+    @fa.update
+    def clear_total(self) -> None:
+        self.total = None
+
+    @fa.query
+    def content(self) -> tuple[Item | None, int | None, int | None]:
+        return self.best, self.count, self.prices and self.prices["tea"]
+
+
+async def test_an_attribute_whose_default_is_none_accepts_none(autojump_clock, tmp_path):
+    """It can be set and cleared again. An attribute with another default still refuses None."""
+    async with cluster(tmp_path, fa.App([EmptyCart]), 1) as c:
+        cart = c.client(1).get_actor(EmptyCart, "ann")
+        for item in (None, TEA, None):
+            await cart.update(EmptyCart.choose, item)
+            assert await cart.query(EmptyCart.content) == (item, item and 1, item and 3)
+        with pytest.raises(fa.UpdateFailed, match="total"):
+            await cart.update(EmptyCart.clear_total)

@@ -1,0 +1,237 @@
+"""Computes a digest of the data that a call of ``fa.compute`` receives.
+
+An object is data if it is compared by value, if it is a row of an ORM, or if all its attributes are
+public and hold data. Other objects, such as clients, locks and iterators, are ignored. Equal data
+has the same digest in every process, whatever the order of its dicts and sets.
+
+**Why not the codec.** Arguments are never stored, so they may have types that it refuses, and a
+client may be anywhere inside them.
+
+**Costs.** The time grows with the size of the arguments. A lambda in a loop often captures the
+whole list of items, so only the beginning of a captured value counts.
+"""
+
+import dataclasses
+import inspect
+import math
+import pickle
+from collections import deque
+from collections.abc import Iterable, KeysView, Mapping, ValuesView
+from contextlib import suppress
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import partial
+from hashlib import blake2b
+from itertools import islice
+from pathlib import PurePath
+from types import FunctionType, MethodType
+from typing import Any, Final
+from uuid import UUID
+
+import attrs
+
+CAPTURED_PARTS_MAX: Final = 1000
+"""How many items and fields of a captured value count."""
+_PART_BYTES: Final = 1024
+"""So many bytes of an array or a data frame count as one part."""
+_DEPTH_MAX: Final = 100
+_RECORD_DEPTH_MAX: Final = 4
+"""How deep objects without ``__eq__`` may be nested. This also ends the search in a cycle."""
+_FLAT: Final = frozenset({str, int, float, bool, type(None)})
+_SCALARS: Final = (float, complex, Decimal, UUID, PurePath, date, time, timedelta, type(None))
+
+_Seen = dict[int, tuple[object, bytes]]
+"""Objects and their digests, by id."""
+
+
+def inputs_of(function: object, args: tuple[Any, ...]) -> tuple[tuple[Any, ...], tuple[Any, ...]]:
+    """The arguments of a call, including those of a partial, and the values that its function has
+    captured: the object of a method, or the defaults and variables of a lambda.
+    """
+    if isinstance(function, partial):
+        return inputs_of(function.func, (*function.args, *args, *function.keywords.values()))
+    if inspect.ismethod(function):
+        return args, (function.__self__,)
+    if not inspect.isfunction(function):
+        return args, ()
+    captured = list(function.__defaults__ or ())
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # the variable has no value yet
+            captured.append(cell.cell_contents)
+    return args, tuple(captured)
+
+
+def data_digest(function: object, args: tuple[Any, ...]) -> bytes:
+    """Eight bytes that differ if two calls have different data."""
+    walk = _Walk(math.inf, {}, {})
+    return _joined([walk.digest(args, 0), walk.digest(function, 0)])
+
+
+def _joined(digests: Iterable[bytes]) -> bytes:
+    """Ignored objects have an empty digest, so they leave no trace."""
+    return _hashed(b"".join(digests), b"parts")
+
+
+def _hashed(data: bytes, kind: bytes) -> bytes:
+    return blake2b(data, digest_size=8, person=kind).digest()
+
+
+class _Walk:
+    """Visits the parts of a value, until it has no room for more."""
+
+    def __init__(self, room: float, seen: _Seen, seen_captured: _Seen) -> None:
+        self._room = room
+        self._seen: Final = seen
+        self._seen_captured: Final = seen_captured  # these digests may be incomplete
+
+    def digest(self, value: Any, depth: int) -> bytes:
+        self._room -= 1
+        try:
+            if found := _scalar_digest(value):
+                return found
+            if id(value) not in self._seen and depth < _DEPTH_MAX:
+                self._seen[id(value)] = value, b""  # a cycle ends here, and the id stays in use
+                self._seen[id(value)] = value, self._of_parts(value, depth + 1)
+        except Exception:  # noqa: BLE001, S110  # users' classes may raise anything
+            pass
+        return self._seen.get(id(value), (None, b""))[1]
+
+    def _of_parts(self, value: Any, depth: int) -> bytes:
+        cls = type(value)  # ``isinstance`` would evaluate a lazy object
+        if cls in (list, dict) and len(value) <= self._room and (found := _flat_digest(value)):
+            self._room -= len(value)
+            return found
+        if issubclass(cls, list | tuple | deque | ValuesView):
+            return _joined([self.digest(len(value), depth), *self._each(value, depth)])
+        if issubclass(cls, set | frozenset | KeysView):
+            is_whole = len(value) <= self._room  # its first items differ between processes
+            items = sorted(self._each(value, depth)) if is_whole else []
+            return _joined([self.digest(len(value), depth), *items])
+        if issubclass(cls, partial | FunctionType | MethodType):
+            return self._of_function(value, depth)
+        fields = value if issubclass(cls, dict) else _fields_of(value)
+        if fields is None and _has_equality(cls):
+            with suppress(Exception):
+                return _Pickled(self._room * _PART_BYTES).digest(value)
+            fields = value if issubclass(cls, Mapping) else _public(_attributes_of(value))
+        return b"" if fields is None else _joined(sorted(self._each(fields.items(), depth)))
+
+    def _each(self, values: Iterable[Any], depth: int) -> list[bytes]:
+        digests = []
+        for value in list(islice(values, None if self._room == math.inf else CAPTURED_PARTS_MAX)):
+            if self._room <= 0:
+                break
+            digests.append(self.digest(value, depth))
+        return digests
+
+    def _of_function(self, function: Any, depth: int) -> bytes:
+        if isinstance(function, partial):
+            parts = function.func, function.args, function.keywords
+            return _joined(self.digest(part, depth) for part in parts)
+        captured = [*inputs_of(function, ())[1], *(function.__kwdefaults__ or {}).values()]
+        seen = self._seen_captured
+        return _joined(_Walk(CAPTURED_PARTS_MAX, seen, seen).digest(x, depth) for x in captured)
+
+
+def _flat_digest(value: list[Any] | dict[Any, Any]) -> bytes:
+    """A shortcut for the rows and vectors that large arguments consist of."""
+    if _FLAT.issuperset(map(type, value)):
+        with suppress(ValueError):  # ``repr`` refuses long integers
+            if isinstance(value, list):
+                return _hashed(repr(value).encode(), b"list")
+            if _FLAT.issuperset(map(type, value.values())):
+                return _hashed(",".join(sorted(map(repr, value.items()))).encode(), b"dict")
+    return b""
+
+
+def _scalar_digest(value: Any) -> bytes:
+    cls = type(value)
+    if cls in (list, dict, tuple):
+        return b""
+    if issubclass(cls, Enum):
+        return _hashed(f"{value.name or value.value}".encode(), b"enum")
+    if issubclass(cls, str):
+        return _hashed(str.encode(value, errors="surrogatepass"), b"str")
+    if issubclass(cls, bytes | bytearray | memoryview):
+        return _hashed(bytes(value), b"bytes")
+    if issubclass(cls, int):
+        return _hashed(hex(value).encode(), b"int")  # ``str`` refuses long integers
+    if issubclass(cls, type):
+        return _hashed(value.__qualname__.encode(), b"class")
+    if issubclass(cls, _SCALARS):
+        return _hashed(str(value).encode(errors="surrogatepass"), b"scalar")
+    return b""
+
+
+def _fields_of(value: Any) -> Mapping[str, Any] | None:
+    """The fields that identify an object, or None if they are unknown."""
+    cls: Any = type(value)
+    if hasattr(cls, "_sa_class_manager"):  # SQLAlchemy; reading an attribute may send a query
+        key = vars(value)["_sa_instance_state"].identity
+        return _public(vars(value)) if key is None else {cls.__name__: key}
+    if hasattr(cls, "_meta") and hasattr(cls, "pk"):  # Django
+        return _public(vars(value)) if value.pk is None else {cls.__name__: value.pk}
+    if _has_equality(cls) and dataclasses.is_dataclass(cls):
+        return {x.name: getattr(value, x.name, None) for x in dataclasses.fields(cls) if x.compare}
+    if attrs.has(cls) and _has_equality(cls):
+        return {x.name: getattr(value, x.name, None) for x in attrs.fields(cls) if x.eq}
+    if hasattr(cls, "__pydantic_fields__"):
+        fields = {name: vars(value).get(name) for name in cls.__pydantic_fields__}
+        return fields | (value.__pydantic_extra__ or {})
+    return _attributes_of(value) if _is_record(value, _RECORD_DEPTH_MAX) else None
+
+
+def _has_equality(cls: type) -> bool:
+    equality: object = cls.__eq__
+    return equality is not object.__eq__
+
+
+def _is_record(value: object, depth: int) -> bool:
+    """True for an object without ``__eq__`` that only has public data, unlike a client."""
+    if not depth or _has_equality(type(value)) or inspect.ismodule(value):
+        return False
+    attributes = _attributes_of(value)
+    return 0 < len(attributes) == len(_public(attributes)) and all(
+        _has_equality(type(each)) or _scalar_digest(each) or _is_record(each, depth - 1)
+        for each in attributes.values()
+    )
+
+
+def _public(attributes: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in attributes.items() if not name.startswith("_")}
+
+
+def _attributes_of(value: object) -> dict[str, Any]:
+    try:
+        state: Any = object.__getstate__(value)
+    except TypeError:  # it is implemented in C
+        return {}
+    own, slots = state if isinstance(state, tuple) else (state, None)
+    return {**(own or {}), **(slots or {})}
+
+
+class _Pickled:
+    """Hashes a value that only its class can take apart, such as an array or a data frame."""
+
+    def __init__(self, room_bytes: float) -> None:
+        self._room_bytes = max(room_bytes, _PART_BYTES)
+        self._hash: Final = blake2b(digest_size=8)
+
+    def digest(self, value: object) -> bytes:
+        pickler = pickle.Pickler(self, protocol=5)
+        pickler.fast = True  # otherwise the bytes depend on which parts are the same object
+        with suppress(_Full):
+            pickler.dump(value)
+        return self._hash.digest()
+
+    def write(self, data: Any) -> None:
+        view = pickle.PickleBuffer(data).raw()
+        self._hash.update(view[: int(min(len(view), self._room_bytes))])
+        self._room_bytes -= len(view)
+        if self._room_bytes <= 0:
+            raise _Full
+
+
+class _Full(Exception):
+    pass
