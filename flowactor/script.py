@@ -6,7 +6,8 @@ call has delivered, and only that run is replaced by a new one. Another variable
 await delivery. If a call's own id is not among them, it tries to start under each of these ids, so
 the node decides whether the input is the same.
 
-``script_journal`` remembers the outcomes of the calls that have finished.
+``script_journal`` remembers the outcomes of the calls that have finished, and which interrupted run
+belongs to which context. Calls that differ only in their context then get different ids.
 
 **Why.** After a crash, a script must find its unfinished run without being given an id. With one
 directory for all scripts, two workflows named ``main`` would collide. With one for each call,
@@ -14,8 +15,8 @@ actors would lose their state. Replacing every finished run would repeat an inte
 finished while the node was serving an earlier call.
 
 **Costs.** A script can make only one call at a time, unless it passes ``data=``. Renaming the
-script, or running it from another directory, starts over. Whether a process is a script, and
-whether a loop polls, is inferred; when in doubt, a call starts a new run.
+script, or running it from another directory, starts over. Whether a process is a script is
+inferred; when in doubt, a call starts a new run.
 """
 
 import hashlib
@@ -39,7 +40,7 @@ from flowactor import sync
 from flowactor.client import Call, call
 from flowactor.client.calls.results import outcome
 from flowactor.client.connection.system import SystemEntropy
-from flowactor.codec.payloads.context_envelope import without_context
+from flowactor.codec.payloads.context_envelope import context_of, without_context
 from flowactor.codec.sealing import Sealer, missing_key_of
 from flowactor.errors import (
     AlreadyExists,
@@ -58,7 +59,9 @@ from flowactor.observability.event_log import event_text
 from flowactor.observability.events import AttemptFailed, LogTimeLeapt
 from flowactor.protocol.requests import Ended
 from flowactor.protocol.run_views import RunView
-from flowactor.script_journal import FinishedCall, ScriptJournal, journal_in
+from flowactor.script_journal.entries import FinishedCall
+from flowactor.script_journal.journal import ScriptJournal, journal_in
+from flowactor.script_journal.matching import differing_names
 from flowactor.security.key_file import read_ring
 from flowactor.security.keys import Keys
 from flowactor.storage.file_locks import Locked
@@ -76,6 +79,10 @@ _CHECK_SECONDS: Final = 0.5
 """How often a waiting call checks whether its run is parked."""
 _LOGGER: Final = logging.getLogger("flowactor")
 _AWAITED: Final = "flowactor.run/awaited"
+_CALLERS: Final = "flowactor.run/callers"
+"""The context and the command line with which each awaited run was started."""
+_COMMAND: Final = ""
+"""The key of the command line there. No name in a context is empty."""
 _HASH: Final = "-[0-9a-f]{16}"
 _RETRY_ADVICE: Final = (
     "The step will be retried, by default until it succeeds. To stop the retries, press Ctrl-C, fix"
@@ -165,8 +172,8 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
 
     If the program is killed or interrupted, the next call with the same workflow and arguments
     continues where it stopped. Once a call has returned the result or raised the run's error, the
-    next one starts a new run. But if a script is cut short, its next execution gets the outcomes
-    of the calls that had finished, so that it does not repeat them.
+    next one starts a new run. But if a script is cut short, its next execution with the same
+    command line gets the outcomes of the calls that had finished, so that it does not repeat them.
 
     The call starts a node, blocks until the run ends, and stops the node. In async code, use
     ``await asyncio.to_thread(fa.run, ...)``. A service should keep a ``Node`` open instead.
@@ -276,27 +283,64 @@ class _ScriptCall:
         """Get the outcome from the journal, or else from an interrupted run or a new one."""
         if journal is None:
             with self._node() as client:
-                return _deliver(client, self._finish(client, start))
+                name = self._claim(client, start)
+                return _deliver(client, self._finish(client, start, name))
         keys = None if self.config.keys is None else Keys(read_ring(self.config.keys))
         sealer = Sealer(keys, compress=self.config.compress, token_hex=SystemEntropy().token_hex)
         reuses = self.if_running != "replace"
-        finished, runs = journal.begin(self.request, signature, sealer, reuses=reuses)
+        begun = journal.begin(self.request, signature, sealer, reuses=reuses)
+        finished = begun.finished
         if finished is None or not journal.is_delivered(finished):
             with self._node() as client:
                 if finished is None:
-                    finished = self._finish(client, start)
-                    journal.finished(finished, runs, sealer)
+                    own_id, foreign_ids = begun.match.workflow_id, begun.foreign_ids
+                    name = self._claim(client, start, journal.command, own_id, foreign_ids)
+                    journal.claimed(begun, name)
+                    finished = self._finish(client, start, name)
+                    journal.finished(begun, finished)
                 journal.delivered(_deliver(client, finished).run_id)
         return finished.ended
 
-    def _finish(self, client: sync.Client, start: _Start) -> FinishedCall:
-        """Continue the last run with this input, or start a new one if its outcome was delivered.
+    def _claim(
+        self,
+        client: sync.Client,
+        start: _Start,
+        command: str = "",
+        own_id: str = "",
+        foreign_ids: frozenset[str] = frozenset(),
+    ) -> str:
+        """Choose the workflow id, and warn if it is that of another caller's interrupted run."""
+        awaited = _awaited_ids(client)
+        name = own_id if own_id in awaited else _default_id(client, self.request, self.config.keys)
+        while name in foreign_ids and name != own_id:
+            name = f"{name.rpartition('-')[0]}-{_digest(name.encode())}"
+        if name not in awaited:
+            name = _claim_id(client, start, name, awaited, foreign_ids)
+        variable = client.variable(_CALLERS, dict[str, dict[str, str]])
+        callers = {x: each for x, each in (variable.read().value or {}).items() if x in awaited}
+        caller = {**context_of(self.request.arguments), _COMMAND: command}
+        if name not in callers or self.if_running == "replace":
+            variable.set(callers | {name: caller})
+        elif names := differing_names(callers[name], caller):
+            _LOGGER.warning(
+                "fa.run continues run %r, which was started with %s. If that selects other data,"
+                " such as another tenant's, the outcome is wrong: pass the value as an argument, or"
+                " put it into id=",
+                name,
+                " and ".join(
+                    f"another value of {x!r} in fa.context" if x else "another command line"
+                    for x in names
+                ),
+            )
+        return name
+
+    def _finish(self, client: sync.Client, start: _Start, name: str) -> FinishedCall:
+        """Continue the last run with this id, or start a new one if its outcome was delivered.
 
         A run can end without its caller: just before a crash, or while the node serves another
         call. Starting it again would repeat its steps, so a variable records the last delivered
         run.
         """
-        name = _claim_id(client, start, _default_id(client, self.request, self.config.keys))
         handle = start(client, id=name, if_running=self.if_running, if_closed=self.if_running)
         if handle.run_id == _delivered(client, name).read().value:
             handle = start(client, id=name, if_closed="replace")
@@ -335,25 +379,25 @@ def _default_id(client: sync.Client, request: Call, keys: Path | None) -> str:
     return prefix + _digest(hmac.digest(read_ring(keys).hmac_key, arguments, "sha256"))
 
 
-def _claim_id(client: sync.Client, start: _Start, name: str) -> str:
-    """The id of an interrupted call with the same input, or else ``name``.
+def _claim_id(
+    client: sync.Client, start: _Start, name: str, awaited: list[str], foreign_ids: frozenset[str]
+) -> str:
+    """The id of an interrupted call with the same input, or else ``name``, which is then awaited.
 
     The same input can have other bytes, and so another hash. Only a start can tell.
     """
-    awaited = _awaited_ids(client)
-    if name in awaited:
-        return name
     prefix = name.rpartition("-")[0]
     others = [x for x in awaited if x.rpartition("-")[0] == prefix and _is_awaited(client, x)]
     for other in others:
-        with suppress(AlreadyExists, UnsealError):
-            return start(client, id=other).id
+        if other not in foreign_ids:
+            with suppress(AlreadyExists, UnsealError):
+                return start(client, id=other).id
     for other in others:
         # An argument that differs each time, such as a timestamp, would otherwise go unnoticed.
         if client.get_handle(other).describe().status is RunStatus.RUNNING:
             _LOGGER.warning(
-                "run %r was interrupted earlier and has different arguments. It continues in the"
-                " background while %r runs",
+                "run %r was interrupted earlier and has different arguments or another context. It"
+                " continues in the background while %r runs",
                 other,
                 name,
             )

@@ -46,11 +46,11 @@ class Script:
         self.path, self.errors = folder / name, ""
         self.path.write_text(PRELUDE + code)
 
-    def __call__(self, end: str = "") -> str:
+    def __call__(self, end: str = "", *arguments: str, **variables: str) -> str:
         done = subprocess.run(
-            [sys.executable, self.path.name],
+            [sys.executable, self.path.name, *arguments],
             cwd=self.path.parent,
-            env=os.environ | {"END": end},
+            env=os.environ | {"END": end} | variables,
             text=True,
             capture_output=True,
             timeout=50,
@@ -100,7 +100,9 @@ def test_a_failed_run_is_tried_again_without_the_others(tmp_path):
 def test_stored_outcomes_cannot_make_a_script_fail_forever(tmp_path):
     """After an execution that only reused outcomes and failed again, the next one starts afresh."""
     script = Script(tmp_path, LOOP.format("ab") + "exec(END)")
-    assert [script("1 / 0") for _ in range(3)] == ["ab", "", "ab"]
+    assert (script("1 / 0"), script("1 / 0")) == ("ab", "")
+    assert "its next execution repeats the finished runs" in script.errors
+    assert script("1 / 0") == "ab"
 
 
 @pytest.mark.parametrize(
@@ -128,3 +130,75 @@ def test_each_script_has_its_own_encrypted_journal(tmp_path):
     assert (one(KILL), other()) == ("secret", "secret")
     assert not any(b"secret" in path.read_bytes() for path in tmp_path.glob("data/*.*"))
     assert one() == ""
+
+
+TENANTS = """
+@fa.step
+def bill(month: str) -> str:
+    tenant = fa.current_context()["tenant"]
+    if tenant == "z":
+        exec(END)
+    print(tenant, end="", flush=True)
+    return tenant
+
+for tenant in os.environ["TENANTS"]:
+    with fa.context(tenant=tenant, request=uuid.uuid4().hex):
+        assert fa.run(bill.run, "March") == tenant
+"""
+
+
+def test_each_tenant_gets_its_own_outcome_and_its_own_interrupted_run(tmp_path):
+    """Another tenant comes in between, the order changes, and each call has a new request id."""
+    script = Script(tmp_path, TENANTS)
+    assert script(KILL, TENANTS="azb") == "a"
+    printed = script(TENANTS="x") + script(TENANTS="bza")
+    assert sorted(printed) == ["b", "x", "z"]
+    assert script(TENANTS="a") == "a"
+
+
+def test_a_run_of_another_command_line_is_continued_with_a_warning(tmp_path):
+    """Starting a second run would pay twice, because the node resumes the first one anyway."""
+    script = Script(tmp_path, LOOP.format("z"))
+    assert (script(KILL), script("", "--verbose")) == ("", "z")
+    assert "was started with another command line" in script.errors
+
+
+def test_another_command_line_is_another_job(tmp_path):
+    """It neither takes nor deletes the outcomes of the interrupted one."""
+    script = Script(tmp_path, "for to in sys.argv[1]: fa.run(welcome, Mail(to=to))\nexec(END)")
+    assert (script(KILL, "ab"), script("", "ax")) == ("ab", "ax")
+    assert "the command line or fa.context differs" in script.errors
+    assert script("", "ab") == ""
+    assert not list(tmp_path.glob(".flowactor/scripts/*/*.journal"))
+
+
+@pytest.mark.parametrize("number", ["SIGINT", "SIGTERM"])
+def test_a_script_that_handles_a_signal_between_calls_continues(tmp_path, number):
+    """It exits in the same way as at its normal end. Its event loops keep their handlers."""
+    code = f"""
+import trio
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+{LOOP.format("a")}
+assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+trio.run(trio.sleep, 0)
+try:
+    exec(END)
+except KeyboardInterrupt:
+    sys.exit(1)
+"""
+    script = Script(tmp_path, code)
+    assert (script(f"signal.raise_signal(signal.{number})"), script.errors) == ("a", "")
+    assert (script(), script()) == ("", "a")
+
+
+def test_a_call_during_the_cleanup_does_not_finish_the_job(tmp_path):
+    """Ctrl-C has still cut the script short."""
+    code = f"""
+{LOOP.format("a")}
+try:
+    exec(END)
+except KeyboardInterrupt:
+    {LOOP.format("b")}
+"""
+    script = Script(tmp_path, code)
+    assert (script("signal.raise_signal(signal.SIGINT)"), script()) == ("ab", "")

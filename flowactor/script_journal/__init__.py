@@ -1,0 +1,20 @@
+"""Remembers the outcomes of a script's ``fa.run`` calls until its job has finished.
+
+An outcome belongs to a command line, a context, an input, and the number of equal calls before it.
+If the script is cut short, a later execution gets the outcome instead of repeating the run. A *job*
+is an interrupted execution together with those that continue it. An execution continues a job if it
+makes that job's last call, and the job's outcomes are deleted when such an execution ends.
+
+- ``journal``: what one execution records, and what its end deletes.
+- ``entries``: the records and their file.
+- ``matching``: finds the earlier call that a call repeats.
+- ``polling``: recognizes loops that need new outcomes.
+- ``process``: whether this process is a script, and whether a signal has interrupted it.
+
+**Why a file.** It lies beside the node's data. So it can be cleared when Python exits, and read
+without starting a node, which would resume the interrupted run only to interrupt it again.
+
+**Costs.** A tenant in the context looks like a fresh request id, and a poll looks like equal rows.
+Where the recorded calls do not settle the question, the call logs a warning. The outcomes of a job
+that is never continued stay until the file is deleted.
+"""

@@ -1,0 +1,178 @@
+"""The records of a script's journal, and the file that holds them."""
+
+import os
+import zlib
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from attrs import frozen
+
+from flowactor.codec import records
+from flowactor.codec.payloads.marks import Payload
+from flowactor.codec.record_layouts import record
+from flowactor.identity import RunId
+from flowactor.protocol.requests import Ended
+from flowactor.storage.file_locks import FileLock
+
+_HEADER_BYTES: Final = 8
+"""Each record begins with its size and its checksum."""
+
+
+@record(1830)
+@frozen
+class CallBegun:
+    """A call that has no stored outcome.
+
+    Attributes:
+        execution, number: identify the call in the journal.
+        command: a digest of the command line.
+        arguments: with their context.
+    """
+
+    execution: int
+    number: int
+    command: Payload
+    name: str
+    arguments: Payload
+
+
+@record(1831)
+@frozen
+class CallClaimed:
+    """The call runs under this workflow id."""
+
+    execution: int
+    number: int
+    workflow_id: str
+
+
+@record(1552)
+@frozen
+class FinishedCall:
+    """The outcome of the call that has claimed this workflow id last. Older journals have no
+    claims, and their outcomes belong to every command line and context.
+    """
+
+    name: str
+    arguments: Payload
+    workflow_id: str
+    ended: Ended
+
+
+@record(1553)
+@frozen
+class CallDelivered:
+    """The node knows that the outcome of this run has reached its caller."""
+
+    run_id: RunId
+
+
+@record(1554)
+@frozen
+class CallsReusable:
+    """Says whether a later execution gets the outcomes of these runs. By default it does."""
+
+    run_ids: tuple[RunId, ...]
+    are_reusable: bool
+
+
+@record(1832)
+@frozen
+class CallsPolling:
+    """Says whether these runs look like polling, so that a later execution repeats them."""
+
+    run_ids: tuple[RunId, ...]
+    are_polling: bool
+
+
+@record(1833)
+@frozen
+class JobContinued:
+    """An execution has made the last call of a job. The job has that execution's number now."""
+
+    job: int
+    execution: int
+
+
+@record(1834)
+@frozen
+class JobsFinished:
+    """An execution that continued these jobs has ended."""
+
+    jobs: tuple[int, ...]
+
+
+Entry = (
+    CallBegun
+    | CallClaimed
+    | FinishedCall
+    | CallDelivered
+    | CallsReusable
+    | CallsPolling
+    | JobContinued
+    | JobsFinished
+)
+
+
+class JournalFile:
+    """The locked file of a journal. Its methods do nothing once the script has deleted its data.
+
+    Raises:
+        Locked: another execution is using it.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path: Final = path
+        self._lock: Final = FileLock(path)
+        self._earlier_bytes = 0
+
+    def read(self) -> list[Entry]:
+        """Return the entries of earlier executions. Call this first."""
+        frames = list(_frames(self._path.read_bytes()))
+        self._earlier_bytes = sum(_HEADER_BYTES + len(data) for data in frames)
+        self.drop_own_entries()  # a crash may have torn the last record
+        self._sync_directory()
+        return [records.decode(data) for data in frames]
+
+    def append(self, *entries: Entry) -> None:
+        """Add entries, and wait until they are on disk."""
+        with suppress(FileNotFoundError), self._path.open("ab") as file:
+            for data in map(records.encode, entries):
+                file.write(len(data).to_bytes(4) + zlib.crc32(data).to_bytes(4) + data)
+            file.flush()
+            os.fsync(file.fileno())
+
+    def drop_own_entries(self) -> None:
+        """Remove everything after the entries that ``read`` has returned."""
+        with suppress(FileNotFoundError):
+            os.truncate(self._path, self._earlier_bytes)
+
+    def delete(self) -> None:
+        """Remove the file."""
+        with suppress(FileNotFoundError):
+            self._path.unlink()
+            self._sync_directory()
+
+    def close(self) -> None:
+        """Unlock the file."""
+        self._lock.close()
+
+    def _sync_directory(self) -> None:
+        descriptor = os.open(self._path.parent, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def _frames(content: bytes) -> Iterator[bytes]:
+    """Yield the records up to the first that is incomplete."""
+    at = 0
+    while size := int.from_bytes(content[at : at + 4]):
+        data = content[at + _HEADER_BYTES : at + _HEADER_BYTES + size]
+        if len(data) < size or zlib.crc32(data).to_bytes(4) != content[at + 4 : at + _HEADER_BYTES]:
+            return
+        yield data
+        at += _HEADER_BYTES + size

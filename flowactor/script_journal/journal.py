@@ -1,0 +1,291 @@
+"""What one execution of a script records about its calls, and what its end deletes."""
+
+import atexit
+import hashlib
+import logging
+import os
+import sys
+import traceback
+from functools import cache
+from pathlib import Path
+from threading import Lock
+from typing import Final
+
+from attrs import define
+
+from flowactor.codec import records
+from flowactor.codec.sealing import Sealer
+from flowactor.errors import KeyMissing
+from flowactor.identity import RunId
+from flowactor.machine.replies import RunStatus
+from flowactor.machine.sealed_records import opened, sealed
+from flowactor.protocol.requests import Ended
+from flowactor.script_journal.entries import (
+    CallBegun,
+    CallClaimed,
+    CallDelivered,
+    CallsReusable,
+    Entry,
+    FinishedCall,
+    JobContinued,
+    JobsFinished,
+    JournalFile,
+)
+from flowactor.script_journal.matching import EarlierCalls, Match
+from flowactor.script_journal.polling import Loop
+from flowactor.script_journal.process import SignalWatch, main_script
+from flowactor.storage.file_locks import Locked
+from flowactor.workflow import Call, Signature
+
+_LOGGER: Final = logging.getLogger("flowactor")
+_RESUMED: Final = (
+    "an earlier execution of this script was interrupted, so fa.run returns the outcomes of the"
+    " runs that had finished. To repeat them instead, delete {path}"
+)
+_OTHER_CONTEXT: Final = (
+    "fa.run returns an outcome of {name} that was stored with another value of {names} in"
+    " fa.context. That is correct for a request id. If the value selects the data, as a tenant"
+    " does, the outcome is wrong: pass the value as an argument, or put it into id="
+)
+_DONE_ELSEWHERE: Final = (
+    "fa.run starts {name}, although an interrupted execution has finished it with the same input,"
+    " because the command line or fa.context differs. Pass id= to run it only once. If you will not"
+    " resume that execution, delete {path}"
+)
+_POLLING: Final = (
+    "fa.run repeats finished runs of {name}, because the interrupted execution made the same call"
+    " again and again, as a polling loop does. If these calls are separate items with equal input,"
+    " give each its own id="
+)
+_EQUAL_ROWS: Final = (
+    "fa.run returns stored outcomes to several calls of {name} with equal input, as for equal rows"
+    " of a list. If the script is polling, these outcomes are old: give each poll a new id="
+)
+_BUSY: Final = (
+    "another execution of this script is using {path}, so this one neither gets stored outcomes"
+    " nor stores its own. Give each execution its own directory with data="
+)
+_GIVEN_UP: Final = (
+    "the script has raised an exception, and the outcomes of fa.run may be the cause, so its next"
+    " execution repeats the finished runs. Pass id= to a call that must run only once"
+)
+
+
+@define
+class JournaledCall:
+    """A call of this execution.
+
+    Attributes:
+        match: what earlier executions have left for it.
+        finished: its stored outcome, if it has one.
+        foreign_ids: the ids of interrupted runs that it must not continue.
+        is_recorded: its beginning is in the file.
+    """
+
+    call: Call
+    sealer: Sealer
+    number: int
+    loop: Loop
+    match: Match
+    finished: FinishedCall | None
+    foreign_ids: frozenset[str]
+    is_recorded: bool = False
+
+
+class ScriptJournal:
+    """The journal of this script in one data directory.
+
+    Attributes:
+        command: a digest of the command line.
+        is_in_call: a call is in progress, or the latest call was interrupted.
+    """
+
+    def __init__(self, path: Path, arguments: list[str]) -> None:
+        self.command: Final = hashlib.sha256(ascii(arguments).encode()).hexdigest()
+        self.is_in_call = False
+        self._path: Final = path
+        self._process: Final = os.getpid()
+        self._mutex: Final = Lock()
+        self._file: JournalFile | None = None
+        self._is_foreign = False
+        self._command: Final = records.encode_plain(self.command)
+        self._earlier = EarlierCalls((), self._command)
+        self._loops: Final[dict[tuple[object, ...], Loop]] = {}
+        self._failed: Final[set[RunId]] = set()
+        self._taken: Final[list[RunId]] = []
+        self._warnings: Final[set[str]] = set()
+        self._calls = self._reused = self._completed = 0
+
+    def begin(
+        self, call: Call, signature: Signature, sealer: Sealer, *, reuses: bool
+    ) -> JournaledCall:
+        """Note a call, and look for its outcome. Without ``reuses``, that is dropped instead.
+
+        Raises:
+            KeyMissing: the journal is encrypted with a key that the key file lacks.
+        """
+        with self._mutex:
+            if self._path.exists():
+                self._open(sealer)
+            self._calls += 1
+            loop, entries = self._calling_loop(call)
+            entries += loop.begin(call, signature, self._failed)
+            match = self._earlier.take(call, signature)
+            finished = match.finished if reuses else None
+            foreign_ids = self._earlier.foreign_ids(call)
+            begun = JournaledCall(call, sealer, self._calls, loop, match, finished, foreign_ids)
+            entries += (JobContinued(job, self._earlier.execution) for job in match.continued)
+            if match.finished:
+                self._taken.append(match.finished.ended.run_id)
+                if not reuses:
+                    entries.append(CallsReusable((self._taken[-1],), are_reusable=False))
+            if finished:
+                self._reused += 1
+                loop.reused(finished.ended.run_id)
+                self._count(finished.ended)
+            else:
+                entries += self._beginning(begun)
+            self._append(*entries)
+            if reuses:
+                self._report(begun)
+            return begun
+
+    def claimed(self, begun: JournaledCall, workflow_id: str) -> None:
+        """Record the workflow id of a call, before its run is started."""
+        with self._mutex:
+            self._open(begun.sealer)
+            entries = self._beginning(begun)
+            if begun.is_recorded:
+                claim = CallClaimed(self._earlier.execution, begun.number, workflow_id)
+                self._append(*entries, claim)
+
+    def finished(self, begun: JournaledCall, call: FinishedCall) -> None:
+        """Record the outcome of a call. Call ``delivered`` once the node knows about it."""
+        with self._mutex:
+            self._count(call.ended)
+            if begun.is_recorded:
+                self._append(sealed(call, begun.sealer), *begun.loop.finished(call.ended.run_id))
+                self._earlier.undelivered.add(call.ended.run_id)
+
+    def is_delivered(self, call: FinishedCall) -> bool:
+        """False if the script was killed between ``finished`` and ``delivered``."""
+        return call.ended.run_id not in self._earlier.undelivered
+
+    def delivered(self, run_id: RunId) -> None:
+        """Record that the node will not hand out this run's outcome again."""
+        with self._mutex:
+            if run_id in self._earlier.undelivered:
+                self._earlier.undelivered.remove(run_id)
+                self._append(CallDelivered(run_id))
+
+    def close(self) -> None:
+        """Delete the outcomes of this job at Python's exit, unless the script was cut short.
+
+        An uncaught exception cuts it short, too. But the stored outcomes may be its cause, so they
+        are kept only if the script has got further with their help.
+        """
+        if self._file is None or os.getpid() != self._process:
+            return
+        error = getattr(sys, "last_exc", None) or getattr(sys, "last_value", None)
+        if self.is_in_call or isinstance(error, KeyboardInterrupt) or _signals().is_stopping():
+            return
+        if error and (self._earlier.has_unused_outcomes or self._calls > max(self._reused, 1)):
+            self._append(CallsReusable(tuple(sorted(self._failed)), are_reusable=False))
+            return
+        if error and self._completed:
+            self._warn(_GIVEN_UP)
+        if self._earlier.has_other_jobs:
+            self._file.drop_own_entries()
+            taken = CallsReusable(tuple(self._taken), are_reusable=False)
+            self._append(taken, JobsFinished(tuple(self._earlier.continued)))
+        else:
+            self._file.delete()
+
+    def _calling_loop(self, call: Call) -> tuple[Loop, list[Entry]]:
+        """The loop at the caller's place in the code. A new place ends all other loops."""
+        stack = traceback.walk_stack(None)
+        place = (call.name, *((frame.f_code.co_filename, line) for frame, line in stack))
+        if place in self._loops:
+            return self._loops[place], []
+        entries = [entry for loop in self._loops.values() for entry in loop.leave()]
+        return self._loops.setdefault(place, Loop()), entries
+
+    def _beginning(self, begun: JournaledCall) -> list[Entry]:
+        """The file can only be created once the node has created its directory."""
+        if self._file is None or begun.is_recorded or begun.loop.is_endless:
+            return []
+        begun.is_recorded, call = True, begun.call
+        entry = CallBegun(
+            self._earlier.execution, begun.number, self._command, call.name, call.arguments
+        )
+        return [sealed(entry, begun.sealer)]
+
+    def _count(self, ended: Ended) -> None:
+        if ended.status is RunStatus.COMPLETED:
+            self._completed += 1
+        else:
+            self._failed.add(ended.run_id)
+
+    def _report(self, begun: JournaledCall) -> None:
+        match, name = begun.match, begun.call.name
+        if match.finished:
+            self._warn(_RESUMED)
+            if begun.loop.period:
+                self._warn(_EQUAL_ROWS, name=name)
+        if match.other_values:
+            self._warn(_OTHER_CONTEXT, name=name, names=", ".join(map(repr, match.other_values)))
+        if match.is_polling:
+            self._warn(_POLLING, name=name)
+        if match.is_done_elsewhere:
+            self._warn(_DONE_ELSEWHERE, name=name)
+
+    def _warn(self, template: str, **fields: str) -> None:
+        message = template.format(path=self._path, **fields)
+        if message not in self._warnings:
+            self._warnings.add(message)
+            _LOGGER.warning("%s", message)
+
+    def _open(self, sealer: Sealer) -> None:
+        """Lock and read the file. If another execution is still using it, this one has none."""
+        if self._file is not None or self._is_foreign:
+            return
+        try:
+            file = JournalFile(self._path)
+        except Locked:
+            self._is_foreign = True
+            self._warn(_BUSY)
+            return
+        try:
+            self._earlier = EarlierCalls((opened(x, sealer) for x in file.read()), self._command)
+        except KeyMissing:
+            file.close()
+            if sealer.keys is not None:  # without keys, the node explains what is missing
+                raise
+        else:
+            self._file = file
+
+    def _append(self, *entries: Entry) -> None:
+        if self._file is not None and entries:
+            self._file.append(*entries)
+
+
+_JOURNALS: Final[dict[Path, ScriptJournal]] = {}
+_JOURNALS_MUTEX: Final = Lock()
+_signals: Final = cache(SignalWatch)
+
+
+def journal_in(directory: Path) -> ScriptJournal | None:
+    """The journal of this process in a data directory, for a call that is about to begin. None if
+    the process is not a script.
+    """
+    with _JOURNALS_MUTEX:  # so that no other call has started a node before the first check
+        script = main_script()
+        if script is None:
+            return None
+        _signals().start()
+        name = hashlib.sha256(os.fsencode(os.path.relpath(script, directory))).hexdigest()[:16]
+        path = directory.resolve() / f"script-{name}.journal"
+        if path not in _JOURNALS:
+            _JOURNALS[path] = ScriptJournal(path, sys.argv[1:])
+            atexit.register(_JOURNALS[path].close)
+        return _JOURNALS[path]

@@ -1,0 +1,94 @@
+"""Recognizes a loop that polls: it has made the same calls twice in a row.
+
+Such a loop needs new outcomes after a restart. If it then moves on to other calls, it was only a
+list with equal rows, or a wait that has ended, and its outcomes are valid again.
+"""
+
+import hashlib
+from collections.abc import Container
+from typing import Final
+
+from flowactor.codec.payloads.context_envelope import context_of
+from flowactor.identity import RunId
+from flowactor.script_journal.entries import CallsPolling, CallsReusable, Entry
+from flowactor.workflow import Call, Signature
+from flowactor.workflow.starting.same_input import is_same_input
+
+ROUNDS_MAX: Final = 10
+"""A loop that repeats its calls more often is polling, whatever it does next. Its further calls are
+not recorded, so that the journal of an endless loop stays small.
+"""
+
+
+class Loop:
+    """The calls that this execution has made from one place in the code. The methods return the
+    entries to add to the journal.
+
+    Attributes:
+        period: the number of calls since the same call as the latest one, or 0 if that one is new.
+    """
+
+    def __init__(self) -> None:
+        self.period = 0
+        self._repeated = 0  # how many calls in a row were equal to the call one period earlier
+        self._keys: Final[list[bytes]] = []
+        self._runs: Final[dict[int, RunId]] = {}
+        self._indexes: Final[dict[bytes, int]] = {}
+        self._latest: tuple[bytes, bytes] | None = None
+        self._polls: list[RunId] = []
+
+    @property
+    def is_endless(self) -> bool:
+        """True after ``ROUNDS_MAX`` equal rounds."""
+        return self._repeated > (ROUNDS_MAX - 1) * self.period
+
+    def begin(self, call: Call, signature: Signature, failed: Container[RunId]) -> list[Entry]:
+        """Note a call. ``failed`` has the runs that did not complete."""
+        key, index = self._key(call, signature), len(self._keys)
+        entries: list[Entry] = []
+        before = self._indexes.get(key)
+        if before in self._runs and self._runs[before] in failed:
+            # The script retries the call, and only the next outcome counts.
+            entries.append(CallsReusable((self._runs.pop(before),), are_reusable=False))
+            before = None
+        if before is not None and self.period and self._keys[index - self.period] == key:
+            self._repeated += 1
+        else:
+            entries += self.leave()
+            self._polls = []
+            self.period, self._repeated = (0, 0) if before is None else (index - before, 1)
+        self._keys.append(key)
+        self._indexes[key] = index
+        return entries
+
+    def reused(self, run_id: RunId) -> None:
+        """The latest call has got a stored outcome."""
+        self._runs[len(self._keys) - 1] = run_id
+
+    def finished(self, run_id: RunId) -> list[Entry]:
+        """The latest call has got a new outcome."""
+        self.reused(run_id)
+        if not 0 < self.period <= self._repeated:
+            return []
+        count = 1 if self._polls else self._repeated + self.period
+        indexes = range(len(self._keys) - count, len(self._keys))
+        polls = tuple(self._runs[index] for index in indexes if index in self._runs)
+        self._polls += polls
+        return [CallsPolling(polls, are_polling=True)]
+
+    def leave(self) -> list[Entry]:
+        """The script has moved on to other calls."""
+        if self.is_endless or not self._polls:
+            return []
+        polls, self._polls = tuple(self._polls), []
+        return [CallsPolling(polls, are_polling=False)]
+
+    def _key(self, call: Call, signature: Signature) -> bytes:
+        """Identifies the input and the context. Defaults may give the same input other bytes."""
+        given, key = call.arguments, hashlib.sha256(call.arguments).digest()
+        if self._latest is not None:
+            latest, its_key = self._latest
+            if context_of(latest) == context_of(given) and is_same_input(signature, latest, given):
+                key = its_key
+        self._latest = given, key
+        return key

@@ -1,0 +1,102 @@
+"""Finds out whether this process is a script, and whether a signal has interrupted it."""
+
+import multiprocessing
+import os
+import signal
+import sys
+import sysconfig
+import warnings
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+_LISTENING: Final = "0A"
+"""The state of a listening socket in ``/proc/net/tcp``."""
+_STOPPING: Final = frozenset({signal.SIGINT, signal.SIGTERM, signal.SIGHUP})
+
+
+class SignalWatch:
+    """Notices the signals that ask a program to stop, even if the program handles them. Click turns
+    Ctrl-C into ``sys.exit(1)``, which otherwise looks like a normal end.
+
+    Python writes the number of each handled signal to the wakeup descriptor. A handler of our own
+    would be simpler, but asyncio and Trio install theirs only if they find the default one.
+    """
+
+    def __init__(self) -> None:
+        self._numbers: Final[set[int]] = set()
+        self._reader, self._writer = os.pipe()
+        os.set_blocking(self._reader, False)
+        os.set_blocking(self._writer, False)
+        os.register_at_fork(after_in_child=self._stop)
+        # Trio replaces the descriptor while it runs, and would warn that it does.
+        warnings.filterwarnings("ignore", "It looks like Trio's signal handling", RuntimeWarning)
+
+    def start(self) -> None:
+        """A call begins. Watch for signals, unless an event loop has the descriptor. The script
+        has survived earlier ones, unless this call is part of its cleanup.
+        """
+        if self.is_stopping() and not isinstance(sys.exception(), KeyboardInterrupt | SystemExit):
+            self._numbers.clear()
+        with suppress(ValueError):  # only the main thread may do it
+            self._replace(self._writer)
+
+    def is_stopping(self) -> bool:
+        """True if such a signal has arrived, and the script has not continued its work since."""
+        with suppress(OSError):  # the pipe is empty
+            while data := os.read(self._reader, 4096):
+                self._numbers.update(data)
+        return not self._numbers.isdisjoint(_STOPPING)
+
+    def _stop(self) -> None:
+        self._replace(-1)
+
+    def _replace(self, descriptor: int) -> None:
+        other = signal.set_wakeup_fd(descriptor, warn_on_full_buffer=False)
+        if other not in (-1, self._writer):
+            with suppress(OSError, ValueError):  # its owner has closed it
+                signal.set_wakeup_fd(other, warn_on_full_buffer=False)
+
+
+def main_script() -> Path | None:
+    """The program's main file, if this process executes it as a script."""
+    if hasattr(sys, "ps1") or sys.flags.interactive or multiprocessing.parent_process():
+        return None
+    script, process = _script()
+    return script if process == os.getpid() else None
+
+
+@cache
+def _script() -> tuple[Path | None, int]:
+    """The program's main file if it is a script, and the process that executes it.
+
+    Only a script makes the same calls again when it is restarted. A server, a test runner or
+    another installed command would hand old outcomes to new requests.
+    """
+    file = getattr(sys.modules.get("__main__"), "__file__", None)
+    path = Path(file).resolve() if file else None
+    tools = [Path(sysconfig.get_path(name)).resolve() for name in ("scripts", "stdlib")]
+    is_script = (
+        path is not None
+        and path.is_file()
+        and not any(map(path.is_relative_to, tools))
+        and not {"site-packages", "dist-packages"} & set(path.parts)
+        and "pytest" not in sys.modules
+        and not _is_listening()
+    )
+    return path if is_script else None, os.getpid()
+
+
+def _is_listening() -> bool:
+    """True if this process has a TCP port open for connections."""
+    sockets = set()
+    for table in ("tcp", "tcp6"):
+        with suppress(OSError):
+            rows = map(str.split, Path("/proc/self/net", table).read_text().splitlines()[1:])
+            sockets |= {f"socket:[{row[9]}]" for row in rows if row[3] == _LISTENING}
+    for descriptor in Path("/proc/self/fd").iterdir() if sockets else ():
+        with suppress(OSError):  # it has been closed
+            if str(descriptor.readlink()) in sockets:
+                return True
+    return False
