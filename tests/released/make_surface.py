@@ -61,6 +61,7 @@ def take_integrations() -> None:
     results = (*describe.RESULTS, "flowactor.ext")
     write("integrations", describe.describe(describe.wanted_of_integrations(), results))
     write("tables", {"sqlalchemy": stored.sqlalchemy_tables(), "django": stored.django_tables()})
+    write("django_settings", stored.django_settings())
 
 
 def take() -> None:

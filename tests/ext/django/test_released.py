@@ -13,3 +13,8 @@ def test_names_signatures_and_tables(release):
     assert not list(
         stored.table_breaks(pinned(release, "tables")["django"], stored.django_tables())
     )
+
+
+def test_settings():
+    """Each option of the setting ``FLOWACTOR`` still takes the values that it took."""
+    assert not pinned(RELEASES[-1], "django_settings").items() - stored.django_settings().items()

@@ -90,3 +90,10 @@ def renamed(names: Iterable[str]) -> list[str]:
         with suppress(ModuleNotFoundError):  # the class may have moved
             import_module(name.rpartition(".")[0])
     return [name for name in names if not (cls := find_imported(name)) or type_name(cls) != name]
+
+
+def django_settings() -> dict[str, str]:
+    """The options of the setting ``FLOWACTOR``, with their types."""
+    from flowactor.ext.django import conf
+
+    return {name: str(kind) for name, (kind, _) in conf._KINDS.items()}
