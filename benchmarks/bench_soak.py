@@ -1,6 +1,8 @@
 """Three nodes with two workers, retention, encryption and backups, under a steady load for hours.
 
-Every run has five steps with a 1 KB order, of which a worker executes two. Each result is checked.
+Every run has five steps with a 1 KB order, of which a worker executes two. Each step waits, queries
+SQLite and computes for some milliseconds, and each result is checked.
+
 Closed runs are kept for five minutes, and a backup is made and verified every ten. Each minute, a
 line shows the resident memory of each process and the size of one data directory. The exit code is
 1 if a result was wrong, a request failed, a process ended, or the cluster reports a problem.
@@ -20,12 +22,15 @@ from pathlib import Path
 from system_flowactor import is_complete
 from workload import (
     START_SECONDS_MAX,
+    WAIT_SECONDS,
+    WORK_MILLISECONDS,
     Order,
     free_ports,
     next_order,
     order_of,
     server,
     wait_for_port,
+    work_on_rows,
 )
 
 import flowactor as fa
@@ -35,18 +40,25 @@ BACKUP_MINUTES = 10
 
 
 @fa.step
-async def on_node(order: Order) -> Order:
+async def in_loop(order: Order) -> Order:
+    await asyncio.sleep(WAIT_SECONDS)
+    work_on_rows(WORK_MILLISECONDS)
     return next_order(order)
 
 
-@fa.step(on="soak")
-def on_worker(order: Order) -> Order:
+def in_thread(order: Order) -> Order:
+    time.sleep(WAIT_SECONDS)
+    work_on_rows(WORK_MILLISECONDS)
     return next_order(order)
+
+
+on_node = fa.step(name="on_node")(in_thread)
+on_worker = fa.step(name="on_worker", on="soak")(in_thread)
 
 
 @fa.workflow
 async def soak(order: Order) -> Order:
-    for step in (on_node, on_worker, on_node, on_worker, on_node):
+    for step in (on_node, on_worker, in_loop, on_worker, on_node):
         order = await step(order)
     return order
 

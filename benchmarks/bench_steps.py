@@ -68,7 +68,13 @@ def report(
 def main() -> None:
     parser = parser_with_rounds(__doc__, VALUES, seconds=1.0)
     add = parser.add_argument
-    add("--plain", nargs="*", choices=VALUES, default=["model"], help="values to repeat with `def`")
+    add(
+        "--plain",
+        nargs="*",
+        choices=VALUES,
+        default=["model", "work"],
+        help="values to repeat with `def`",
+    )
     add("--large-load", type=positive, default=2, help="runs at once for 100 KB and more")
     add("--against", metavar="COMMIT", help="compare with a commit, or the checkout in a folder")
     add("--encrypt", action="store_true", help="use keys, and compare with nodes without keys")

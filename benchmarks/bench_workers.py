@@ -194,7 +194,7 @@ def main() -> None:
     )
     add, parts = parser.add_argument, ["idle", "cpu", "scaling"]
     add("--parts", nargs="+", choices=parts, default=parts, help="what to measure")
-    add("--values", nargs="+", choices=VALUES, default=["integer", "model"])
+    add("--values", nargs="+", choices=VALUES, default=["integer", "model", "work"])
     add("--loads", nargs="+", type=positive, default=[1, 32], help="runs at once")
     add("--workers", nargs="+", type=positive, default=[1, 2, 4, 8, 16], help="numbers to compare")
     add("--sleep", type=float, default=0.2, help="seconds that a sleeping step takes")

@@ -6,16 +6,18 @@ processes of their own, and take orders from ``rounds.py`` as JSON lines.
 """
 
 import asyncio
+import copy
 import json
 import os
 import socket
+import sqlite3
 import statistics
 import subprocess
 import sys
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -23,6 +25,9 @@ from typing import Any
 import pydantic
 
 STEPS = 5
+WAIT_SECONDS = 0.005
+WORK_MILLISECONDS = 3
+COPIES_PER_MILLISECOND = 24
 WARM_UP_SECONDS = 0.4
 FIRST_WARM_UP_RUNS = 50
 """Engines fill caches and pools during their first runs, and flowactor checks them more closely."""
@@ -66,6 +71,15 @@ def rows_of(count: int) -> list[dict[str, Any]]:
     return order_of(count).model_dump()["lines"]
 
 
+def work_on_rows(milliseconds: int) -> int:
+    """Query some rows, and work on them in Python for about this long on an idle core."""
+    query = "with recursive n(i) as (select 1 union select i + 1 from n limit 10) select i from n"
+    with closing(sqlite3.connect(":memory:")) as database:
+        numbers = [number for (number,) in database.execute(query)]
+    rows = [{"id": number, "tags": ["a", "b"], "owner": {"id": number}} for number in numbers]
+    return sum(len(copy.deepcopy(rows)) for _ in range(COPIES_PER_MILLISECOND * milliseconds))
+
+
 def next_integer(number: int) -> int:
     return number + 1
 
@@ -94,6 +108,8 @@ class Value:
     make: Callable[[], Any]
     advance: Callable[[Any], Any]
     is_large: bool = False
+    does_work: bool = False
+    """The steps also wait for a server, query some rows, and work on them."""
 
     @property
     def hint(self) -> Any:
@@ -103,6 +119,7 @@ class Value:
 VALUES = {
     "integer": Value("integer", int, next_integer),
     "model": Value("1 KB model", lambda: order_of(10), next_order),
+    "work": Value("1 KB model, real work", lambda: order_of(10), next_order, does_work=True),
     "dict": Value("1 KB dict", lambda: order_of(10).model_dump(), next_dict),
     "bytes": Value("100 KB of bytes", lambda: os.urandom(100_000), next_bytes, is_large=True),
     "rows": Value("1,000 rows (100 KB)", lambda: rows_of(1000), next_rows, is_large=True),
@@ -123,12 +140,18 @@ def declared(function: Any, name: str, hint: Any) -> Any:
 
 def step_function(name: str, style: str) -> Any:
     """The undecorated step for a kind of value."""
-    advance = VALUES[name].advance
+    advance, does_work = VALUES[name].advance, VALUES[name].does_work
 
     async def asynchronous(value):
+        if does_work:
+            await asyncio.sleep(WAIT_SECONDS)
+            work_on_rows(WORK_MILLISECONDS)
         return advance(value)
 
     def plain(value):
+        if does_work:
+            time.sleep(WAIT_SECONDS)
+            work_on_rows(WORK_MILLISECONDS)
         return advance(value)
 
     function = plain if style == "plain" else asynchronous
