@@ -141,6 +141,11 @@ CODE_REQUEST_SECONDS: Final = 5.0
 """The same for queries and checks of arguments. Their clients wait, and ask again after 10 s."""
 LOOK_SECONDS: Final = 0.02
 """Polling interval while something is handed over or moved; a fifth of a tick."""
+PASS_SECONDS: Final = 0.02
+PASS_PAUSE_SECONDS: Final = 0.005
+"""The engine works on a backlog in slices of this length, with this pause for heartbeats and
+requests. They need several passes of the event loop each, so one pass between slices is not enough.
+"""
 STEP_GRACE_SECONDS: Final = 0.25
 """How long a cancelled step body may clean up before it is abandoned. Its run waits for that."""
 WORKER_IDLE_SECONDS: Final = 600.0
@@ -304,6 +309,10 @@ LINGER_SECONDS_MAX: Final = 0.01
 BATCH_BYTES_MAX: Final = 1024 * 1024
 """A log entry takes no more operations beyond this size. A single larger operation still fits."""
 BATCH_OPERATIONS_MAX: Final = 1024
+PORTION_OPERATIONS_MAX: Final = 512
+"""If more operations wait at a leader, it appends this many whenever the last entry is applied.
+Applying them takes 20 to 100 ms, and a node does nothing else meanwhile.
+"""
 APPEND_BYTES_MAX: Final = 1024 * 1024
 """Entries in one append message. A single larger entry is still sent."""
 INFLIGHT_APPENDS_MAX: Final = 64
@@ -384,6 +393,14 @@ ACTOR_IDLE_SECONDS: Final = 60
 """By default, a keyed actor leaves memory after this long without a message."""
 ACTORS_RESTING_MAX: Final = 2000
 """Keyed actors that a group keeps in memory while they wait for a message."""
+DUE_AT_ONCE_MAX: Final = 250
+"""A log entry without operations fires this many timers, retries and timeouts, twice: a rule of
+level 8. That takes about 15 ms. While more are due, the leader holds operations back.
+"""
+NOTICES_UNWRITTEN_MAX: Final = 3000
+"""After this many changes, their rows are encoded without waiting for the next flush. Encoding more
+at once would block the node for over 0.1 s.
+"""
 REMINDERS_AT_ONCE_MAX: Final = 32
 REMINDER_PAUSE_NS: Final = 1_000_000
 """A log entry fires so many reminders before its operations, and as many after them: a rule of
@@ -427,6 +444,10 @@ ACTIVATION_COMMANDS_MAX: Final = 1000
 ACTIVATION_BYTES_MAX: Final = 512 * 1024
 """An activation whose commands exceed either limit is recorded before the code continues. Results
 beyond this size wait for the next activation.
+"""
+ACTIVATION_CHILDREN_MAX: Final = 128
+"""The same for the children that it starts, a rule of level 8. Each child costs every node as much
+as ten other commands.
 """
 
 # -- counts -------------------------------------------------------------------------------------
@@ -555,6 +576,24 @@ rows.
 """
 STEPS_RUNNING_MAX: Final = 1000
 """Step bodies that run at once on one node, unless ``NodeConfig.slots`` says otherwise."""
+
+PERMITS_MIN: Final = 2
+PERMITS_MAX: Final = 32
+"""Plain steps that compete for the GIL at once. The number falls to the minimum while they compute,
+and rises while they mostly wait. Steps that are blocked do not count.
+"""
+
+CONNECTIONS_MIN: Final = 2
+"""Connections of Django to one database that the steps of a process may always hold."""
+CONNECTIONS_RESERVED_SHARE: Final = 0.2
+"""The share of a database's connections that steps leave to others, however many of them wait."""
+CONNECTIONS_STALL_SECONDS: Final = 3.0
+"""If no step has closed a connection for this long, the steps may be waiting for each other."""
+
+OVERLOAD_SECONDS: Final = 2.0
+"""A node is overloaded once steps have been waiting this long for CPU time or for connections."""
+OVERLOAD_SLOTS_SECONDS: Final = 60.0
+"""The same for slots. It is longer, because operators lower ``slots`` to make steps wait."""
 
 STEP_LOOPS_MAX: Final = 64
 """Beyond this number of event loops, bodies of steps that block them share one."""

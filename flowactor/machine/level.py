@@ -314,6 +314,13 @@ OWN_CHILDREN: Final = 7
 before its origin tried to start that child.
 """
 
+DUE_IN_PORTIONS: Final = 8
+"""From this level on, an entry without operations fires a limited number of timers. An entry with
+operations still fires all that are due, so no operation overtakes a timer.
+"""
+CHILDREN_IN_PORTIONS: Final = 8
+"""In runs that start at this level or a later one, an activation starts fewer children."""
+
 
 def version_in_reply(version: int, level: int) -> str:
     """Like ``describe_version``. Replies are state, so their text depends on the level."""

@@ -17,6 +17,7 @@ before the next flush.
 The path of a step, 10 of 20. Next: ``machine.requests.start``.
 """
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from hashlib import blake2b
 from types import MappingProxyType
@@ -24,7 +25,7 @@ from typing import assert_never
 
 from flowactor.codec import records
 from flowactor.identity import NodeId, RunId, SessionId, Slot
-from flowactor.limits import LEVEL, MESSAGES_AT_ONCE_MAX
+from flowactor.limits import DUE_AT_ONCE_MAX, LEVEL, MESSAGES_AT_ONCE_MAX
 from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.advance import apply_advance, whole_advance
 from flowactor.machine.cluster_variables import Variables
@@ -33,7 +34,7 @@ from flowactor.machine.forks.imports import Imports
 from flowactor.machine.history import Journal
 from flowactor.machine.holds import end_delay, keep_result
 from flowactor.machine.interaction.heartbeats import ReportProgress
-from flowactor.machine.level import Level, RaiseLevel
+from flowactor.machine.level import DUE_IN_PORTIONS, Level, RaiseLevel
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.exchange import Exchange
 from flowactor.machine.messages.operations import Deliver, Delivered, Settle
@@ -208,7 +209,7 @@ class Machine:
     def apply(self, index: int, term: int, batch: Batch) -> Applied:
         """Apply the committed log entry at ``index``, proposed in ``term``. First everything due at
         its timestamp fires, then its operations are applied in order, then everything that they
-        made due fires.
+        made due fires. An entry without operations may fire only a portion of what is due.
         """
         before_ns, self._clock_ns = self._clock_ns, max(self._clock_ns, batch.stamp_ns)
         self._live.clock_ns = self._clock_ns
@@ -217,7 +218,7 @@ class Machine:
         self._exchange.begin()
         if self._deadlines.is_due(self._clock_ns):
             self._sessions.expire(self._clock_ns)
-            self._fire_due()
+            self._fire_due(batch)
         for each, kept in zip(batch.operations, batch.kept, strict=True):
             operation = whole_advance(self._live, each) if isinstance(each, SharedAdvance) else each
             if not isinstance(operation, Advance):
@@ -231,16 +232,16 @@ class Machine:
         # What an entry adds raises only its own quota for sweeping.
         added = self.retention.added or self._live.signal_ids.added or self._cleared.added
         if added or self._deadlines.is_due(self._clock_ns):
-            self._sweep(before_ns)
+            self._sweep(batch, before_ns)
         self._journal.end()
         replies, self._replies = self._replies, []
         return Applied(tuple(replies), tuple(self._take_notices()))
 
-    def _sweep(self, before_ns: int) -> None:
+    def _sweep(self, batch: Batch, before_ns: int) -> None:
         """End an entry. Everything that gives these calls work must be in ``_find_deadlines``."""
         # An activation that was recorded late may have set timers that are already due. The leader
         # relies on a batch to fire everything up to its timestamp.
-        self._fire_due()
+        self._fire_due(batch)
         self.declarations.flush()
         self._imports.expire()
         self._deletion.sweep(before_ns)
@@ -259,8 +260,10 @@ class Machine:
         self._journal.end()
         return Applied((), tuple(self._take_notices()))
 
-    def _fire_due(self) -> None:
-        while due := self._live.due.pop(self._clock_ns):
+    def _fire_due(self, batch: Batch) -> None:
+        left = math.inf if batch.operations or self.level < DUE_IN_PORTIONS else DUE_AT_ONCE_MAX
+        while left and (due := self._live.due.pop(self._clock_ns)):
+            left -= 1
             self._fire(due)
             self._exchange.handle_new()
         self.actors.fire_due()
@@ -398,6 +401,10 @@ class Machine:
             if due_ns is not None:
                 first_ns = earliest(first_ns, max(due_ns, self._clock_ns + 1))
         return first_ns
+
+    def has_backlog(self, now_ns: int) -> bool:
+        """True if so much is due that entries without operations should fire it in portions."""
+        return self._live.due.has_backlog(now_ns) and self.level >= DUE_IN_PORTIONS
 
     def find(self, workflow_id: str, run_id: str) -> RunSummary | None:
         """Find an open or closed run.

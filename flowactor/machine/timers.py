@@ -10,6 +10,7 @@ from heapq import heapify, heappop, heappush
 from typing import Any, Final
 
 from flowactor.identity import RunId, StepKey
+from flowactor.limits import DUE_AT_ONCE_MAX
 from flowactor.machine.state import Hold, RunState
 
 
@@ -69,6 +70,18 @@ class DueQueue:
         if self.heap:
             self._drop_stale()
         return self.heap[0][0] if self.heap else None
+
+    def has_backlog(self, now_ns: int) -> bool:
+        """True if more than ``DUE_AT_ONCE_MAX`` entries are due. It looks at no others."""
+        heap, places, left = self.heap, [0], DUE_AT_ONCE_MAX
+        while places and len(self._live) > DUE_AT_ONCE_MAX:
+            place = places.pop()
+            if place < len(heap) and heap[place][0] <= now_ns:
+                left -= heap[place] in self._live
+                if left < 0:
+                    return True
+                places += (2 * place + 1, 2 * place + 2)
+        return False
 
     def pop(self, now_ns: int) -> DueItem | None:
         """Remove and return the first entry that is due at ``now_ns``, or None."""

@@ -249,6 +249,10 @@ class ManagementMachine:
         """Log time: the highest timestamp applied so far."""
         return self._clock_ns
 
+    def has_backlog(self, now_ns: int) -> bool:  # noqa: ARG002
+        """The management group has only a few timers."""
+        return False
+
     @property
     def next_due_ns(self) -> int | None:
         """The log time at which a suspect node is declared dead or a move becomes overdue. Stays in

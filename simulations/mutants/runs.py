@@ -23,7 +23,7 @@ from flowactor.codec.sealing import Sealer
 from flowactor.identity import NodeId, RunId, SessionId, StepKey
 from flowactor.machine import Machine, advance, steps
 from flowactor.machine.commands import RetryRule, ScheduleStep
-from flowactor.machine.entries import ClientOperation
+from flowactor.machine.entries import Batch, ClientOperation
 from flowactor.machine.events import RunEvent
 from flowactor.machine.failures import Failure
 from flowactor.machine.live_state import LiveState
@@ -41,7 +41,7 @@ from flowactor.workflow import Activated
 from flowactor.workflow.engine.interpreter import Activation, Interpreter
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import CHANGING_VOTERS, LATE_CODE, SWARM, scripted
-from simulations.scenarios import a_run_that_kills, a_stamp_that_was_lost
+from simulations.scenarios import a_run_that_kills, a_stamp_that_was_lost, timers_at_the_same_moment
 
 CLOCKS = "tests/cluster/peers/test_wall_clocks.py"
 
@@ -312,6 +312,14 @@ def timer_early(original: Original, queue: DueQueue, now_ns: int) -> DueItem | N
     """A timer fires half a second early."""
     due: DueItem | None = original(queue, now_ns + 500_000_000)
     return due
+
+
+@mutant(
+    Machine._fire_due, rule="timer_fires_once", workload=scripted(timers_at_the_same_moment.STORY)
+)
+def operations_overtake_timers(original: Original, machine: Machine, batch: Batch) -> None:
+    """An entry with operations also fires only a portion of the timers that are due."""
+    original(machine, evolve(batch, operations=()))
 
 
 @mutant(BatchStamps.forget, rule="timer_fires_once", workload=scripted(a_stamp_that_was_lost.STORY))

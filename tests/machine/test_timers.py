@@ -6,11 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flowactor.limits import DUE_AT_ONCE_MAX
 from flowactor.machine import InboxGrew, RunClosed
 from flowactor.machine.commands import ArmTimer, CancelTimer, CompleteRun
 from flowactor.machine.events import TimerFired
+from flowactor.machine.level import DUE_IN_PORTIONS, RaiseLevel
 from flowactor.machine.operations import ParkRun, ReassignRuns
 from flowactor.machine.replies import RunStatus
+from flowactor.machine.requests import SignalRun
 from flowactor.machine.timers import DueKind, DueQueue
 
 DAY = 86_400
@@ -174,3 +177,22 @@ def test_arming_and_cancelling_for_ever_does_not_grow_the_queue(kept):
         queue.discard(entry)
     assert len(queue.heap) <= 2 * kept + 65
     assert [queue.pop(10**19) is not None for _ in range(kept + 1)] == [True] * kept + [False]
+
+
+@pytest.mark.parametrize("level", [DUE_IN_PORTIONS - 1, DUE_IN_PORTIONS])
+def test_a_backlog_of_timers_fires_in_portions(group, level):
+    """Entries without operations each fire some, in order. An operation never overtakes them."""
+    group.apply(RaiseLevel(level, ""))
+    group.start(at=0)
+    count = 5 * DUE_AT_ONCE_MAX
+    group.advance(*(arm(f"t{number}", 10 + number / 10**6) for number in range(count)))
+    assert not group.machine.has_backlog(10 * 10**9)
+    assert group.machine.has_backlog(20 * 10**9) == (level == DUE_IN_PORTIONS)
+    group.apply(at=20)
+    if level == DUE_IN_PORTIONS:
+        assert len(group.run().inbox) == 2 * DUE_AT_ONCE_MAX
+        assert group.machine.next_due_ns == 20 * 10**9 + 1
+    group.ask(SignalRun("w", "", "late", b""))
+    *timers, signal = group.run().inbox.values()
+    assert [each.timer[1] for each in timers] == [f"t{number}" for number in range(count)]
+    assert signal.name == "late"

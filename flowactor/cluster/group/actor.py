@@ -65,6 +65,7 @@ from flowactor.limits import (
     LARGE_BYTES_MIN,
     MAILBOX_MESSAGES_MAX,
     NANOSECONDS,
+    NOTICES_UNWRITTEN_MAX,
     RESEND_SECONDS,
 )
 from flowactor.machine import Machine
@@ -202,6 +203,7 @@ class GroupActor(Generic[M]):
         self._withheld: Final[list[RaftEvent]] = []
         self._deferred_entries: Final = DeferredEntries(partial(self.defer, self._apply_committed))
         self._stamps: Final = BatchStamps(self.clock)
+        self._unwritten_notices = 0
         self._flushes: Final = Flushes(clock)
         self.sealer = _NO_SEALING
         self.known: Final[dict[bytes, Advance]] = {}
@@ -379,6 +381,7 @@ class GroupActor(Generic[M]):
     def hand_over_rows(self) -> None:
         """Pass the machine's changed rows to the state store, which need not write them yet."""
         self.state.write(self.machine.take_writes(), self.applied)
+        self._unwritten_notices = 0
 
     # -- one batch --------------------------------------------------------------------------------
 
@@ -498,11 +501,14 @@ class GroupActor(Generic[M]):
         if self.sealer.peer_keys and self.sealer.lacks_key:
             batch.operations = [each for each in batch.operations if not has_new_values(each)]
         if self.is_leader:
+            has_backlog = self.machine.has_backlog(self.clock.now_ns())
             if batch.operations or batch.forwarded or self._large:
-                self._large.exchange(batch, may_send=not self._unstored.is_full)
+                self._large.exchange(batch, may_send=not (self._unstored.is_full or has_backlog))
             if self._next.paused_until_ns and self._next.pauses(batch):
                 return
-            if batch.operations or batch.forwarded or self._next.is_holding:
+            if has_backlog:
+                self._next.hold(batch)
+            elif batch.operations or batch.forwarded or self._next.is_holding:
                 self._next.exchange(batch, self.applied)
             operations = batch.operations + batch.forwarded
             if operations or self._stamps.is_due(
@@ -605,6 +611,7 @@ class GroupActor(Generic[M]):
                 self.applied = entry.index
                 if outcome.notices:
                     self._callbacks.notices(outcome.notices)
+                    self._unwritten_notices += len(outcome.notices)
                     if self.is_leader and self.status.peers:
                         busy = nodes_with_work(self.machine, outcome.notices, self.leader)
                         share.update(dict.fromkeys(busy))
@@ -613,6 +620,8 @@ class GroupActor(Generic[M]):
                 self._applied_large(entry)
             for sender in self._next.applied(entry.index):
                 share[sender] = None
+        if self._unwritten_notices > NOTICES_UNWRITTEN_MAX:
+            self.hand_over_rows()
         self._reads.applied(self.applied)
         # A new leader may still be applying entries of its predecessor, with later stamps.
         if not self.is_leader or self.clock.now_ns() < self.machine.clock_ns:

@@ -30,6 +30,7 @@ from flowactor.limits import (
     LINGER_SECONDS_MAX,
     LINGER_SHARE,
     NANOSECONDS,
+    PORTION_OPERATIONS_MAX,
 )
 from flowactor.machine.entries import encode_batch
 from flowactor.ports import Clock
@@ -43,7 +44,7 @@ class NextEntry:
 
     Usually one entry is in flight at a time, and operations that arrive in the meantime share the
     next entry. They wait only briefly: if a commit is slow, or there are many operations, entries
-    overlap.
+    overlap. But a backlog of thousands, as after a failover, goes out one portion at a time.
 
     Most operations are followed by another one from the same run or client. These follow-ups arrive
     from one node after another, and the first to arrive would get an entry to itself. So after a
@@ -84,6 +85,12 @@ class NextEntry:
         self.is_holding = bool(self._bytes)
         return True
 
+    def hold(self, batch: BatchInput) -> None:
+        """Take the operations out of ``batch``, because a backlog goes first."""
+        self._take(batch)
+        self.is_holding = bool(self._bytes)
+        self._until_ns = self._clock.monotonic_ns() + _HELD_NS_MAX
+
     def _take(self, batch: BatchInput) -> None:
         held = self._held
         self._bytes += sum(map(len, batch.operations)) + sum(map(len, batch.forwarded))
@@ -98,6 +105,9 @@ class NextEntry:
         """
         held = self._held
         lingers = self._awaited and _count(held) + _count(batch) < self._awaited
+        if _count(held) + _count(batch) > PORTION_OPERATIONS_MAX:
+            self._release_portion(batch, applied)
+            return
         must_wait = (lingers or applied < self._last_index) and self.left_ns() > 0
         if not must_wait and not self.is_holding:
             return
@@ -107,6 +117,20 @@ class NextEntry:
             batch.senders = held.senders
             self._held, self._bytes = BatchInput(), 0
         self.is_holding = bool(self._bytes)
+
+    def _release_portion(self, batch: BatchInput, applied: int) -> None:
+        """A node applies all that is committed in one pass, so only a portion may be in flight."""
+        self.hold(batch)
+        if applied >= self._last_index:
+            held, half = self._held, PORTION_OPERATIONS_MAX // 2
+            own = min(len(held.operations), max(half, 2 * half - len(held.forwarded)))
+            batch.operations, batch.forwarded = (
+                held.operations[:own],
+                held.forwarded[: 2 * half - own],
+            )
+            del held.operations[:own], held.forwarded[: 2 * half - own]
+            batch.senders = dict(held.senders)
+            self._bytes -= sum(map(len, batch.operations)) + sum(map(len, batch.forwarded))
 
     def left_ns(self) -> int:
         """Return how much longer operations wait."""
@@ -142,7 +166,8 @@ class BatchStamps:
     """Stamps a leader's batches with the log time, and detects when a timer needs a batch.
 
     A batch fires all timers that are due at its stamp, so a timer needs a batch of its own only if
-    it is due after the last stamp.
+    it is due after the last stamp. If an empty batch leaves some over, the machine reports them as
+    due right after its stamp.
     """
 
     def __init__(self, clock: LogClock) -> None:

@@ -39,6 +39,9 @@ class StateMachine(Protocol):
     def next_due_ns(self) -> int | None:
         """The log time of the next timer. A batch is due then, even if it is empty."""
 
+    def has_backlog(self, now_ns: int) -> bool:
+        """True if so many timers are due that operations should wait for some empty batches."""
+
     def apply(self, index: int, term: int, batch: Batch) -> ApplyResult:
         """Apply the committed log entry at ``index``, proposed in ``term``."""
 

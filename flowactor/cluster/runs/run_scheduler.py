@@ -3,8 +3,13 @@
 A run has no task of its own. An actor with mail is queued, and one wake-up gives a turn to every
 queued actor. Actors still fail independently: an error in an actor's turn or in one of its tasks
 ends only that actor.
+
+Thousands of runs can have mail at once, for example after a failover. They get their turns in
+slices of ``PASS_SECONDS``, between which the node sends heartbeats and answers requests.
 """
 
+import math
+from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, Protocol
@@ -12,7 +17,8 @@ from typing import Any, Final, Protocol
 import trio
 
 from flowactor.cluster.runs.run_actor import Recheck, RunActor
-from flowactor.concurrency import Mailbox, is_broken_invariant
+from flowactor.concurrency import TURN, Mailbox, is_broken_invariant
+from flowactor.limits import PASS_PAUSE_SECONDS, PASS_SECONDS
 
 OnEnd = Callable[[RunActor, Exception | None], None]
 """Called when an actor and all of its tasks have ended, with the error if it has crashed."""
@@ -32,6 +38,8 @@ class RunScheduler:
 
     def __init__(self) -> None:
         self._due: Final[Mailbox[_ScheduledActor]] = Mailbox("runs", 1)  # each actor at most once
+        self._queued: Final[deque[_ScheduledActor]] = deque()
+        self._is_behind = False
         self._actors: Final[dict[_ScheduledActor, None]] = {}
 
     def add(self, actor: RunActor, on_end: OnEnd) -> None:
@@ -55,9 +63,30 @@ class RunScheduler:
                 scheduled.stop()
 
     def _give_turns(self, due: "list[_ScheduledActor]") -> None:
-        for scheduled in due:
+        self._queued.extend(due)
+        if not self._is_behind:
+            self._give_slice()
+            if self._queued:
+                self._is_behind = True
+                self._tasks.start_soon(self._catch_up, name="runs that wait for a turn")
+
+    def _give_slice(self) -> None:
+        queued, until = self._queued, math.inf
+        if len(queued) > 1:
+            until = trio.current_time() + PASS_SECONDS
+        while queued:
+            scheduled = queued.popleft()
             if not scheduled.turn(self._tasks):
                 self._actors.pop(scheduled, None)
+            if queued and trio.current_time() > until:
+                return
+
+    async def _catch_up(self) -> None:
+        while self._queued:
+            await trio.sleep(PASS_PAUSE_SECONDS)
+            with TURN:
+                self._give_slice()
+        self._is_behind = False
 
 
 class _ScheduledActor:

@@ -46,7 +46,7 @@ from flowactor.simulation.checks.features.actors import (
 )
 from flowactor.simulation.checks.features.admissions import AdmissionsChecker
 from flowactor.simulation.checks.features.messages import MessagesChecker
-from flowactor.simulation.checks.features.repairs import RepairsChecker, check_succession
+from flowactor.simulation.checks.features.repairs import RepairsChecker, check_succession, fires_all
 from flowactor.simulation.checks.features.schedules import SchedulesChecker
 from flowactor.simulation.checks.steps import UNKNOWN, StepsChecker
 from flowactor.simulation.coverage import OUTCOME_UNKNOWN, Coverage
@@ -230,6 +230,7 @@ class RunsChecker:
             self._look(node, index, notice, machine)
             self.books.messages.look(notice)
         self.books.repairs.check_delays(entry, outcome, machine)
+        self._check_timers(entry, machine)
         if machine.outbox.unanswered:
             self._marks["message waited in an outbox"] += 1
         if machine.level > self._level:  # the new level applies from the next entry
@@ -483,6 +484,13 @@ class RunsChecker:
             self._replay(book)
             book.info = evolve(book.info, version=last.version or book.info.version)
         self._told(node, "advanced", (fact.run_id, book.position, len(advance.commands), index))
+
+    def _check_timers(self, entry: Entry, machine: Machine) -> None:
+        for run in machine.runs.values():
+            if run.timers and min(run.timers.values()) <= machine.clock_ns:
+                if fires_all(entry):
+                    raise CheckFailed("I26", f"run {run.run_id}: an operation overtook a timer")
+                return
 
     def _consumed(self, fact: notices.Advanced, book: RunBook, machine: Machine) -> None:
         for item in fact.advance.consumed:

@@ -6,9 +6,10 @@ from attrs import evolve
 
 from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.identity import StepKey
-from flowactor.limits import MESSAGES_UNANSWERED_MAX
+from flowactor.limits import ACTIVATION_BYTES_MAX, ACTIVATION_CHILDREN_MAX, MESSAGES_UNANSWERED_MAX
 from flowactor.machine.commands import Send
 from flowactor.machine.events import MessageAnswered, ReplyReceived
+from flowactor.machine.level import CHILDREN_IN_PORTIONS
 from flowactor.machine.messages.kinds import (
     Message,
     SendSignal,
@@ -108,6 +109,8 @@ class Outbox:
         command = Send(key, *to, message, wanted, call_sites.here(task.site), identity)
         # The size decides where an activation ends, which must not depend on the context.
         size = len(without_context(payload_of(message))) + len(getattr(message, "reason", ""))
+        if isinstance(message, StartChild) and self._scheduler.level >= CHILDREN_IN_PORTIONS:
+            size = max(size, ACTIVATION_BYTES_MAX // ACTIVATION_CHILDREN_MAX)
         self._scheduler.emit(command, size)
 
     def receive(self, event: MessageAnswered | ReplyReceived) -> None:

@@ -1,11 +1,23 @@
 """Messages that leave before a committed entry is applied."""
 
+from collections import Counter
+
 import pytest
 import trio
 
 import flowactor as fa
+from flowactor.cluster.group.batching import NextEntry
+from flowactor.cluster.group.messages import BatchInput
+from flowactor.cluster.system_clock import SystemClock
+from flowactor.codec.records import encode
 from flowactor.concurrency import TURN
-from flowactor.limits import LINGER_OPERATIONS_MIN, TICK_SECONDS
+from flowactor.limits import (
+    DUE_AT_ONCE_MAX,
+    LINGER_OPERATIONS_MIN,
+    PORTION_OPERATIONS_MAX,
+    TICK_SECONDS,
+)
+from flowactor.machine.operations import ReassignRuns
 from flowactor.raft import Append, AppendReply
 from tests.cluster.api.test_direct_changes import direct
 from tests.cluster.group.test_storage import Stall, StallingDisk
@@ -93,3 +105,46 @@ async def test_a_leader_shares_a_large_commit_first(tmp_path, autojump_clock, nu
         assert (group.applied, trio.current_time()) == (index, begun)
         told = [at for peer, append, at in sent if peer == follower and append.commit == index]
         assert told == [index - (count == LINGER_OPERATIONS_MIN)]
+
+
+def test_a_backlog_of_operations_leaves_in_portions():
+    """Each portion waits until the last one is applied, and each sender keeps its order."""
+    entry, sent = NextEntry(SystemClock()), BatchInput()
+    own, forwarded = ([b"%s%d" % (tag, n) for n in range(1000)] for tag in (b"own", b"other"))
+    batch = BatchInput([], list(own), list(forwarded))
+    for index in range(1, 4):
+        entry.exchange(batch, index - 1)
+        assert len(batch.operations) == len(batch.forwarded) == PORTION_OPERATIONS_MAX // 2
+        sent.operations += batch.operations
+        sent.forwarded += batch.forwarded
+        entry.appended(index, batch)
+        entry.exchange(batch := BatchInput(), index - 1)
+        assert (batch.operations, batch.forwarded, entry.is_holding) == ([], [], True)
+    entry.exchange(batch, 3)
+    assert (sent.operations + batch.operations, sent.forwarded + batch.forwarded) == (
+        own,
+        forwarded,
+    )
+    assert not entry.is_holding
+
+
+@fa.workflow
+async def noon(seconds: float) -> None:
+    await fa.gather(*(fa.sleep(seconds) for _ in range(4 * DUE_AT_ONCE_MAX - 1)))
+
+
+async def test_writes_wait_for_a_backlog_of_timers(tmp_path, autojump_clock):
+    """A write that arrives with them would otherwise fire them all in one entry."""
+    async with cluster(tmp_path, fa.App([noon])) as c:
+        group, client = c.node(c.leader()).group, c.client(c.leader())
+        run = await client.start(noon, 5)
+        await trio.sleep(1)
+        fired, fire = Counter(), group.machine._fire
+        group.machine._fire = lambda due: fired.update([group.applied]) or fire(due)
+        await trio.sleep(3.9)
+        due_ns = group.machine.next_due_ns
+        autojump_clock.jump((due_ns - group.clock.now_ns()) / 10**9 + 0.001)
+        group.propose(encode(ReassignRuns(99, 0)))
+        await run.result()
+        assert fired.total() == 4 * DUE_AT_ONCE_MAX - 1
+        assert max(fired.values()) <= 2 * DUE_AT_ONCE_MAX

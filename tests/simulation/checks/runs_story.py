@@ -75,6 +75,7 @@ class Run:
     started_ns: int = 0
     steps: dict[object, Pending] = Factory(dict)
     position: int = 0
+    timers: dict[object, int] = Factory(dict)
 
 
 @define

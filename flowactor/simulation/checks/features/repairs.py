@@ -14,7 +14,7 @@ from flowactor.machine import Applied, Machine, notices
 from flowactor.machine.entries import ClientOperation, decode_batch
 from flowactor.machine.events import StepCompleted, StepEnded
 from flowactor.machine.requests import RetryRun
-from flowactor.raft import Entry
+from flowactor.raft import Entry, EntryKind
 from flowactor.simulation.failure import CheckFailed
 
 
@@ -55,7 +55,7 @@ class RepairsChecker:
                 elif machine.clock_ns < due_ns and not _hurries(entry):
                     raise CheckFailed("I94", f"the delay of run {notice.run_id} has ended early")
         for run_id, due_ns in self._delays.items():
-            if due_ns < machine.clock_ns and run_id in machine.runs:
+            if due_ns < machine.clock_ns and run_id in machine.runs and fires_all(entry):
                 raise CheckFailed("I94", f"the delay of run {run_id} outlasts its time")
 
     def _forked(self, fork: notices.RunForked) -> None:
@@ -76,6 +76,11 @@ class RepairsChecker:
             raise CheckFailed("I90", f"step {step} of run {run_id} began while it was held")
         if (run_id, step) in self._kept:
             raise CheckFailed("I91", f"fork {run_id} runs step {step}, whose outcome it has kept")
+
+
+def fires_all(entry: Entry) -> bool:
+    """True if nothing may be overdue after this entry."""
+    return entry.kind is EntryKind.PAYLOAD and bool(decode_batch(entry.data).operations)
 
 
 def _hurries(entry: Entry) -> bool:
