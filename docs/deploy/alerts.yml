@@ -111,6 +111,13 @@ groups:
         annotations:
           summary: "{{ $value }} steps on {{ $labels.instance }} are waiting for slots"
           description: "Add nodes or raise --slots. Steps that hang keep their slots."
+      - alert: FlowactorNodeOverloaded
+        expr: flowactor_overload_steps{resource!="slots"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} steps on {{ $labels.instance }} are waiting for {{ $labels.resource }}"
+          description: "flowactor status says what to do."
       - alert: FlowactorStepsWaitForWorkers
         # Allow for the time that your autoscaler needs to start a worker.
         expr: max by (job, label) (flowactor_steps_waited_seconds) > 600

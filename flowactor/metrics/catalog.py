@@ -59,6 +59,7 @@ _ALL: Final = (
     _gauge("flowactor_step_slots", "Slots for steps on this node."),
     _gauge("flowactor_step_slots_taken", "Slots in use."),
     _gauge("flowactor_steps_waiting", "Steps that wait for a worker, or for slots.", "label"),
+    _gauge("flowactor_overload_steps", "Steps that an overloaded node holds back.", "resource"),
     _gauge("flowactor_steps_waited_seconds", "The longest current wait for a worker.", "label"),
     _gauge("flowactor_workers", "Connected workers that take steps.", "label"),
     _gauge("flowactor_worker_slots", "Slots of these workers.", "label"),

@@ -71,6 +71,7 @@ from flowactor.protocol.findings import Cause, Finding
 from flowactor.protocol.group_health import GroupHealth
 from flowactor.protocol.worker_views import WorkersView
 from flowactor.steps import StepExecutor
+from flowactor.steps.backlog import RESOURCES, overload_of
 from flowactor.workflow import StepCall, StepInfo
 from flowactor.workflow.steps.definition import STEP_NAMES
 
@@ -258,6 +259,9 @@ class NodeMetrics:
             },
             **{name: {(): value} for name, value in single.items()},
         }
+        overloads = readings["flowactor_overload_steps"] = {(each,): 0 for each in RESOURCES}
+        if overload := overload_of(slots):
+            overloads[overload[0],] = overload[1]
         if self.admission is not None:
             refused = self.admission.refused.items()
             readings["flowactor_requests_refused_total"] = {(why,): n for why, n in refused}

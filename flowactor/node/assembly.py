@@ -437,6 +437,7 @@ class Assembly:
                 self.checks,
                 logs=self._logs,
                 workers=self.workers,
+                slots=self.steps.slots,
                 sealer=self.sealer,
                 closing=closing,
             ),

@@ -14,9 +14,24 @@ from flowactor.protocol.findings import Cause, Finding
 from flowactor.protocol.group_health import GroupHealth, health_of_groups, named
 from flowactor.protocol.key_views import KeysView, NodeKeys
 from flowactor.protocol.views import ClusterView
-from flowactor.protocol.worker_views import WorkersView
+from flowactor.protocol.worker_views import Overload, WorkersView
 
 _OUTBOX_DELAY_MS_MAX: Final = 60_000
+_RESOURCES: Final = {"cpu": "CPU time", "connections": "a database connection", "slots": "a slot"}
+_OVERLOAD_ADVICE: Final = {
+    "cpu": (
+        "The steps take turns, and none is lost. If this lasts, move the work to other cores with"
+        " @fa.step(process=True) or with workers, or limit it with a queue."
+    ),
+    "connections": (
+        "The steps take turns, and none is lost. If this lasts, raise the database's connection"
+        " limit or the size of Django's pool, or limit the work with a queue."
+    ),
+    "slots": (
+        "Look for steps that hang or block their event loop. Otherwise raise --slots, move the work"
+        " to workers, or limit it with a queue."
+    ),
+}
 
 
 @frozen
@@ -25,8 +40,8 @@ class Problem:
 
     Attributes:
         kind: what is wrong.
-        name: the group's number, or the name of the schedule, queue, actor type, label, key or
-            outbox. It is empty for parked runs, and for problems of whole key files.
+        name: the number of the group or node, or the name of the schedule, queue, actor type,
+            label, key or outbox. It is empty for parked runs, and for problems of whole key files.
         count: the number of parked runs, waiting runs, waiting steps, failed messages or refused
             rows. Otherwise it is 1.
         summary: what is wrong, as a sentence.
@@ -48,6 +63,7 @@ class Problem:
         "not_encrypting",
         "outbox_refused",
         "outbox_stalled",
+        "node_overloaded",
     ]
     name: str
     count: int
@@ -68,6 +84,7 @@ def problems_of(view: ClusterView) -> tuple[Problem, ...]:
         *found,
         *of_workers,
         *_of_outboxes(view),
+        *map(_of_overload, () if view.workers is None else view.workers.overloads),
     )
 
 
@@ -153,6 +170,14 @@ def problems_of_workers(view: WorkersView) -> Iterator[Problem]:
                     " every node, and the right to the run's workflow type."
                 )
             yield Problem("no_worker", label.label, count, summary, advice)
+
+
+def _of_overload(overload: Overload) -> Problem:
+    resource = _RESOURCES.get(overload.resource, overload.resource)  # a newer node may know more
+    advice = _OVERLOAD_ADVICE.get(overload.resource, "")
+    steps = "1 step is" if overload.steps == 1 else f"{overload.steps} steps are"
+    summary = f"node {overload.node} is overloaded: {steps} waiting for {resource}"
+    return Problem("node_overloaded", str(overload.node), overload.steps, summary, advice)
 
 
 def _of_outboxes(view: ClusterView) -> Iterator[Problem]:

@@ -71,6 +71,7 @@ from flowactor.protocol.requests import (
 from flowactor.protocol.run_views import RunPage, RunView, SelectedRuns
 from flowactor.protocol.selection import Criteria, ListPlace
 from flowactor.protocol.views import ClusterView, ReplicasView
+from flowactor.protocol.worker_views import WorkersView
 from flowactor.workflow import Signature, WorkflowDefinition, encode_failure
 
 if TYPE_CHECKING:
@@ -394,6 +395,8 @@ def readable_by_peer(level: int, serve: Serve) -> Serve:
         answer = await serve(request)
         if isinstance(answer, PayloadAnswer):  # such as arguments that this node has converted
             return with_payloads(answer, without_descriptions)
+        if isinstance(answer, WorkersView):
+            return without_later_fields(answer, level)
         if not isinstance(answer, ReplicasView):
             return answer
         groups = tuple(without_later_fields(group, level) for group in answer.groups)
@@ -407,7 +410,7 @@ def _readable_fields(answer: Answer, level: int) -> Answer:
     if isinstance(answer, RunView) and answer.steps:
         steps = tuple(without_later_fields(step, level) for step in answer.steps)
         answer = attrs.evolve(answer, steps=steps)
-    if isinstance(answer, RunView | HistoryPart):
+    if isinstance(answer, RunView | HistoryPart | WorkersView):
         return without_later_fields(answer, level)
     if isinstance(answer, RunPage | SelectedRuns):
         runs = tuple(without_later_fields(run, level) for run in answer.runs)

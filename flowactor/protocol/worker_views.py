@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 from attrs import evolve, frozen
 
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId
 from flowactor.machine.level import WORKERS
 from flowactor.security import Role
@@ -93,16 +93,28 @@ class LabelView:
         )
 
 
+@record(1770)
+@frozen
+class Overload:
+    """``steps`` steps on a node wait for a ``resource``: ``cpu``, ``connections`` or ``slots``."""
+
+    node: NodeId
+    resource: str
+    steps: int
+
+
 @record(1363)
 @frozen
 class WorkersView:
     """The ``workers`` and the ``labels``, each sorted by name. The ``silent`` nodes did not answer,
-    so their connections and steps are missing.
+    so their connections and steps are missing. ``overloads`` lists the nodes that cannot keep up
+    with the steps that they execute themselves.
     """
 
     workers: tuple[WorkerView, ...] = ()
     labels: tuple[LabelView, ...] = ()
     silent: tuple[NodeId, ...] = ()
+    overloads: tuple[Overload, ...] = since(8, default=())
 
 
 def summed_up(
@@ -128,7 +140,9 @@ def joined(views: Iterable[WorkersView], silent: tuple[NodeId, ...]) -> WorkersV
     """
     workers: dict[tuple[object, int], WorkerView] = {}
     demands: list[LabelView] = []
+    overloads: list[Overload] = []
     for view in views:
+        overloads += view.overloads
         demands += view.labels
         seen = Counter[object]()
         for worker in view.workers:
@@ -136,7 +150,7 @@ def joined(views: Iterable[WorkersView], silent: tuple[NodeId, ...]) -> WorkersV
             seen[looks] += 1
             known = workers.get(key := (looks, seen[looks]))
             workers[key] = worker if known is None else _merged(known, worker)
-    return summed_up(workers.values(), demands, silent)
+    return evolve(summed_up(workers.values(), demands, silent), overloads=tuple(overloads))
 
 
 def _merged(first: WorkerView, second: WorkerView) -> WorkerView:

@@ -82,8 +82,8 @@ class Report:
         is_heartbeat: the body has sent a heartbeat.
         details: the value that goes with it, or None to keep the previous value.
         values: stream values, each with the name of its stream.
-        is_preparing: the body has not begun, because its process is starting. Its time limits count
-            from the first report without this flag.
+        is_preparing: the worker holds the body back, for example because its process is starting.
+            Its time limits count from the next report without this flag.
     """
 
     number: int

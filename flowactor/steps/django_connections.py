@@ -9,6 +9,7 @@ import sys
 from contextlib import suppress
 from typing import Any
 
+from flowactor.steps.connection_budget import pass_on
 from flowactor.workflow import StepCall
 
 
@@ -19,7 +20,7 @@ def invoke_like_a_request(call: StepCall) -> bytes:
         return call.invoke_plainly()
     finally:
         _close_old_connections()
-        _leave_tenants()
+        _leave_connections()
 
 
 def _close_old_connections() -> None:
@@ -28,11 +29,13 @@ def _close_old_connections() -> None:
             connection.close_if_unusable_or_obsolete()
 
 
-def _leave_tenants() -> None:
-    """The next step in this thread must not inherit a tenant of django-tenants."""
+def _leave_connections() -> None:
     for connection in _own_connections():
+        # The next step in this thread must not inherit a tenant of django-tenants.
         if hasattr(connection, "set_schema_to_public"):
             connection.set_schema_to_public()
+        with suppress(sys.modules["django.db"].Error):
+            pass_on(connection)
 
 
 def _own_connections() -> list[Any]:

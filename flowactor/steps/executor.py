@@ -29,6 +29,7 @@ from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.observability.events import Observer
 from flowactor.ports import Clock
 from flowactor.steps.block_watch import BlockWatch
+from flowactor.steps.connection_budget import limit_connections
 from flowactor.steps.external import ExternalExecutor
 from flowactor.steps.host_loop import host_loop
 from flowactor.steps.inline import InlineSteps
@@ -90,18 +91,22 @@ class IsolatedSteps:
         """See ``StepExecutor``."""
         if call.in_process and call.on not in self._executors:
             return await self._processes.run(call, info, seconds, ended)
-        return await attend(Job(call, info, seconds, ended), self._place_for(call))
+        job = Job(call, info, seconds, ended)
+        return await attend(job, self._place_for(job))
 
     def begin(self, call: StepCall, info: StepInfo, ended: Callable[[], None]) -> Body:
         """See ``StepExecutor``."""
-        return BegunJob(Job(call, info, None, ended), self._place_for(call))
+        job = Job(call, info, None, ended)
+        return BegunJob(job, self._place_for(job))
 
     def is_on_executor(self, call: StepCall) -> bool:
         """True if the body runs on one of the app's executors."""
         return call.on in self._executors and not call.is_replaced
 
-    def _place_for(self, call: StepCall) -> Place:
+    def _place_for(self, job: Job) -> Place:
         GIL_WATCH.stir()
+        limit_connections(job)
+        call = job.call
         if call.on and self.is_on_executor(call):
             return self._executors[call.on]
         if call.is_plain:
@@ -161,7 +166,8 @@ def open_steps(
             closing.callback(shared.close)
             tasks.start_soon(shared.watch_end, name="event loop of the program")
             loops[host.kind] = lambda: others() if host.has_ended else shared
-        external = {}
+        threads, external = WorkerThreads(back, own_slots), {}
+        closing.callback(threads.close)
         for label, create in executors.items():
             external[label] = ExternalExecutor(label, create, default_loop, back)
             closing.callback(external[label].close)
@@ -171,7 +177,7 @@ def open_steps(
             loops=loops,
             own_loops=own[default_loop],
             default_loop=default_loop,
-            threads=WorkerThreads(back),
+            threads=threads,
             processes=WorkerProcesses(tasks, processes),
             executors=external,
         )

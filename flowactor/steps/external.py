@@ -210,6 +210,9 @@ class _NoReports:
     def begin(self) -> None:
         """See ``Reporter``."""
 
+    def set_waiting(self, is_waiting: bool) -> None:
+        """See ``Reporter``."""
+
     def heartbeat(self, details: bytes) -> None:  # noqa: ARG002
         """See ``Reporter``."""
         raise _no_reports(self.step, self.label, "send heartbeats")

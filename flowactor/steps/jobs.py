@@ -8,7 +8,7 @@ import trio
 from attrs import define, field
 
 from flowactor.concurrency import Promise
-from flowactor.limits import STEP_GRACE_SECONDS
+from flowactor.limits import LOOK_SECONDS, STEP_GRACE_SECONDS
 from flowactor.steps.outcomes import Outcome
 from flowactor.workflow import StepCall, StepInfo, encode_failure
 
@@ -22,6 +22,8 @@ class Job:
         seconds: the time limit, or None.
         ended: see ``StepExecutor.run``.
         begun: when the body began, by the clock of the node's event loop; infinite until then.
+        waited: the seconds for which the body has been held back since it began. They do not
+            count toward its time limit.
         outcome: settled in the node's event loop.
         running: what the place needs to cancel the body. Only the place uses it.
     """
@@ -33,6 +35,8 @@ class Job:
     outcome: Promise[Outcome | None] = field(factory=Promise)
     running: Any = None
     begun: float = math.inf
+    waited: float = 0.0
+    _waiting_since: float | None = None
     _takers: list[object] = field(factory=list)
     _now: Callable[[], float] = field(factory=lambda: trio.lowlevel.current_clock().current_time)
 
@@ -54,10 +58,40 @@ class Job:
         self._takers.append(taker)
         return self._takers[0] is taker
 
+    def set_waiting(self, is_waiting: bool) -> None:
+        """The body is held back until there is CPU time or a connection for it, or it continues.
+        For any thread.
+        """
+        since = self._waiting_since
+        if is_waiting == (since is not None):
+            return
+        now = self._now()
+        if since is not None and self.is_taken:
+            self.waited += now - since
+        self._waiting_since = now if is_waiting else None
+        if self.info.reporter is not None:
+            self.info.reporter.set_waiting(is_waiting)
+
+    def deadline(self, now: float) -> float:
+        """The earliest time at which the body can exceed its time limit."""
+        assert self.seconds is not None, "only for a job with a time limit"
+        since, deadline = self._waiting_since, min(now, self.begun) + self.seconds + self.waited
+        if since is None or since >= deadline:
+            return deadline
+        return now + max(LOOK_SECONDS, min(self.seconds, deadline - since))
+
     def give_up(self) -> Any:
         """Prevent the body from beginning. Return who runs it, or None if nobody does."""
         self._takers.append(None)
         return self._takers[0]
+
+    def withdraw(self) -> None:
+        """Return the slots of a job that will not begin, because its node is stopping. It gets no
+        outcome, and runs under the next owner. In the node's event loop.
+        """
+        if not self.is_taken:
+            ended, self.ended = self.ended, lambda: None
+            ended()
 
     def settle(self, outcome: Outcome | None) -> None:
         """The body has ended. In the node's event loop."""
@@ -108,14 +142,15 @@ class BegunJob:
 async def attend(job: Job, place: Place) -> Outcome | None:
     """Run the job at ``place`` and wait for its outcome; see ``StepExecutor.run``.
 
-    The time limit counts from the beginning of the body, which may be late in a busy event loop. A
-    cancelled body has ``STEP_GRACE_SECONDS`` to clean up. Then it is abandoned.
+    The time limit counts from the beginning of the body, which may be late on a busy node, and
+    stops while the body is held back. A cancelled body has ``STEP_GRACE_SECONDS`` to clean up. Then
+    it is abandoned.
     """
     _begin(job, place)
     try:
         if job.seconds is None:
             return await job.outcome.wait()
-        while (now := trio.current_time()) < (deadline := min(now, job.begun) + job.seconds):
+        while (now := trio.current_time()) < (deadline := job.deadline(now)):
             with trio.move_on_at(deadline):
                 return await job.outcome.wait()
     except trio.Cancelled:

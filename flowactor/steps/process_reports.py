@@ -89,6 +89,9 @@ class PipeReporter:
         """See ``Reporter``."""
         self.heartbeat(b"")
 
+    def set_waiting(self, is_waiting: bool) -> None:
+        """See ``Reporter``. Nothing holds back a body in a process."""
+
     def heartbeat(self, details: bytes) -> None:
         """See ``Reporter``."""
         self._write(Report.HEARTBEAT, details)

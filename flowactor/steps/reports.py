@@ -58,7 +58,8 @@ class AttemptReports:
     Attributes:
         is_recorded: False if the group's level is too low for reports.
         is_over: the attempt has ended, so further reports do not count.
-        alive_at: when the body began or sent its last heartbeat; infinite until it begins.
+        alive_at: when the body began or sent its last heartbeat; infinite until it begins,
+            and while it is held back.
         heartbeats, values_sent, bytes_sent: totals, for the span of the attempt.
         unreadable: why a checkpoint cannot be opened. The node then parks the run.
         recorded: the step's checkpoints. It is set before the body begins.
@@ -72,6 +73,7 @@ class AttemptReports:
         self.is_recorded = True
         self.is_over = False
         self.alive_at = math.inf
+        self._silent_seconds = 0.0  # when the body was last held back
         self.heartbeats = self.values_sent = self.bytes_sent = 0
         self._on_news: Final = on_news
         self._is_plain: Final = is_plain
@@ -94,6 +96,13 @@ class AttemptReports:
     def begin(self) -> None:
         """See ``Reporter``."""
         self.alive_at = self._now()
+
+    def set_waiting(self, is_waiting: bool) -> None:
+        """See ``Reporter``."""
+        if is_waiting:
+            self._silent_seconds, self.alive_at = self._now() - self.alive_at, math.inf
+        else:
+            self.alive_at = self._now() - self._silent_seconds
 
     def heartbeat(self, details: bytes) -> None:
         """See ``Reporter``."""

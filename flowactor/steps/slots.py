@@ -12,6 +12,7 @@ class _Waiter:
     count: int
     task: trio.lowlevel.Task | None
     """None once it is cancelled."""
+    since: float
 
 
 class Slots:
@@ -38,6 +39,17 @@ class Slots:
         """The number of bodies that wait for slots."""
         return sum(waiter.task is not None for waiter in self._waiting)
 
+    @property
+    def waited_seconds(self) -> float:
+        """How long the oldest of them has waited."""
+        oldest = next((waiter for waiter in self._waiting if waiter.task is not None), None)
+        return 0.0 if oldest is None else trio.current_time() - oldest.since
+
+    @property
+    def is_draining(self) -> bool:
+        """True once ``drain`` was called."""
+        return self._drained is not None
+
     async def acquire(self, count: int) -> "TakenSlots":
         """Wait for ``count`` slots and take them."""
         if taken := self.take(count):  # nearly always; a checkpoint would cost more
@@ -62,7 +74,7 @@ class Slots:
         await self._drained.wait()
 
     async def _wait(self, count: int) -> None:
-        waiter = _Waiter(count, trio.lowlevel.current_task())
+        waiter = _Waiter(count, trio.lowlevel.current_task(), trio.current_time())
         self._waiting.append(waiter)
 
         def abort(_: object) -> trio.lowlevel.Abort:

@@ -1,49 +1,73 @@
 """Worker threads for plain functions."""
 
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from functools import partial
 from typing import Final
 
 import trio
 
 from flowactor.concurrency.bridge.crossing import Crossing
-from flowactor.concurrency.gil import Enrolled
+from flowactor.concurrency.gil import PACER, EngineLoop, Enrolled, PacedBody
 from flowactor.steps.django_connections import invoke_like_a_request
 from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.jobs import Job
 from flowactor.steps.outcomes import Outcome, failure_of
-from flowactor.workflow import step_context
+from flowactor.steps.slots import Slots
+from flowactor.workflow import encode_failure, step_context
 
 
 class WorkerThreads:
-    """A thread for each body. Trio keeps idle threads for a while. They are daemons, so a body that
-    never ends does not keep the process.
+    """A thread for each body, which starts when the body has a permit (``gil.pacing``). Trio keeps
+    idle threads for a while. They are daemons, so a body that never ends does not keep the process.
     """
 
     cancels = False
 
-    def __init__(self, back: Crossing) -> None:
+    def __init__(self, back: Crossing, slots: Slots) -> None:
         self._back: Final = back
+        self._slots: Final = slots
+        self._engine: EngineLoop | None = None
+
+    def close(self) -> None:
+        """The node ends."""
+        if self._engine is not None:
+            self._engine.close()
 
     def begin(self, job: Job) -> None:
         """See ``Place``."""
-        body = partial(copy_context().run, self._live, job)
-        name = f"flowactor step {job.info.name}"
-        trio.lowlevel.start_thread_soon(body, lambda ended: ended.unwrap(), name)
+        self._engine = self._engine or EngineLoop()
+        launch = partial(self._launch, job, copy_context())
+        PACER.start(PacedBody(launch, partial(self._refuse, job), job.set_waiting))
 
     def cancel(self, job: Job, taker: object) -> None:
         """See ``Place``. Nothing can end a thread."""
 
-    def _live(self, job: Job) -> None:
+    def _launch(self, job: Job, context: Context, paced: PacedBody) -> None:
+        body, name = partial(context.run, self._live, job, paced), f"flowactor step {job.info.name}"
+        trio.lowlevel.start_thread_soon(body, lambda ended: ended.unwrap(), name)
+
+    def _refuse(self, job: Job, error: RuntimeError) -> None:
         if job.take(self):
-            self._back.put(job.settle, _perform(job))
+            self._back.put(job.settle, encode_failure(error))
             self._back.flush()
 
+    def _live(self, job: Job, paced: PacedBody) -> None:
+        try:
+            # The start of an at-most-once step is in the log, so no other node could run it.
+            if self._slots.is_draining and not job.call.at_most_once:
+                self._back.put(job.withdraw)
+            elif job.take(self):
+                self._back.put(job.settle, _perform(job, paced))
+            self._back.flush()
+        finally:
+            paced.leave()
 
-def _perform(job: Job) -> Outcome:
+
+def _perform(job: Job, paced: PacedBody) -> Outcome:
     name = getattr(job.call.function, "__qualname__", "")
     try:
-        with step_context(job.info), Enrolled(function=name):
+        with step_context(job.info), Enrolled(paced.is_busy, name) as thread:
+            paced.enter(thread)
             result = invoke_like_a_request(job.call)
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
         return failure_of(error, job.info, ())

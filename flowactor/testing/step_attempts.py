@@ -29,6 +29,9 @@ class _Reports:
     def begin(self) -> None:
         pass
 
+    def set_waiting(self, is_waiting: bool) -> None:
+        pass
+
     def heartbeat(self, details: bytes) -> None:
         self.details.append(details)
 

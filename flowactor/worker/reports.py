@@ -72,6 +72,8 @@ class BodyReports:
         self._details: bytes | None = None  # the newest, which an adopting owner gets again
         self._has_details = self._has_heartbeat = self._must_report = False
         self._is_plain = self._is_preparing = self._is_signalled = self._has_timer = False
+        self._has_limits: Final = bool(begin.timeout_ms or begin.heartbeat_ms)
+        self._has_waited = False
         self._quiet_until = -math.inf
         self._requests: Final[dict[int, tuple[Message, Callable[[object], object]]]] = {}
         self._last_request = self._last_sent = 0
@@ -82,6 +84,16 @@ class BodyReports:
         """See ``Reporter``."""
         if self._is_preparing:
             self.heartbeat(b"")
+
+    def set_waiting(self, is_waiting: bool) -> None:
+        """See ``Reporter``. The node suspends its time limits as it does for a body that has not
+        begun, and the worker keeps the exact time.
+        """
+        if self._has_limits and not self.is_over:
+            self._is_preparing, self._must_report = is_waiting, True
+            self._has_waited |= is_waiting
+            if not self._has_timer:
+                self._signal()
 
     def heartbeat(self, details: bytes) -> None:
         """See ``Reporter``."""
@@ -213,7 +225,10 @@ class BodyReports:
             details = self._details if self._has_details else None
             is_heartbeat, must_report = self._has_heartbeat, self._must_report
             self._has_details = self._has_heartbeat = self._must_report = False
-            report = partial(Report, is_preparing=self._is_preparing)
+            is_preparing, has_waited, self._has_waited = self._is_preparing, self._has_waited, False
+        report = partial(Report, is_preparing=is_preparing)
+        if has_waited and not is_preparing:  # the wait has ended before it could be reported
+            yield partial(Report, is_heartbeat=False, is_preparing=True)
         lines = tuple(self._lines.popleft() for _ in range(len(self._lines)))
         first = size = 0
         for index, value in enumerate(values):

@@ -26,7 +26,9 @@ from flowactor.protocol.key_views import DescribeKeys, KeysView, NodeKeys
 from flowactor.protocol.node_checks import CheckReady, CheckSafeToStop
 from flowactor.protocol.peers import Peers
 from flowactor.protocol.requests import Answer, Request
-from flowactor.protocol.worker_views import DescribeWorkers, WorkersView, joined
+from flowactor.protocol.worker_views import DescribeWorkers, Overload, WorkersView, joined
+from flowactor.steps import Slots
+from flowactor.steps.backlog import overload_of
 
 _ANSWER_SECONDS: Final = 1.0
 """A frozen node must not delay the answer for long: the caller may be looking for that node."""
@@ -50,6 +52,7 @@ class Inspector:
     _disk: Callable[[], tuple[int, int, int]] | None
     _checks: NodeChecks
     _workers: WorkerPool
+    _slots: Slots
     _keys: Callable[[], NodeKeys]
 
     async def answer(
@@ -97,7 +100,9 @@ class Inspector:
         if isinstance(body, DescribeKeys):
             return KeysView((self._keys(),))
         if isinstance(body, DescribeWorkers):
-            return self._workers.view(self._node)
+            overload = overload_of(self._slots)
+            overloads = () if overload is None else (Overload(self._node, *overload),)
+            return evolve(self._workers.view(self._node), overloads=overloads)
         if isinstance(body, ReadLogs):
             return RunLogs(self._logs.of(body.run_id, body.workflow_type))
         sizes = (0, 0, 0)

@@ -41,7 +41,7 @@ from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import single_error
 from flowactor.errors import StepTimedOut, UnsealError
 from flowactor.identity import GroupId, RunId, StepKey, describe_key
-from flowactor.limits import LOOK_SECONDS, NANOSECONDS
+from flowactor.limits import LOOK_SECONDS, NANOSECONDS, STEP_GRACE_SECONDS
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import TRACEBACKS, UPDATES
 from flowactor.machine.state import PendingStep, RunState
@@ -62,6 +62,9 @@ from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import StepCall, StepInfo, encode_failure, error_texts
 from flowactor.workflow.engine.tracebacks import attach
 from flowactor.workflow.steps.checkpoints import Checkpoints
+
+_LATE_SECONDS: Final = 4 * STEP_GRACE_SECONDS
+"""By then, a body that was not held back has been ended by its own time limit."""
 
 DueAttempt = tuple[RunState, PendingStep]
 """A step that must run now, according to the log as applied here."""
@@ -336,6 +339,8 @@ class StepRunner:
             if (probe := PROBES.active) is not None and self._is_real:
                 run_body = probe.wrap(self._probed(call, attempt), run_body)
             body = run_body(attempt.call, info, seconds, attempt.ended)
+            if pending.deadline_ns and not call.in_process:
+                body = self._until_deadline(body, pending, info)
             if not call.heartbeat:
                 outcome = await body
             else:
@@ -343,18 +348,21 @@ class StepRunner:
                 if was_silent:
                     kind, seconds = "heartbeat", call.heartbeat
             if outcome is None:
-                text = (
-                    f"step {pending.command.name} exceeded {kind} of {seconds:g} s"
-                    f" in attempt {info.attempt}"
-                )
-                timed_out = StepTimedOut(text, kind)
-                attach(timed_out, info.stopped_at)
-                outcome = encode_failure(timed_out, level=info.level)
+                outcome = _timed_out(pending, info, kind, seconds)
             if isinstance(outcome, Failure) and _is_at_most_once(call, pending):
                 outcome = final_failure(info.step, outcome)
         finally:
             self.finish(attempt, outcome)
         return outcome
+
+    async def _until_deadline(
+        self, body: Awaitable[bytes | Failure | None], pending: PendingStep, info: StepInfo
+    ) -> bytes | Failure | None:
+        """A body's time limit stops while it is held back, but ``schedule_to_close`` does not."""
+        seconds = max(0, pending.deadline_ns - self._group.clock.now_ns()) / NANOSECONDS
+        with trio.move_on_after(seconds + _LATE_SECONDS):
+            return await body
+        return _timed_out(pending, info, "schedule_to_close", seconds)
 
     @property
     def _is_real(self) -> bool:
@@ -491,6 +499,14 @@ class StepRunner:
         machine = self._group.machine
         live = machine.runs.get(run.run_id)
         return not machine.elsewhere(run.workflow_id) if live is None else step not in live.steps
+
+
+def _timed_out(pending: PendingStep, info: StepInfo, kind: str, seconds: float | None) -> Failure:
+    name = pending.command.name
+    text = f"step {name} exceeded {kind} of {seconds:g} s in attempt {info.attempt}"
+    timed_out = StepTimedOut(text, kind)
+    attach(timed_out, info.stopped_at)
+    return encode_failure(timed_out, level=info.level)
 
 
 async def _until_silent(

@@ -36,7 +36,6 @@ from flowactor.cluster.user_code.interface import (
     Ticket,
     UserCode,
 )
-from flowactor.cluster.user_code.system_clock import thread_cpu_clock
 from flowactor.cluster.user_code.watchdog import (
     CodeLimits,
     CodeWatch,
@@ -47,6 +46,7 @@ from flowactor.cluster.user_code.watchdog import (
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge import Crossing, has_mock_clock
 from flowactor.concurrency.gil import GIL_WATCH, Enrolled
+from flowactor.concurrency.system_clock import thread_cpu_clock
 from flowactor.concurrency.wakeups import waker
 from flowactor.errors import FlowactorError, QueryFailed, Unavailable
 from flowactor.limits import NANOSECONDS

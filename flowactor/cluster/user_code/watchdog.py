@@ -18,7 +18,7 @@ import trio
 from attrs import define, frozen
 
 from flowactor._support.stack_frames import current_frames, user_line
-from flowactor.cluster.user_code.system_clock import cpu_ns_of
+from flowactor.concurrency.system_clock import cpu_ns_of
 from flowactor.identity import RunId
 from flowactor.limits import (
     BLOCKED_REPORT_SECONDS,

@@ -57,13 +57,40 @@ if sys.version_info >= (3, 12):
     _TOOLS: Final = (4, 3)
     """The ids that Python has not reserved for debuggers, coverage, profilers and optimisers."""
     _NAME: Final = "flowactor"
-    _EVENTS: Final = [getattr(sys.monitoring.events, name) for name in ("LINE", "JUMP", "PY_START")]
+    _EVENTS: Final = [
+        getattr(sys.monitoring.events, name) for name in ("LINE", "JUMP", "PY_START", "PY_RETURN")
+    ]
+    _HOT_EVENTS: Final = 200
+    """So many events in a row in one call of a function show that it is in a hot loop."""
     _ATTACHED: Final[dict[int, OnLine]] = {}
-    _CODES: Final[set[CodeType]] = set()
+    _RUNNING: Final[set[int]] = set()
+    """The threads in ``_ATTACHED`` that may be in a hot loop themselves."""
+    _CODES: Final[dict[CodeType, bool]] = {}
+    """The code that has events, and whether some of them are disabled."""
+    _CHANGING: Final = threading.RLock()
+    os.register_at_fork(
+        before=_CHANGING.acquire,
+        after_in_parent=_CHANGING.release,
+        after_in_child=_CHANGING.release,
+    )
+    _streak = (0, 0)
+    """The id of the frame of the last event without a hook, and its events in a row."""
 
-    def _on_event(*_: object) -> None:
+    def _on_event(code: CodeType, *_: object) -> object:
+        """Events belong to code, not to threads. While one thread sleeps in a function, others must
+        not pay for its hook in every iteration of a loop in that function.
+        """
+        global _streak  # noqa: PLW0603
+        frame = sys._getframe(1)  # noqa: SLF001
         if on_line := _ATTACHED.get(threading.get_ident()):
-            on_line(sys._getframe(1))  # noqa: SLF001
+            on_line(frame)
+            return None
+        is_same_call = _streak[0] == id(frame) and frame.f_lineno != code.co_firstlineno
+        _streak = id(frame), _streak[1] + 1 if is_same_call else 0
+        if _streak[1] < _HOT_EVENTS or _RUNNING:
+            return None
+        _CODES[code] = True
+        return sys.monitoring.DISABLE
 
     def _tool() -> int | None:
         """The tool id of flowactor; None if other tools have taken all ids."""
@@ -79,26 +106,37 @@ if sys.version_info >= (3, 12):
 
     class LineHook:
         """Calls ``on_line`` in the thread that creates this, before lines of Python that it runs.
-        One other thread attaches and detaches all hooks.
+        Any thread may attach and detach it.
         """
 
         def __init__(self, on_line: OnLine) -> None:
             self.thread: Final = threading.get_ident()
             self._on_line: Final = on_line
 
-        def attach(self, frame: FrameType) -> None:
-            """Start calling the hook, at least in the code of the thread's current ``frame``."""
-            if (tool := _tool()) is not None:
-                _ATTACHED[self.thread] = self._on_line
-                _CODES.add(frame.f_code)
-                sys.monitoring.set_local_events(tool, frame.f_code, sum(_EVENTS))
+        def attach(self, frame: FrameType, *, is_running: bool = True) -> None:
+            """Start calling the hook, at least in the code of ``frame``, which is on the thread's
+            stack. ``is_running`` is False if the thread is known to be blocked.
+            """
+            with _CHANGING:
+                if (tool := _tool()) is None:
+                    return
+                _ATTACHED[self.thread], code = self._on_line, frame.f_code
+                if is_running:
+                    _RUNNING.add(self.thread)
+                if _CODES.get(code):
+                    sys.monitoring.set_local_events(tool, code, 0)  # enables all events again
+                _CODES[code] = False
+                sys.monitoring.set_local_events(tool, code, sum(_EVENTS))
 
         def detach(self) -> None:
             """Let the thread run at full speed again."""
             if _ATTACHED.get(self.thread) is self._on_line:
-                del _ATTACHED[self.thread]
-            while _CODES and not _ATTACHED and (tool := _tool()) is not None:
-                sys.monitoring.set_local_events(tool, _CODES.pop(), 0)
+                _ATTACHED.pop(self.thread, None)
+                _RUNNING.discard(self.thread)
+            if not _ATTACHED:
+                with _CHANGING:
+                    while _CODES and not _ATTACHED and (tool := _tool()) is not None:
+                        sys.monitoring.set_local_events(tool, _CODES.popitem()[0], 0)
 
 else:
     _STATES: Final[dict[int, int]] = {}
@@ -137,7 +175,7 @@ else:
 
     class LineHook:
         """Calls ``on_line`` in the thread that creates this, before lines of Python that it runs.
-        One other thread attaches and detaches all hooks. A debugger's hook is left alone.
+        Any thread may attach and detach it. A debugger's hook is left alone.
         """
 
         def __init__(self, on_line: OnLine) -> None:
@@ -148,8 +186,8 @@ else:
             if not hasattr(_LOCAL, "lifetime"):
                 _LOCAL.lifetime = _ThreadLifetime()
 
-        def attach(self, frame: FrameType) -> None:
-            """Start calling the hook, at least in the code of the thread's current ``frame``."""
+        def attach(self, frame: FrameType, *, is_running: bool = True) -> None:  # noqa: ARG002
+            """Start calling the hook. ``frame`` is on the thread's stack."""
             if not (self._is_traced or frame.f_trace):
                 self._is_attached = True
                 with _IN_USE:
@@ -165,7 +203,8 @@ else:
                 self._on_line(sys._getframe(1))  # noqa: SLF001
             else:
                 with _IN_USE:
-                    sys.settrace(None)  # only here is it certain that no debugger has taken over
+                    if not self._is_attached:
+                        sys.settrace(None)  # only here is it certain that no debugger took over
             return False
 
         def __call__(self, *_: object) -> None:

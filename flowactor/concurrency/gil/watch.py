@@ -40,12 +40,13 @@ from attrs import define
 
 from flowactor._support.stack_frames import current_frames, user_line
 from flowactor.concurrency.gil.starvation import Starvation, starved_seconds
-from flowactor.concurrency.gil.system import LineHook, monotonic, process_time, sleep, usage
+from flowactor.concurrency.gil.system import LineHook, OnLine, monotonic, process_time, sleep, usage
 from flowactor.limits import (
     GIL_HELD_CPU_SECONDS,
     GIL_HELD_SECONDS,
     GIL_PAUSE_SECONDS_MAX,
     GIL_PAUSE_SHARE,
+    PERMITS_MIN,
 )
 
 _CHECK_SECONDS: Final = 0.08
@@ -53,6 +54,10 @@ _CHECK_SECONDS: Final = 0.08
 _IDLE_CHECKS_MAX: Final = 5
 """The watchdog thread ends after this many checks that find no user code running."""
 _SAMPLE_SECONDS: Final = GIL_HELD_CPU_SECONDS / 5
+_CPU_READING_SECONDS: Final = 0.001
+"""Samples this close together share a reading of the CPU time, which costs more for each thread."""
+_CROWD: Final = 2 * PERMITS_MIN
+"""More busy plain steps explain a late wake-up by their number, which ``pacing`` then reduces."""
 _PUNCTUAL_SAMPLES_MAX: Final = 10
 """This many punctual wake-ups in a row show that a late one was a coincidence."""
 _TRACED_SECONDS: Final = 0.5
@@ -114,9 +119,31 @@ class Enrolled:
         self.is_busy: Final = is_busy
         self.function: Final = function
         self.suspect: Final = GIL_WATCH.functions[function] if function else _Suspect()
-        self.hook: Final = LineHook(partial(GIL_WATCH.on_line, self))
+        self.hook: Final = LineHook(self._on_line)
+        self.gate: OnLine | None = None
         self._frame_id = self._offset = 0
         GIL_WATCH.enrolled[self] = None
+
+    def add_gate(self, gate: OnLine, frame: FrameType, *, is_running: bool) -> None:
+        """Make the thread call ``gate`` before each line. For the arguments, see ``LineHook``."""
+        self.gate = gate
+        self.hook.attach(frame, is_running=is_running)
+
+    def remove_gate(self) -> None:
+        """Stop calling the gate."""
+        self.gate = None
+        self.detach_if_unused()
+
+    def detach_if_unused(self) -> None:
+        """Detach the hook, unless the watchdog or a gate still needs it."""
+        if self.gate is None and self not in GIL_WATCH.traced:
+            self.hook.detach()
+
+    def _on_line(self, frame: FrameType) -> None:
+        if (gate := self.gate) is not None:
+            gate(frame)
+        if self in GIL_WATCH.traced:
+            GIL_WATCH.on_line(self, frame)
 
     def is_interruptible(self, frame: FrameType) -> bool:
         """True at the start of a function or of a loop iteration, where Python itself delivers
@@ -150,10 +177,11 @@ class _GilWatch:
         self.functions: Final = defaultdict[str, _Suspect](_Suspect)
         self.starvation: Final = Starvation()
         self._objections: Final[list[None]] = []
-        self._traced: Final[set[Enrolled]] = set()
+        self.traced: Final[set[Enrolled]] = set()
         self._reported: Final[set[str]] = set()
         self._to_report: tuple[str, float] | None = None
         self._last = _Sample(0, 0)
+        self._cpu_reading = 0.0, 0.0
         self._paused_until = self._starved_until = 0.0
         self._is_sampling = self._has_new_work = False
         self._running = Lock()
@@ -167,6 +195,11 @@ class _GilWatch:
             except RuntimeError:  # the system has no more threads
                 self._running.release()
 
+    @property
+    def is_off(self) -> bool:
+        """True inside ``switched_off``."""
+        return bool(self._objections)
+
     @contextmanager
     def switched_off(self) -> Iterator[None]:
         """Trace and pause no thread until the block ends. Starvation is still measured."""
@@ -178,8 +211,8 @@ class _GilWatch:
 
     def after_fork(self) -> None:
         """Forget all threads, since a forked child has none of them."""
-        while self._traced:
-            self._traced.pop().hook.detach()
+        while self.traced:
+            self.traced.pop().hook.detach()
         self.enrolled.clear()
         self._is_sampling, self._running = False, Lock()
 
@@ -203,7 +236,10 @@ class _GilWatch:
             sleep(max(0, self._paused_until - now))
 
     def _sample(self, suspect: _Suspect | None = None, place: str = "") -> _Sample:
-        sample = _Sample(monotonic(), process_time(), suspect, place)
+        now = monotonic()
+        if now - self._cpu_reading[0] > _CPU_READING_SECONDS:
+            self._cpu_reading = now, process_time()
+        sample = _Sample(now, self._cpu_reading[1], suspect, place)
         if sample.time < self._last.time:
             return sample  # other threads have run since this one read the clock
         last, self._last = self._last, sample
@@ -252,18 +288,18 @@ class _GilWatch:
         """Record samples while there are long holds or starvation, or a thread is being traced."""
         sample = self._last = _Sample(monotonic(), process_time())
         punctual, late, self._is_sampling = 0, 0, True
-        while punctual < _PUNCTUAL_SAMPLES_MAX or self._traced:
+        while punctual < _PUNCTUAL_SAMPLES_MAX or self.traced:
             is_starved = self._sleep_between_samples()
             before, sample = sample, self._sample()
             is_late = self._is_hold(before, sample) and not self._objections
             is_delayed = is_late or (is_starved and self._has_work())
             punctual = 0 if is_delayed or sample.time < self._paused_until else punctual + 1
             late = late + 1 if is_late else 0
-            for thread in list(self._traced):
+            for thread in list(self.traced):
                 is_over = sample.time > thread.suspect.traced_until or self._objections
                 if is_over or thread not in self.enrolled:
-                    self._traced.remove(thread)
-                    thread.hook.detach()
+                    self.traced.remove(thread)
+                    thread.detach_if_unused()
             if is_late:
                 self._trace_busy_threads(sample.time, exempts=late != _LATE_IN_A_ROW)
             self._report()
@@ -285,7 +321,10 @@ class _GilWatch:
         frames = current_frames()
         # With this frame in it, the dict would be a cycle that keeps the locals of all threads.
         del frames[get_ident()]
-        for thread in self._busy_threads():
+        busy = list(self._busy_threads())
+        if sum(bool(thread.function) for thread in busy) > _CROWD:
+            busy = [thread for thread in busy if not thread.function]
+        for thread in busy:
             suspect = thread.suspect
             if now > suspect.traced_until:
                 is_recent = now < suspect.traced_until + _EXEMPT_SECONDS
@@ -293,7 +332,7 @@ class _GilWatch:
                     continue
                 suspect.traced_until, suspect.holds, suspect.lines = now + _TRACED_SECONDS, 0, 0
             if frame := frames.get(thread.hook.thread):
-                self._traced.add(thread)
+                self.traced.add(thread)
                 thread.hook.attach(frame)
 
     def _report(self) -> None:

@@ -43,8 +43,8 @@ def _check_pools(config: conf.Config) -> Iterator[checks.CheckMessage]:
             if tasks > size:
                 yield checks.Warning(
                     f"The option 'concurrency' lets {tasks} tasks run at once, but the connection"
-                    f" pool of the database {alias!r} holds only {size} connections. A task that"
-                    " waits too long for a connection fails, and is not retried.",
+                    f" pool of the database {alias!r} holds only {size} connections, so fewer"
+                    " tasks can use it at once. The others wait for a connection.",
                     hint=f"Lower 'concurrency', or raise the pool's 'max_size' to {tasks + 1}, plus"
                     " the number of other steps that run at once. The outbox uses one connection.",
                     id="flowactor.W001",

@@ -181,6 +181,9 @@ class Reporter(Protocol):
     def begin(self) -> None:
         """The body begins now."""
 
+    def set_waiting(self, is_waiting: bool) -> None:
+        """The node holds the body back, or lets it continue. It owes no heartbeat meanwhile."""
+
     def heartbeat(self, details: bytes) -> None:
         """The body is alive. Empty ``details`` keep the previous details."""
 

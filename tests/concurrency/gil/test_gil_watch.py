@@ -98,7 +98,7 @@ def test_the_line_is_named_and_the_thread_is_let_go(caplog):
         with Enrolled() as enrolled:
             while not warnings() and not ends.is_set():
                 USLEEP(round(HOLD_SECONDS * 1_000_000))
-            while enrolled in GIL_WATCH._traced or isinstance(sys.gettrace(), LineHook):
+            while enrolled in GIL_WATCH.traced or isinstance(sys.gettrace(), LineHook):
                 time.sleep(0.01)
             seen.extend(warnings())
 
@@ -168,7 +168,7 @@ def test_a_watch_that_is_switched_off_leaves_threads_alone():
         with Enrolled() as enrolled:
             for _ in range(10):
                 hold()
-                seen.append((enrolled in GIL_WATCH._traced, enrolled.suspect.holds))
+                seen.append((enrolled in GIL_WATCH.traced, enrolled.suspect.holds))
 
     with GIL_WATCH.switched_off(), threads(work):
         pass

@@ -1,0 +1,429 @@
+"""Lets only a few step threads compete for the GIL, while any number of them wait for I/O.
+
+The engine releases the GIL for every system call, and then waits behind each thread that computes.
+Those threads also wake up once per switch interval to ask for the GIL, which a node shortens to
+0.5 ms (``storage.workers``). With a few hundred of them, the process does little else.
+
+So a body needs a *permit* to run. It keeps the permit until it ends, until it is seen to use no CPU
+time, or until its time slice is over and others need one. A body that has lost its permit gets a
+line hook, in which it waits for the next permit before it executes more Python code. A body that
+waits for I/O or for other bodies therefore holds no permit, and hundreds of bodies that wake up
+together continue a few at a time.
+
+The engine goes first: during a long pass of its event loop, all bodies pause.
+
+The number of permits follows from how long the pacer's own thread waits for the GIL
+(``next_limit``). That thread runs only while more than ``PERMITS_MIN`` bodies have or want a
+permit, so a node with few plain steps pays nothing.
+
+There is no lock here, because the engine would have to queue for it behind every thread. All shared
+state changes through atomic operations, and a race at worst grants one permit too many.
+
+**Rejected alternatives.** A small fixed pool would stall bodies that wait for each other. Pacing
+only the starts does not help when bodies wake up together. Thread priorities have no effect on who
+gets the GIL, and a longer lease would only delay failover.
+
+**Limits.** Threads that a body or the program starts are not paced. On Python 3.11, neither is a
+thread that runs under a debugger or a coverage tool, once it has started.
+"""
+
+import enum
+import math
+import os
+import sys
+from _queue import SimpleQueue  # gevent replaces the class in ``queue``
+from collections import deque
+from collections.abc import Callable
+from threading import Lock, Thread, get_ident
+from types import FrameType
+from typing import Final, NamedTuple
+
+import trio
+
+from flowactor._support.stack_frames import current_frames
+from flowactor.concurrency.gil.system import monotonic, process_time, sleep
+from flowactor.concurrency.gil.watch import GIL_WATCH, Enrolled
+from flowactor.concurrency.system_clock import cpu_ns_of, thread_cpu_clock
+from flowactor.limits import NANOSECONDS, PERMITS_MAX, PERMITS_MIN
+
+_LOOK_SECONDS: Final = 0.003
+"""Several switch intervals, so a thread that waits for the GIL uses CPU time between two looks."""
+_IDLE_LOOKS_MAX: Final = 30
+_SLICE_CPU_NS: Final = NANOSECONDS // 20
+_SLICE_SECONDS: Final = 0.5
+"""While others need a permit, a body keeps its own for this much CPU time, or this long. Most
+bodies end within one slice.
+"""
+_OVERDUE_SECONDS: Final = 0.1
+"""A queue that has not been served for this long goes first, so that no queue starves."""
+_GIL_WAIT_SECONDS: Final = 0.001
+_GIL_WAIT_SECONDS_MAX: Final = 0.008
+"""A request needs the GIL some dozens of times, and must be answered within a second."""
+_STEPS_SHARE: Final = 0.7
+"""Bodies may claim this share of the CPU time from other busy threads of the program."""
+_LONG_PASS_SECONDS: Final = 0.01
+"""From then on, all bodies pause until the engine has finished its pass. It releases the GIL for
+every row that it reads, so even two computing bodies make such a pass ten times as long.
+"""
+_IDLE_SHARE: Final = 0.5
+_PERMITS_AT_REST: Final = 8
+_STAMPEDE_WAKEUPS: Final = 32
+_STAMPEDE_SWITCH_SECONDS: Final = 0.003
+"""While so many bodies wake up between two looks, the switch interval is this long. Each of them
+needs the GIL once to reach its hook.
+"""
+_HOLDS_LOCKS: Final = frozenset(
+    {"asyncio", "contextlib", "flowactor", "importlib", "logging", "threading", "trio"}
+)
+"""A body never pauses in these packages, because it may hold a lock that the engine needs."""
+
+
+class Look(NamedTuple):
+    """What the pacer has seen since its last look.
+
+    Attributes:
+        gil_wait_seconds: how long it had to wait for the GIL.
+        cpu_share: the CPU time of the process, as a share of the time that has passed.
+        steps_share: the share of that CPU time that bodies have used.
+        held, wanted: how many bodies have a permit, and how many have or need one.
+    """
+
+    gil_wait_seconds: float
+    cpu_share: float
+    steps_share: float
+    held: int
+    wanted: int
+
+
+def next_limit(limit: int, look: Look) -> int:
+    """Return the number of permits after a look. It never stays far above the demand, because all
+    bodies with a permit may begin to compute at once.
+    """
+    bearable = _GIL_WAIT_SECONDS if look.steps_share > _STEPS_SHARE else _GIL_WAIT_SECONDS_MAX
+    if look.gil_wait_seconds > bearable:
+        return max(PERMITS_MIN, min(limit, look.held) * 3 // 4)
+    raised = 2 * limit if look.cpu_share < _IDLE_SHARE else limit + 1
+    return min(raised, max(_PERMITS_AT_REST, 2 * look.wanted), PERMITS_MAX)
+
+
+class _Reason(enum.Enum):
+    """Why a body has lost its permit."""
+
+    BLOCKED = enum.auto()
+    INTERRUPTED = enum.auto()  # its time slice was over
+    YIELDED = enum.auto()  # the engine needed the GIL
+
+
+class PacedBody:
+    """A body that runs in a thread of its own. That thread calls ``enter`` and then ``leave``.
+
+    Args:
+        launch: starts the thread, or raises ``RuntimeError`` if the system has no more threads.
+        refuse: called with that error if no other body could free a thread.
+        set_waiting: called with True when the body begins to wait for a permit, and with False when
+            it has one.
+
+    All three may be called in any thread.
+    """
+
+    def __init__(
+        self,
+        launch: Callable[["PacedBody"], None],
+        refuse: Callable[[RuntimeError], None],
+        set_waiting: Callable[[bool], None],
+    ) -> None:
+        self.launch: Final = launch
+        self.refuse: Final = refuse
+        self.set_waiting: Final = set_waiting
+        self.thread: Enrolled | None = None
+        self.resumed: SimpleQueue[None] | None = None
+        self.running_since: float | None = None
+        """None from the grant of a permit until the thread has noticed it."""
+        self.lost_permit = _Reason.BLOCKED
+        self.has_ended = False
+        self._cpu_clock = self._cpu_ns = self._slice_cpu_ns = 0
+
+    def enter(self, thread: Enrolled) -> None:
+        """The body begins in this thread."""
+        self.thread, self._cpu_clock = thread, thread_cpu_clock()
+        self._begin_slice()
+
+    def _begin_slice(self) -> None:
+        self.used_ns()
+        if self.lost_permit is not _Reason.YIELDED:
+            self._slice_cpu_ns = self._cpu_ns
+        self.running_since = monotonic()
+
+    def is_slice_over(self, now: float) -> bool:
+        """True if the body has had its permit for long enough."""
+        since = self.running_since or now
+        return self._cpu_ns - self._slice_cpu_ns > _SLICE_CPU_NS or now - since > _SLICE_SECONDS
+
+    def is_busy(self) -> bool:
+        """False while the body is known to be blocked. For ``Enrolled``."""
+        is_asleep = self.thread and self.thread.gate and self.lost_permit is _Reason.BLOCKED
+        return self.running_since is not None and not is_asleep
+
+    def leave(self) -> None:
+        """The body has ended, or was never begun."""
+        PACER.end(self)
+
+    def used_ns(self) -> int:
+        """Return the CPU time that the thread has used since the last call."""
+        before, self._cpu_ns = self._cpu_ns, cpu_ns_of(self._cpu_clock)
+        return max(0, self._cpu_ns - before)
+
+    def wait_for_permit(self, frame: FrameType) -> None:
+        """The line hook of a body without a permit."""
+        if self.thread is not None and _may_pause(frame):
+            self.thread.remove_gate()
+            if not self.has_ended:
+                PACER.pause(self)
+                self._begin_slice()
+                GIL_WATCH.stir()
+
+
+def _may_pause(frame: FrameType) -> bool:
+    name: str = frame.f_globals.get("__name__") or ""
+    return name.partition(".")[0] not in _HOLDS_LOCKS or name.startswith("flowactor.codec.")
+
+
+def _next_pausable(innermost: FrameType) -> FrameType:
+    """Return the innermost frame of a stack in which its thread may pause."""
+    frame = innermost
+    while not _may_pause(frame) and frame.f_back is not None:
+        frame = frame.f_back
+    return frame if _may_pause(frame) else innermost
+
+
+class EngineLoop(trio.abc.Instrument):
+    """The event loop of a node or a worker, as the pacer sees it. Create it in that loop."""
+
+    def __init__(self) -> None:
+        self._cpu_clock: Final = thread_cpu_clock()
+        self._cpu_ns = 0
+        self._pass_began = math.inf
+        trio.lowlevel.add_instrument(self)
+        PACER.engines[self] = None
+
+    def close(self) -> None:
+        """Stop watching the loop."""
+        PACER.engines.pop(self, None)
+        trio.lowlevel.remove_instrument(self)
+
+    def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002
+        """See ``trio.abc.Instrument``."""
+        self._pass_began = math.inf
+
+    def after_io_wait(self, timeout: float) -> None:  # noqa: ARG002
+        """See ``trio.abc.Instrument``."""
+        self._pass_began = monotonic()
+
+    def is_behind(self, now: float) -> bool:
+        """True in a long pass, unless the loop is blocked: it might be waiting for a body."""
+        if now - self._pass_began < _LONG_PASS_SECONDS:
+            return False
+        before, self._cpu_ns = self._cpu_ns, cpu_ns_of(self._cpu_clock)
+        return self._cpu_ns != before
+
+
+class _Queue(deque[PacedBody]):
+    """Bodies that wait for a permit. ``served_at`` is when one last left, or the first came."""
+
+    served_at = 0.0
+
+
+class _Pacer:
+    """Hands out the permits. All nodes and workers of a process share it, as they share the GIL.
+
+    Attributes:
+        limit: the current number of permits.
+        engines: the event loops that go before all bodies.
+    """
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget all bodies, since a forked child has none of their threads."""
+        self.limit = _PERMITS_AT_REST
+        self.engines: dict[EngineLoop, None] = {}
+        self._is_yielding = False
+        self._holders: dict[PacedBody, None] = {}
+        self._hooked: dict[PacedBody, None] = {}
+        # Bodies that have begun go first, because they may hold connections and locks.
+        self._queues = self._woken, self._interrupted, self._new = _Queue(), _Queue(), _Queue()
+        self._used_ns = self._wakeups = 0
+        self._checked_hooks_at = self._caught_up_at = self._usual_switch_seconds = 0.0
+        self._running = Lock()
+
+    def backlog(self) -> tuple[int, float]:
+        """Return how many bodies wait for a permit, and for how long some have been waiting."""
+        count = sum(map(len, self._queues))
+        return count, monotonic() - self._caught_up_at if count else 0.0
+
+    def start(self, body: PacedBody) -> None:
+        """Launch the body's thread once it has a permit."""
+        self._ask(body, self._new)
+
+    def pause(self, body: PacedBody) -> None:
+        """Block the body's thread until it has a permit again."""
+        self._hooked.pop(body, None)
+        self._wakeups += 1
+        is_stampede = self._wakeups >= _STAMPEDE_WAKEUPS and self._running.locked()
+        if is_stampede and (usual := sys.getswitchinterval()) < _STAMPEDE_SWITCH_SECONDS / 2:
+            self._usual_switch_seconds = usual
+            sys.setswitchinterval(_STAMPEDE_SWITCH_SECONDS)
+        body.running_since, body.resumed = None, SimpleQueue()
+        is_interrupted = body.lost_permit is _Reason.INTERRUPTED
+        self._ask(body, self._interrupted if is_interrupted else self._woken)
+        body.resumed.get()
+
+    def end(self, body: PacedBody) -> None:
+        """Pass on the permit of a body that has ended."""
+        body.has_ended = True
+        self._holders.pop(body, None)
+        self._hooked.pop(body, None)
+        if body.thread is not None and body.thread.gate is not None:
+            body.thread.remove_gate()
+        if self._running.locked():
+            self._used_ns += body.used_ns()
+            self._hand_out()
+
+    def _ask(self, body: PacedBody, queue: _Queue) -> None:
+        if any(self._queues) or not self._has_room() or not self._grant(body):
+            body.set_waiting(True)
+            if not any(self._queues):
+                self._caught_up_at = monotonic()
+            if not queue:
+                queue.served_at = monotonic()
+            (queue.appendleft if body.lost_permit is _Reason.YIELDED else queue.append)(body)
+        if self._has_work():
+            self._stir()
+
+    def _grant(self, body: PacedBody) -> bool:
+        """Return False if the body must wait until another one has freed a thread."""
+        self._holders[body] = None
+        body.set_waiting(False)
+        if body.resumed is not None:
+            body.resumed.put(None)
+            return True
+        try:
+            body.launch(body)
+        except RuntimeError as error:
+            del self._holders[body]
+            if self._hooked or self._holders or self._woken or self._interrupted:
+                return False
+            body.refuse(error)
+        return True
+
+    def _hand_out(self) -> None:
+        while self._has_room() and (queues := list(filter(None, self._queues))):
+            now = monotonic()
+            queue = min(queues, key=lambda each: min(each.served_at, now - _OVERDUE_SECONDS))
+            try:
+                body = queue.popleft()
+            except IndexError:  # another thread was faster
+                continue
+            queue.served_at = now
+            if not self._grant(body):
+                body.set_waiting(True)
+                queue.appendleft(body)
+                return
+
+    def _has_room(self) -> bool:
+        return len(self._holders) < self.limit and not self._is_yielding
+
+    def _has_work(self) -> bool:
+        return len(self._holders) > PERMITS_MIN or any(self._queues) or self._is_yielding
+
+    def _stir(self) -> None:
+        if not self._running.locked() and self._running.acquire(blocking=False):
+            try:
+                Thread(target=self._run, name="flowactor pacer", daemon=True).start()
+            except RuntimeError:  # the system has no more threads, so a body's thread takes over
+                self._running.release()
+                self._release_all()
+
+    def _release_all(self) -> None:
+        """Without the pacer's thread, nobody would notice that the holders only wait."""
+        self._holders.clear()
+        self._hand_out()
+
+    # -- in the pacer's thread --------------------------------------------------------------------
+
+    def _run(self) -> None:
+        while True:
+            idle_looks = 0
+            while idle_looks < _IDLE_LOOKS_MAX:
+                idle_looks = 0 if self._has_work() else idle_looks + 1
+                self._sleep_and_look()
+            self._running.release()
+            if not self._has_work() or not self._running.acquire(blocking=False):
+                return
+
+    def _sleep_and_look(self) -> None:
+        cpu_time, began = process_time(), monotonic()
+        sleep(_LOOK_SECONDS)
+        now, cpu_seconds = monotonic(), max(process_time() - cpu_time, 1e-6)
+        held = len(self._holders)
+        idle, due = self._look_at_holders(now)
+        wanted = held - len(idle) + sum(map(len, self._queues))
+        wait, used_seconds = now - began - _LOOK_SECONDS, self._used_ns / NANOSECONDS
+        look = Look(wait, cpu_seconds / (now - began), used_seconds / cpu_seconds, held, wanted)
+        if not self._is_yielding:
+            self.limit = next_limit(self.limit, look)
+        self._used_ns, due = 0, due[: max(0, wanted - self.limit)]
+        self._is_yielding = bool(wanted) and any(x.is_behind(now) for x in list(self.engines))
+        if self._is_yielding:
+            self._take_permits(idle, _Reason.BLOCKED)
+            self._take_permits([x for x in list(self._holders) if x.running_since], _Reason.YIELDED)
+        elif self._has_work():
+            self._take_permits(idle, _Reason.BLOCKED)
+            self._take_permits(due, _Reason.INTERRUPTED)
+        if wait > _GIL_WAIT_SECONDS_MAX and now - self._checked_hooks_at > _OVERDUE_SECONDS:
+            self._checked_hooks_at = now
+            self._hook([body for body in list(self._hooked) if body.used_ns()], is_running=True)
+        self._hand_out()
+        wakeups, self._wakeups = self._wakeups, 0
+        if wakeups < _STAMPEDE_WAKEUPS and self._usual_switch_seconds:
+            seconds, self._usual_switch_seconds = self._usual_switch_seconds, 0.0
+            sys.setswitchinterval(min(seconds, sys.getswitchinterval()))
+
+    def _look_at_holders(self, now: float) -> tuple[list[PacedBody], list[PacedBody]]:
+        """Return the holders that are blocked, and those whose time slice is over."""
+        idle, due = list[PacedBody](), list[PacedBody]()
+        for body in list(self._holders):
+            if body.running_since is not None:
+                used_ns = body.used_ns()
+                self._used_ns += used_ns
+                if not used_ns:
+                    idle.append(body)
+                elif body.is_slice_over(now):
+                    due.append(body)
+        return idle, due
+
+    def _take_permits(self, bodies: list[PacedBody], reason: _Reason) -> None:
+        for body in bodies:
+            self._holders.pop(body, None)
+            self._hooked[body], body.lost_permit = None, reason
+            if body.has_ended:
+                self._hooked.pop(body, None)
+        self._hook(bodies, is_running=reason is not _Reason.BLOCKED)
+
+    def _hook(self, bodies: list[PacedBody], *, is_running: bool) -> None:
+        """From Python 3.12 on, a hook is tied to one function, and an exception can carry a thread
+        past it. So a body that runs without a permit is hooked again.
+        """
+        if not bodies or GIL_WATCH.is_off:
+            return
+        frames = current_frames()
+        del frames[get_ident()]  # the dict would be a cycle that keeps the locals of all threads
+        for body in bodies:
+            thread = body.thread
+            if thread and body in self._hooked and (frame := frames.get(thread.hook.thread)):
+                thread.add_gate(body.wait_for_permit, _next_pausable(frame), is_running=is_running)
+
+
+PACER: Final = _Pacer()
+os.register_at_fork(after_in_child=PACER.reset)
