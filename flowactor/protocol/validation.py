@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import attrs
 
 from flowactor.codec.changes.envelope import without_descriptions
-from flowactor.codec.payloads.api import at_level, with_description, without_extra_hints
-from flowactor.codec.payloads.context import blob_advice
+from flowactor.codec.payloads.api import adopted_arguments, at_level
+from flowactor.codec.payloads.context import DESCRIBED_VALUES, blob_advice
 from flowactor.codec.payloads.context_envelope import has_context, split_json, with_context
 from flowactor.codec.payloads.forms import with_payloads
 from flowactor.codec.payloads.guard import caller_role, from_caller
@@ -337,9 +337,11 @@ def checked_payload(
     """
     with caller_role(is_operator=is_operator):
         if isinstance(given, bytes):
-            given = without_extra_hints(given, signature.hints)
-            signature.decode(given, strict=True)
-            return with_description(given, (*signature.hints.values(),))
+            checked, stored = adopted_arguments(
+                given, signature.hints, signature.parameters, signature.where
+            )
+            signature.decode(checked, strict=True)
+            return stored
         text, context = split_json(given)
         return with_context(signature.encode_json(text), context)
 
@@ -371,6 +373,8 @@ def readable_at(level: int, serve: Serve) -> Serve:
         return serve
 
     async def serve_readable(request: Request) -> Answer:
+        if level >= DESCRIBED_VALUES:  # it can read every payload and every history
+            return _readable_fields(await serve(request), level)
         serve_client = serve_old_client if level < FAITHFUL_FORKS else serve_level_6_client
         answer = await serve_client(serve, request)
         if isinstance(answer, Ended) and answer.withheld and level < SEALED_VALUES:
@@ -393,7 +397,8 @@ def readable_by_peer(level: int, serve: Serve) -> Serve:
 
     async def serve_readable(request: Request) -> Answer:
         answer = await serve(request)
-        if isinstance(answer, PayloadAnswer):  # such as arguments that this node has converted
+        # A payload may be arguments that this node has converted.
+        if isinstance(answer, PayloadAnswer) and level < DESCRIBED_VALUES:
             return with_payloads(answer, without_descriptions)
         if isinstance(answer, WorkersView):
             return without_later_fields(answer, level)

@@ -8,6 +8,7 @@ from typing import Any, Generic, TypeVar
 
 from flowactor.client.connection.request_sender import expect
 from flowactor.client.variable_values import Versioned, versioned
+from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.declared_classes import declare
 from flowactor.errors import NotFound, VersionMismatch
@@ -67,14 +68,26 @@ class ClusterVariable(Generic[T]):
         It is called again if the variable changed in the meantime, so it should have no side
         effects. That happens after a ``set``, after an update through another node, or if
         ``function`` takes more than half a second while other updates are waiting.
+
+        Raises:
+            InvalidInput: the stored value has a field that its class lacks, which would be erased.
         """
         while True:
             ticket = self._sender.entropy.token_hex(8)
             try:
                 answer = self._sender.begin_update(self.name, ticket)
-                held = versioned(expect(answer, VariableView), self._type)
+                view = expect(answer, VariableView)
+                with noting_differences() as found:
+                    held = versioned(view, self._type)
                 value = function(held.value)
-                if self.compare_and_set(held.version, value):
+                data = payloads.replacement_of(
+                    view.value or b"",
+                    self._encode(value),
+                    self._type,
+                    f"variable {self.name!r}",
+                    found.losses,
+                )
+                if self._store_if(held.version, data):
                     return value
             except BaseException:
                 self._sender.end_update(self.name, ticket)
@@ -96,7 +109,10 @@ class ClusterVariable(Generic[T]):
 
     def _set_if(self, expected: int, value: T) -> int:
         """Return the new version, or 0 if the version was not ``expected``."""
-        body = CompareAndSetVariable(self.name, expected, self._encode(value))
+        return self._store_if(expected, self._encode(value))
+
+    def _store_if(self, expected: int, data: bytes) -> int:
+        body = CompareAndSetVariable(self.name, expected, data)
         try:
             return expect(self._sender.change(body), Written).version
         except VersionMismatch:

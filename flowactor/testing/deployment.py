@@ -7,23 +7,31 @@ from itertools import islice
 from os import PathLike
 from typing import Final
 
-from attrs import evolve, field, frozen
+from attrs import define, evolve, field, frozen
 
 from flowactor.client import Client
 from flowactor.client.connection.request_sender import expect
 from flowactor.codec import records
 from flowactor.codec.changes.classes import ADVICE, collecting_doubts
+from flowactor.codec.changes.differences import Differences, noting_differences
 from flowactor.codec.changes.envelope import only_value
 from flowactor.codec.escaping import escaped
 from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import Forbidden, InvalidInput, NotFound, UnknownWorkflowType, UnsealError
 from flowactor.identity import ACTOR_VERSION, SCHEDULE_TYPE, describe_version
+from flowactor.machine.actors.lifecycle import IDLE
 from flowactor.machine.actors.rows import PAST_ALL, REMINDER, StatePage
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.sealed_records import opened
 from flowactor.protocol.calls import ActorRowsPage, ReadActorRows
+from flowactor.protocol.requests import EventView
 from flowactor.protocol.run_views import RunView
+from flowactor.testing.changed_values import (
+    has_unstable_default,
+    loss_at_continuation,
+    unstable_default,
+)
 from flowactor.testing.replay import Replayed, Verdict, replay_histories, sealer_of
 from flowactor.testing.stored_variables import VariableFindings, check_variables
 from flowactor.workflow import App, RunInfo
@@ -33,6 +41,7 @@ from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.starting.schedules import ScheduleView
 
 _OPEN: Final = tuple(status for status in RunStatus if status.is_open)
+_MESSAGES: Final = ("signal_received", "update_received", "reminded")
 _SHOWN: Final = 3
 """Runs of one version and verdict that the text describes."""
 
@@ -54,6 +63,8 @@ class DeploymentReport:
         ambiguous: changes of classes that would affect values from before level 7 without parking
             their runs. Each names one such run, actor or variable.
         warnings: what could not be checked, and changes that may be harmless.
+        unstable: new fields whose default factory would give a stored value another content in
+            every replay. Each names one run or schedule that has such a value.
     """
 
     checked: int
@@ -65,11 +76,12 @@ class DeploymentReport:
     unreadable: Mapping[str, str] = field(factory=dict)
     ambiguous: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    unstable: tuple[str, ...] = ()
 
     @property
     def is_safe(self) -> bool:
         """True if the deployment would not break anything that works now."""
-        values = self.unreadable or self.ambiguous
+        values = self.unreadable or self.ambiguous or self.unstable
         return not (self.would_park or self.missing_actors or self.stopped_schedules or values)
 
     def __str__(self) -> str:
@@ -97,6 +109,7 @@ class DeploymentReport:
         if len(self.unreadable) > _SHOWN:
             yield f"and {len(self.unreadable) - _SHOWN:,} more that this code cannot read"
         yield from (escaped(f"would lose a stored value: {text}") for text in self.ambiguous)
+        yield from (escaped(f"would differ between replays: {text}") for text in self.unstable)
         yield from (escaped(f"warning: {text}") for text in self.warnings)
         if self.stay_parked or self.could_resume:
             parked = len(self.stay_parked) + len(self.could_resume)
@@ -137,10 +150,10 @@ async def check_deployment(
         newest = (await client.select(type=name, status=_OPEN).page(1)).runs
         if newest and newest[0].version == ACTOR_VERSION and not app.find(name, ACTOR_VERSION):
             missing[name] = sizes.pop(name)
-    checked, found, doubts = 0, [], dict[str, str]()
+    checked, found, notes = 0, [], _Notes()
     for name in sizes:
         async for run in client.select(type=name, status=_OPEN):
-            if result := await _check(app, client, run, sealer, strict, doubts):
+            if result := await _check(app, client, run, sealer, strict, notes):
                 checked += 1
                 if result.verdict is not Verdict.OK or run.status is RunStatus.PARKED:
                     found.append(evolve(result, status=run.status.value))
@@ -149,9 +162,10 @@ async def check_deployment(
     parked = [result for result in found if result.status == RunStatus.PARKED.value]
     schedules = await _schedules(client, types)
     variables = VariableFindings() if types else await check_variables(client)
-    unreadable = _unreadable_schedules(app, schedules, doubts)
+    unreadable = _unreadable_schedules(app, schedules, notes)
     unreadable |= {f"variable {name}": text for name, text in variables.unreadable.items()}
-    suspected = [f"{where}: {text}" for text, where in (variables.doubts | doubts).items()]
+    suspected = [f"{where}: {text}" for text, where in (variables.doubts | notes.doubts).items()]
+    unstable, warnings = notes.judged()
     return DeploymentReport(
         checked,
         tuple(result for result in found if result.status != RunStatus.PARKED.value),
@@ -161,18 +175,57 @@ async def check_deployment(
         _stopped_schedules(app, schedules),
         unreadable,
         tuple(text for text in suspected if ADVICE in text),
-        (*(text for text in suspected if ADVICE not in text), *variables.warnings),
+        (*(text for text in suspected if ADVICE not in text), *warnings, *variables.warnings),
+        tuple(unstable),
     )
 
 
+@define
+class _Notes:
+    """The findings that do not make a value unreadable, each with the first place that has it.
+
+    Attributes:
+        doubts: see ``changes.classes.doubt``.
+        replayed: the fields that runs and schedules lack. Each replay fills them in again.
+        filled: the fields that actors lack. They are filled in until they are written.
+        losses: the fields that runs drop.
+    """
+
+    doubts: dict[str, str] = field(factory=dict)
+    replayed: dict[tuple[type, str], str] = field(factory=dict)
+    filled: dict[tuple[type, str], str] = field(factory=dict)
+    losses: dict[str, str] = field(factory=dict)
+
+    @contextmanager
+    def reading(self, where: str, *, is_replayed: bool = True) -> Iterator[Differences]:
+        """Note the findings about the values that the block reads."""
+        with collecting_doubts() as doubts, noting_differences() as found:
+            yield found
+        filled = self.replayed if is_replayed else self.filled
+        self.doubts |= {text: where for text in doubts if text not in self.doubts}
+        filled |= {each: where for each in found.filled if each not in filled}
+
+    def judged(self) -> tuple[list[str], list[str]]:
+        """The unstable defaults that would make replays differ, and all warnings."""
+        unstable, warnings = list[str](), list[str]()
+        for (cls, name), where in (self.filled | self.replayed).items():
+            if (verdict := has_unstable_default(cls, name)) is not False:
+                text = f"{where}: {unstable_default(cls, name, is_certain=bool(verdict))}"
+                (unstable if verdict and (cls, name) in self.replayed else warnings).append(text)
+        for text, where in self.losses.items():
+            warnings.append(f"{where} would be parked if it continued as new with it: {text}")
+        return unstable, warnings
+
+
 async def _check(
-    app: App, client: Client, run: RunView, sealer: Sealer, strict: bool, doubts: dict[str, str]
+    app: App, client: Client, run: RunView, sealer: Sealer, strict: bool, notes: _Notes
 ) -> Replayed | None:
     """None if the run has ended meanwhile."""
     if run.version == ACTOR_VERSION:
         rows = await rows_of(client, run)
-        with _noting(doubts, run.workflow_id):
-            return check_actor(app, run, rows)
+        waiting = () if run.reason == IDLE else await _inbox_of(client, run)
+        with notes.reading(run.workflow_id, is_replayed=False):
+            return check_actor(app, run, rows, waiting)
     try:
         history = await client.get_handle(run.workflow_id, run.run_id).export()
     except NotFound:  # it was deleted, too
@@ -185,16 +238,13 @@ async def _check(
         if run.status is not RunStatus.PARKED:
             raise  # the new code is not at fault
         return Replayed("", Verdict.UNREADABLE, history.info, problem=str(error))
-    with _noting(doubts, run.workflow_id):
-        return replay_histories(app, [history], strict=strict).results[0]
-
-
-@contextmanager
-def _noting(doubts: dict[str, str], where: str) -> Iterator[None]:
-    """Note ``where`` for each new doubt about a value that the block reads."""
-    with collecting_doubts() as found:
-        yield
-    doubts.update({text: where for text in found if text not in doubts})
+    with notes.reading(run.workflow_id) as found:
+        result = replay_histories(app, [history], strict=strict).results[0]
+    if found.losses and result.verdict is Verdict.OK:
+        if problem := loss_at_continuation(app.get(run.workflow_type, run.version), found):
+            return evolve(result, verdict=Verdict.MISMATCH, problem=problem)
+        notes.losses = dict.fromkeys(found.losses.values(), run.workflow_id) | notes.losses
+    return result
 
 
 async def _schedules(client: Client, types: tuple[str, ...]) -> list[ScheduleView]:
@@ -221,14 +271,12 @@ def _stopped_schedules(app: App, views: Iterable[ScheduleView]) -> dict[str, str
     return stopped
 
 
-def _unreadable_schedules(
-    app: App, views: Iterable[ScheduleView], doubts: dict[str, str]
-) -> dict[str, str]:
+def _unreadable_schedules(app: App, views: Iterable[ScheduleView], notes: _Notes) -> dict[str, str]:
     unreadable = {}
     for view in _staying(app, views):
         call, name = view.schedule.call, f"schedule {view.name}"
         try:
-            with _noting(doubts, name), suppress(UnknownWorkflowType):
+            with notes.reading(name), suppress(UnknownWorkflowType):
                 app.get(call.name, call.version).run.decode(call.arguments)
         except InvalidInput as error:
             if only_value(call.arguments) != without_context(call.arguments):  # it is not hidden
@@ -239,20 +287,44 @@ def _unreadable_schedules(
 # -- keyed actors ----------------------------------------------------------------------------------
 
 
-def check_actor(app: App, run: RunView, rows: Sequence[tuple[bytes, bytes]]) -> Replayed:
-    """Read all attributes, entries and reminders of an actor with the types of ``app``."""
+def check_actor(
+    app: App, run: RunView, rows: Sequence[tuple[bytes, bytes]], waiting: Iterable[EventView] = ()
+) -> Replayed:
+    """Read all attributes, entries and reminders of an actor, and the messages that are ``waiting``
+    in its inbox, with the types of ``app``.
+    """
     definition = app.get(run.workflow_type, run.version)
     assert isinstance(definition, ActorDefinition)
     info = RunInfo(run.workflow_id, run.run_id, run.workflow_type, run.version, run.started_ns)
     whole = StatePage(tuple(rows))
+    handlers = {**definition.updates, **definition.signals}
+    reminders = [records.decode(row) for key, row in rows if key.startswith(REMINDER)]
+    calls = [(each.name, each.arguments) for each in reminders]
+    calls += [(each.detail.partition(" ")[0], each.payload) for each in waiting]
     try:
-        read_all(definition, info, StateRows(lambda _: whole, whole))
-        for reminder in (records.decode(row) for key, row in rows if key.startswith(REMINDER)):
-            if handler := definition.signals.get(reminder.name):
-                handler.signature.decode(reminder.arguments)
+        with noting_differences() as found:
+            read_all(definition, info, StateRows(lambda _: whole, whole))
+            for name, arguments in calls:
+                if handler := handlers.get(name):
+                    handler.signature.decode(arguments)
     except InvalidInput as error:
         return Replayed("", Verdict.MISMATCH, info, problem=str(error))
-    return Replayed("", Verdict.OK, info)
+    problem = next(iter(found.losses.values()), "")
+    return Replayed("", Verdict.MISMATCH if problem else Verdict.OK, info, problem=problem)
+
+
+async def _inbox_of(client: Client, run: RunView) -> list[EventView]:
+    """The messages that an actor has not handled yet. It handles them in order, so they are the
+    newest ones. Those whose values are hidden are left out.
+    """
+    handle = client.get_handle(run.workflow_id, run.run_id)
+    try:
+        count = (await handle.describe()).inbox  # a list of runs does not have it
+        events = await handle.history() if count else ()
+    except NotFound:
+        return []
+    waiting = [event for event in events if event.kind in _MESSAGES][-count:]
+    return [each for each in waiting if only_value(each.payload) != without_context(each.payload)]
 
 
 async def rows_of(client: Client, run: RunView) -> Sequence[tuple[bytes, bytes]]:

@@ -13,6 +13,7 @@ from flowactor.client import Client
 from flowactor.client.connection.request_sender import expect
 from flowactor.codec.changes.classes import ADVICE, collecting_doubts
 from flowactor.codec.changes.descriptions import StoredTypes, stored_types
+from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.changes.envelope import split_description
 from flowactor.codec.escaping import escaped
 from flowactor.codec.payloads import api as payloads
@@ -68,7 +69,7 @@ def _check(name: str, data: bytes, found: VariableFindings) -> None:
         types = stored_types(tail)
         hint = _hint_for(types.root, types)
         unknown = [each.name for each in types.classes if find_imported(each.name) is None]
-    with collecting_doubts() as doubts:
+    with collecting_doubts() as doubts, noting_differences() as differences:
         try:
             payloads.decode_payload(data, hint, "value", keeps_type=True)
         except InvalidInput as error:
@@ -78,6 +79,10 @@ def _check(name: str, data: bytes, found: VariableFindings) -> None:
                 what = escaped(f"of the class {unknown[0]}" if unknown else f"such as {name!r}")
                 text = f"variables {what} were not checked: import their classes in the app"
                 found.warnings[text] = None
+    found.warnings |= {
+        f"update() of a variable would be refused: {text}": None
+        for text in differences.losses.values()
+    }
     for text in doubts:
         found.doubts.setdefault(text, f"variable {name}")
 

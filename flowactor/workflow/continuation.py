@@ -3,6 +3,8 @@
 from collections.abc import Awaitable, Callable
 from typing import Final, Never, Protocol, TypeVar, TypeVarTuple, overload
 
+from flowactor.codec.changes.differences import loss_in
+from flowactor.codec.payloads.context import NAMED_VALUES
 from flowactor.errors import WorkflowMisuse
 from flowactor.machine.commands import ContinueAsNew
 from flowactor.machine.level import CONTINUE_IN_NEW_VERSION
@@ -72,6 +74,9 @@ def continue_as_new(run: Callable[..., Awaitable[object]], /, *args: object) -> 
     if moves:
         _check_move(scheduler, definition.version)
     arguments = attach_context(definition.run.encode(args, {}, level=_PAYLOAD_LEVEL))
+    is_new = scheduler.level >= NAMED_VALUES and scheduler.recorded is None
+    if is_new and (loss := loss_in(arguments, scheduler.losses)):
+        scheduler.unreadable = f"continue_as_new: {loss}"  # only the history still has the field
     site, version = call_sites.here(task.site), definition.version if moves else 0
     scheduler.continuation = ContinueAsNew(arguments, site=site, version=version)
     raise ContinuedAsNew

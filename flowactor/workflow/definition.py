@@ -263,6 +263,8 @@ def declare_handler(
         )
     _check_method(function, f"{kind.value} {called}")
     signature = Signature(function, f"arguments of {kind.value} {called}", skip_self=True)
+    if kind is not HandlerKind.QUERY:
+        signature = signature.keeping_names(is_input=False)
     handler = HandlerDefinition(kind, called, function, signature, is_async, is_awaited=is_awaited)
     setattr(function, _HANDLER, handler)
     return handler
@@ -276,7 +278,7 @@ def single_step(name: str, step: Callable[..., Coroutine[Any, Any, Any]], run: S
             return await step(*args, **options)
 
     SingleStep.__qualname__, SingleStep.__module__ = name, step.__module__
-    definition = WorkflowDefinition(name, 1, SingleStep, "warm", run, {}, {})
+    definition = WorkflowDefinition(name, 1, SingleStep, "warm", run.keeping_names(), {}, {})
     setattr(SingleStep, DEFINITION, definition)
     setattr(SingleStep.run, DEFINITION, definition)
     return SingleStep.run
@@ -361,7 +363,7 @@ def _define_function(
             " await its steps"
         )
     _check_settings(name, version, standby)
-    signature = Signature(function, f"arguments of {name}")
+    signature = Signature(function, f"arguments of {name}").keeping_names()
     if signature.names[:1] == ("self",):
         raise ConfigurationError(f"{shown} is a method: put @fa.workflow on its class instead")
     # The interpreter and the guards then treat the function like the ``run`` of any other class.
@@ -386,7 +388,7 @@ def _define(cls: type, name: str, version: int, standby: Standby) -> WorkflowDef
         # class.
         run = _copy_of(run)
         cls.run = run  # type: ignore[attr-defined]
-    signature = Signature(run, f"arguments of {name}", skip_self=True)
+    signature = Signature(run, f"arguments of {name}", skip_self=True).keeping_names()
     definition = WorkflowDefinition(name, version, cls, standby, signature, *handlers_of(cls, name))
     setattr(run, DEFINITION, definition)
     return definition

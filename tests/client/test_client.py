@@ -9,7 +9,9 @@ from attrs import frozen
 
 import flowactor as fa
 from flowactor.client import Client
+from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.forms import with_payloads
 from flowactor.machine.replies import Done, Rejected, RunStatus, Started, Written
 from flowactor.machine.requests import CompareAndSetVariable, SignalRun, StartRun, WriteVariable
 from flowactor.protocol.requests import (
@@ -256,7 +258,8 @@ async def test_signal_and_query_are_typed_by_reference(make_client):
     handle = client.get_handle("w")
     await handle.signal(ProcessOrder.add_note, "soon")
     assert await handle.query(ProcessOrder.orders, 1) == [ORDER]
-    assert channel.requests[0].body == SignalRun("w", "", "add_note", encoded(["soon"]))
+    sent = with_payloads(channel.requests[0].body, without_descriptions)
+    assert sent == SignalRun("w", "", "add_note", encoded(["soon"]))
     with pytest.raises(fa.InvalidInput, match="note"):
         await handle.signal(ProcessOrder.add_note, 5)
 

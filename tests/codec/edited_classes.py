@@ -61,7 +61,27 @@ PLACES = {
     "dict[str, Thing | None]": "{{'a': {}}}",
     "Thing | Line | int": "{}",
     "Any": "{}",
+    "Box": "Box({})",
 }
+BOX = """
+@dataclasses.dataclass
+class Box:
+    thing: Any
+
+def parts(box) -> tuple[Thing, int]:
+    return box.thing, 1
+
+fa.register_converter(Box, encode=parts, decode=lambda stored: Box(stored[0]))
+"""
+AUTO = "enum.auto()"
+BASES = {"Priced": "Decimal, enum.Enum"}
+MEMBER_VALUES = {
+    "Enum": [AUTO, "Decimal('{}.99')", "'v{}'", "({}, 'x')", "{}.5", "Line(Decimal({}))"],
+    "Priced": ["'{}.99'"],
+    "StrEnum": ["'v{}'", "'a value that is too long to be listed: {}'"],
+    **{base: [AUTO] for base in ("IntEnum", "Flag", "IntFlag")},
+}
+"""The value of a member depends on its position, so most edits of an enum move its values."""
 
 
 @dataclass
@@ -85,6 +105,7 @@ class Version:
     fields: list[Named]
     members: list[Named]
     chosen: list[int]
+    values: str
     renamed: dict[str, str] = field(default_factory=dict)
     removed: list[str] = field(default_factory=list)
     renamed_members: dict[str, str] = field(default_factory=dict)
@@ -93,8 +114,8 @@ class Version:
     def source(self) -> str:
         lines = [HEADER, f"@fa.changed(renamed={self.renamed_members})"]
         lines += [
-            f"class Kind(enum.{self.base}):",
-            *(f"    {x.name} = enum.auto()" for x in self.members),
+            f"class Kind({BASES.get(self.base, f'enum.{self.base}')}):",
+            *(f"    {x.name} = {self.values.format(i)}" for i, x in enumerate(self.members)),
         ]
         lines += [f"@fa.changed(renamed={self.renamed}, removed={self.removed})", SORTS[self.sort]]
         for each in self.fields:
@@ -103,7 +124,7 @@ class Version:
             else:
                 default = f"pydantic.Field(-1, alias={each.alias!r})" if each.alias else "-1"
                 lines.append(f"    {each.name}: {each.hint} = {default}")
-        return "\n".join([*lines, "    pass", f"HINT = {self.place}"])
+        return "\n".join([*lines, "    pass", BOX * (self.place == "Box"), f"HINT = {self.place}"])
 
     def value(self, *, with_new_fields: bool = True) -> str:
         """The source of the value in this version."""
@@ -129,7 +150,7 @@ def deployed(source: str, monkeypatch) -> types.ModuleType:
 
 
 def first_version(rng: random.Random) -> Version:
-    sort, base = rng.choice([*SORTS]), rng.choice(["Enum", "IntEnum", "Flag", "IntFlag"])
+    sort, base = rng.choice([*SORTS]), rng.choice([*MEMBER_VALUES, "Enum", "Enum"])
     hints = rng.choices([*VALUES], k=rng.randint(2, 4))
     places = [place for place in PLACES if sort != "typed_dict" or place != "Any"]
     return Version(
@@ -137,8 +158,9 @@ def first_version(rng: random.Random) -> Version:
         base,
         rng.choice(places),
         [Named(i, f"field_{i}", hint, VALUES[hint]) for i, hint in enumerate(hints)],
-        [Named(i, f"MEMBER_{i}") for i in range(4)],
+        [Named(i, f"MEMBER_{i}") for i in range(rng.choice([4, 4, 20]))],
         rng.sample(range(4), rng.randint(1, 2) if "Flag" in base else 1),
+        rng.choice(MEMBER_VALUES[base]),
     )
 
 
@@ -228,4 +250,18 @@ def is_ambiguous(old: Version, new: Version) -> bool:
     }
     has_member = any("{member}" in each.value and each.identity in kept for each in old.fields)
     known = {each.name for each in new.members} | new.renamed_members.keys()
-    return has_member and any(x.identity in old.chosen and x.name not in known for x in old.members)
+    is_gone = any(x.identity in old.chosen and x.name not in known for x in old.members)
+    return has_member and is_gone
+
+
+def may_inherit_value(old: Version, new: Version) -> bool:
+    """True if a member with an explicit value is gone, and a new one may have taken that value."""
+    names = [[each.name for each in version.members] for version in (old, new)]
+    return (
+        old.values != AUTO
+        and any(
+            each.identity in old.chosen and each.name not in (*names[1], *new.renamed_members)
+            for each in old.members[: len(new.members)]
+        )
+        and not set(names[1]) <= set(names[0])
+    )

@@ -78,6 +78,7 @@ async def check(
                 "stopped_schedules": report.stopped_schedules,
                 "unreadable": report.unreadable,
                 "ambiguous": list(report.ambiguous),
+                "unstable": list(report.unstable),
                 "warnings": list(report.warnings),
             }
         )

@@ -4,6 +4,7 @@ Any node with an actor's code can validate a message or answer a query, so these
 relayed to the actor's owner.
 """
 
+import operator
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -21,7 +22,9 @@ from flowactor.cluster.service.interaction import require_updates_level, submit_
 from flowactor.cluster.service.revealing import placeholder
 from flowactor.cluster.user_code import CodeSource, UserCode, query_rows
 from flowactor.codec import records
-from flowactor.codec.payloads.api import decode_payload, encode_payload
+from flowactor.codec.payloads.api import adopted_arguments, decode_payload, encode_payload
+from flowactor.codec.payloads.context import NAMED_VALUES
+from flowactor.codec.payloads.context_envelope import context_of, with_context
 from flowactor.codec.payloads.guard import caller_role
 from flowactor.codec.sealing import plain_size
 from flowactor.errors import InvalidInput, Refused, Unavailable, UnknownWorkflowType
@@ -144,29 +147,45 @@ async def _arguments(context: RequestContext, body: _Message, handler: HandlerDe
     is_operator = body.needs is Role.OPERATOR
     arguments = await context.payload(body.arguments, handler.signature, is_operator=is_operator)
     if actor_of(body.workflow_id)[0] in (DEBOUNCE_TYPE, SCHEDULE_TYPE):
-        await context.code.call(
-            partial(_check_later_starts, context, handler, arguments, is_operator=is_operator)
+        return await context.code.call(
+            partial(_with_checked_starts, context, handler, arguments, is_operator=is_operator)
         )
     return arguments
 
 
-def _check_later_starts(
+def _with_checked_starts(
     context: RequestContext, handler: HandlerDefinition, arguments: bytes, *, is_operator: bool
-) -> None:
-    """Validate the caller's arguments for the runs that a debounce or a schedule will start."""
-    for given in handler.signature.decode(arguments)[0]:
-        if not isinstance(given, Schedule | bytes):
-            continue
-        start = given if isinstance(given, bytes) else given.start
-        validation.check_from_caller("the call", Call.from_bytes, start)
-        call = Call.from_bytes(start)
-        validation.check_context_level(
-            call.arguments, context.group.machine.level, context.group.name
-        )
-        with suppress(UnknownWorkflowType):  # then this node lacks its classes too
-            run = context.app.get(call.name, call.version).run
-            with caller_role(is_operator=is_operator):
-                validation.check_from_caller(run.where, run.decode, call.arguments)
+) -> bytes:
+    """Validate the caller's arguments for the runs that a debounce or a schedule will start. Those
+    of a call by name get the types and parameter names of this node, as they do in a start.
+    """
+    given = handler.signature.decode(arguments)[0]
+    values = list(given)
+    for index, each in enumerate(given):
+        if isinstance(each, bytes):
+            values[index] = _checked_start(context, each, is_operator=is_operator)
+        elif isinstance(each, Schedule):
+            start = _checked_start(context, each.start, is_operator=is_operator)
+            values[index] = each if start is each.start else evolve(each, start=start)
+    if all(map(operator.is_, values, given)):
+        return arguments
+    return with_context(handler.signature.encode(tuple(values), {}), context_of(arguments))
+
+
+def _checked_start(context: RequestContext, start: bytes, *, is_operator: bool) -> bytes:
+    validation.check_from_caller("the call", Call.from_bytes, start)
+    call = Call.from_bytes(start)
+    validation.check_context_level(call.arguments, context.group.machine.level, context.group.name)
+    with suppress(UnknownWorkflowType):  # then this node lacks its classes too
+        run = context.app.get(call.name, call.version).run
+        with caller_role(is_operator=is_operator):
+            checked, stored = adopted_arguments(
+                call.arguments, run.hints, run.parameters, run.where
+            )
+            validation.check_from_caller(run.where, run.decode, checked)
+        if stored != call.arguments and context.group.machine.level >= NAMED_VALUES:
+            return evolve(call, arguments=stored).to_bytes(described=True)
+    return start
 
 
 # -- queries --------------------------------------------------------------------------------------

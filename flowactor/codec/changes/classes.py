@@ -1,16 +1,13 @@
-"""Decides which stored field or enum member belongs to which one of a class that has changed.
+"""Decides which stored name belongs to which name of a class or function that has changed.
 
 The rule is that a stored value keeps the meaning that it was written with. Where the two versions
 of a class allow more than one reading, nothing is guessed: the author has to declare what happened,
 with ``changed``.
 """
 
-import ast
-import enum
 import functools
 import inspect
 import logging
-import textwrap
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final, TypeVar
@@ -18,11 +15,11 @@ from weakref import WeakSet
 
 from attrs import evolve, field, frozen
 
+from flowactor._support.lazy_annotations import read_signature
 from flowactor.codec.payloads.context import CALL
 from flowactor.codec.payloads.fields import field_names
 from flowactor.codec.payloads.types import (
     BUILTIN,
-    TypeMismatch,
     argument,
     bare,
     is_model,
@@ -31,7 +28,7 @@ from flowactor.codec.payloads.types import (
 )
 from flowactor.errors import ConfigurationError
 
-C = TypeVar("C", bound=type)
+C = TypeVar("C", bound=Callable[..., Any])
 
 ADVICE: Final = "@fa.changed("
 """Every message about an ambiguous change contains this."""
@@ -61,10 +58,11 @@ class Names:
 def changed(
     *, renamed: Mapping[str, str] | None = None, removed: Iterable[str] = ()
 ) -> Callable[[C], C]:
-    """Declare how a class has changed, so that values which older code stored can still be read.
+    """Declare how a class or function has changed, so that what older code stored can be read.
 
     It works for dataclasses, attrs classes, Pydantic models, named tuples, typed dicts, enums and
-    the attributes of actors. Keep the declaration for as long as such values exist. ::
+    the attributes of actors, and for the parameters of workflows, signals and updates. Keep the
+    declaration for as long as such values exist. ::
 
         @fa.changed(renamed={"cents": "balance"}, removed=["note"])
         @dataclass
@@ -72,12 +70,12 @@ def changed(
             balance: int = 0
 
     Args:
-        renamed: maps each earlier name of a field or an enum member to its new name.
-        removed: fields whose stored values should be dropped. This is needed only if the class has
-            also gained a field, because that looks like a rename.
+        renamed: maps each earlier name of a field, an enum member or a parameter to its new name.
+        removed: fields or parameters whose stored values should be dropped. Without this, they may
+            belong to newer code that was rolled back, so they are not erased.
 
     Raises:
-        ConfigurationError: a new name does not exist in the class, or an earlier name still does.
+        ConfigurationError: a new name does not exist, or an earlier name still does.
     """
     if isinstance(removed, str) or not isinstance(renamed or {}, Mapping):
         raise ConfigurationError(
@@ -88,40 +86,47 @@ def changed(
         if targets.setdefault(name, None) is not None:
             raise ConfigurationError(f"fa.changed: {name!r} is listed as renamed and as removed")
 
-    def declare(cls: C) -> C:
-        if not isinstance(cls, type):
-            raise ConfigurationError(f"fa.changed decorates a class, not {cls!r:.80}")
-        setattr(cls, _DECLARED, {**vars(cls).get(_DECLARED, {}), **targets})
-        _DECLARATIONS.add(cls)
-        if (current := field_names(cls)) is not None:
-            check_declaration(cls, current)
-        return cls
+    def declare(decorated: C) -> C:
+        owner: Any = decorated if isinstance(decorated, type) else inspect.unwrap(decorated)
+        if not isinstance(owner, type) and not inspect.isfunction(owner):
+            raise ConfigurationError(
+                f"fa.changed decorates a class or a function, not {decorated!r:.80}"
+            )
+        setattr(owner, _DECLARED, {**vars(owner).get(_DECLARED, {}), **targets})
+        if not isinstance(owner, type):
+            check_declaration(owner, read_signature(owner).parameters)
+            return decorated
+        _DECLARATIONS.add(owner)
+        if (current := field_names(owner)) is not None:
+            check_declaration(owner, current)
+        return decorated
 
     return declare
 
 
-def check_declaration(cls: type, current: Collection[str]) -> None:
-    """Raise ``ConfigurationError`` if the declared changes contradict the names of the class."""
+def check_declaration(cls: Any, current: Collection[str]) -> None:
+    """Raise ``ConfigurationError`` if the declared changes contradict the current names."""
+    kind = "class" if isinstance(cls, type) else "function"
     declared, where = _declared(cls), f"fa.changed of {cls.__qualname__}"
     for old in vars(cls).get(_DECLARED, ()):
         if old in current:
             raise ConfigurationError(
                 f"{where}: {old!r} still exists, so old and new values would be confused."
-                " Remove it from the class, or give it another name"
+                f" Remove it from the {kind}, or give it another name"
             )
         if (new := _latest(old, declared)) is not None and new not in current:
             raise ConfigurationError(
-                f"{where}: {old!r} is renamed to {new!r}, but the class has only:"
+                f"{where}: {old!r} is renamed to {new!r}, but the {kind} has only:"
                 f" {', '.join(current)}"
             )
 
 
-def _declared(cls: type) -> dict[str, str | None]:
+def _declared(cls: Any) -> dict[str, str | None]:
     found: dict[str, str | None] = {}
     for base in getattr(cls, "__orig_bases__", ()):  # a TypedDict has no real bases
         if isinstance(base, type):
             found |= _declared(base)
-    for base in reversed(cls.__mro__):
+    for base in reversed(getattr(cls, "__mro__", [cls])):
         found |= vars(base).get(_DECLARED, {})
     return found
 
@@ -275,73 +280,3 @@ def collecting_doubts() -> Iterator[list[str]]:
         yield found
     finally:
         CALL.doubts = before
-
-
-# -- enums ----------------------------------------------------------------------------------------
-
-
-def member_for(cls: Any, value: int, members: Mapping[str, int], stored: Names) -> Any:
-    """Return the member of ``cls`` for a value of an enum that had these ``members``.
-
-    Raises:
-        TypeMismatch: the member no longer exists, or it is unclear which one it has become.
-    """
-    match = match_names(stored, names_of(cls, cls.__members__))
-    if not issubclass(cls, enum.Flag):
-        is_member = value in members.values()  # otherwise only ``_missing_`` knows it
-        return _successor(cls, value, members, match) if is_member else cls(value)
-    # Single bits come first, because a name for a combination such as ALL may stand for more now.
-    result, left = cls(0), value
-    for number in sorted(set(members.values()), key=lambda each: (each.bit_count(), each)):
-        if number & left and number & value == number:
-            result, left = result | _successor(cls, number, members, match), left & ~number
-    return result | cls(left) if left else result
-
-
-def _successor(cls: Any, value: int, members: Mapping[str, int], match: Match) -> Any:
-    names = [name for name, number in members.items() if number == value]
-    current = [match.renamed.get(name, name) for name in names]
-    found = [cls[name] for name in current if name in cls.__members__]
-    if len(set(found)) == 1:
-        return found[0]
-    if found:  # aliases have parted
-        kept = [member for member in found if member.value == value]
-        if kept:
-            return kept[0]
-        raise TypeMismatch(
-            f"{cls.__qualname__} was stored as {' or '.join(names)}, which were one member and are"
-            f" different ones now. Give the one that was meant the value {value}"
-        )
-    heirs = [name for name in match.new if cls[name].value == value]
-    if heirs and _has_explicit_value(cls, heirs[0]):
-        return cls[heirs[0]]
-    new = next(iter(heirs or match.new), "NEW_NAME")
-    raise TypeMismatch(
-        f"{cls.__qualname__}.{names[0]} was stored, but the enum no longer has this member. If it"
-        f' was renamed, decorate the class with @fa.changed(renamed={{"{names[0]}": "{new}"}}).'
-        " Otherwise deploy code that has the member"
-    )
-
-
-@functools.cache
-def _has_explicit_value(cls: Any, name: str) -> bool:
-    """False if the member may have its number from ``auto()``, which gives the number of a removed
-    member to the next one. Python forgets that, so only the source code can tell.
-    """
-    try:
-        tree = ast.parse(textwrap.dedent(inspect.getsource(cls)))
-    except (OSError, TypeError, SyntaxError):
-        tree = ast.Module([], [])
-    values = [
-        node.value
-        for node in ast.walk(tree)
-        if isinstance(node, ast.Assign | ast.AnnAssign)
-        and node.value is not None
-        and name
-        in map(ast.unparse, node.targets if isinstance(node, ast.Assign) else [node.target])
-    ]
-    if values:
-        return not any("auto()" in ast.unparse(each) for each in values)
-    numbers = [member.value for member in cls]
-    is_flag = issubclass(cls, enum.Flag)
-    return numbers != [2**i if is_flag else numbers[0] + i for i in range(len(numbers))]

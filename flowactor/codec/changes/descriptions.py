@@ -19,7 +19,13 @@ a number                               the class at that index of ``classes``
 A member of a union is ``[label, type, whether its values are annotated with that label]``.
 
 A class is ``[kind, name, fields, other names, removed names]``. ``fields`` maps names to types, or
-the members of an enum to their numbers. Large descriptions are compressed.
+the members of an enum to the tokens of their values (see ``members``). Of a large enum, it has only
+the members with integers and those that the value contains. Large descriptions are compressed.
+
+Level 8 adds three things, in forms that level 7 ignores. A class with a converter has the kind
+``"converter"``, and one field with the type that ``encode`` returns. The last class of arguments
+may have the kind ``"call"``, and lists their parameters. And if any class has fields, the third
+array ends with the number 8, which protects those fields (see ``differences``).
 
 A description also lists *risks*, such as a field that is a descriptor. The writer reads such a
 value back once, and refuses it unless writing it again gives the same bytes.
@@ -41,7 +47,7 @@ import pathlib
 import sys
 import typing
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
 import attrs
@@ -52,7 +58,11 @@ from flowactor._support.lazy_annotations import read_annotations
 from flowactor.codec.cbor import load_one, load_unchecked
 from flowactor.codec.changes.classes import Names, names_of
 from flowactor.codec.changes.envelope import tail_of
-from flowactor.codec.payloads.converter_registry import has_converter
+from flowactor.codec.changes.members import Token, tokens_of
+from flowactor.codec.json.untyped import VALUE_KEY
+from flowactor.codec.payloads.context import DESCRIBED_VALUES, NAMED_VALUES
+from flowactor.codec.payloads.converter_registry import Converter, converter_of
+from flowactor.codec.payloads.encoder import is_large_enum
 from flowactor.codec.payloads.fields import descriptor_fields, field_hints, layout_of
 from flowactor.codec.payloads.forms import DEPTH_MAX
 from flowactor.codec.payloads.input_shape import excess_in_payload
@@ -84,7 +94,7 @@ from flowactor.codec.payloads.types import (
     tag_of,
     type_name,
 )
-from flowactor.limits import DESCRIPTION_ITEMS_MAX
+from flowactor.limits import DESCRIPTION_ITEMS_MAX, LEVEL
 
 OBJECT: Final = "object"
 MODEL: Final = "model"
@@ -92,7 +102,10 @@ OPEN_MODEL: Final = "model with extras"
 TYPED_DICT: Final = "typed dict"
 NAMED_TUPLE: Final = "named tuple"
 ENUM: Final = "enum"
+CONVERTER: Final = "converter"
 PATH: Final = "Path"
+_CALL: Final = "call"
+_CALL_NAME: Final = "()"
 
 _COMPRESSED_FROM_BYTES: Final = 512
 _BYTES_MAX: Final = 1 << 20
@@ -100,6 +113,8 @@ _BYTES_MAX: Final = 1 << 20
 _SMALL_BYTES: Final = 16 * 1024
 _CLASSES_MAX: Final = 2000
 """Ends the description of a generic class that refers to itself with ever longer arguments."""
+_PARAMETERS_MAX: Final = 1000
+"""Comparing two lists of parameters takes quadratic time."""
 _CACHE_MAX: Final = 4096
 _ARRAY_OF_THREE: Final = b"\x83"
 
@@ -112,53 +127,86 @@ class Description:
         tail: the bytes that follow a value; empty if the wire form needs no description.
         risks: why a value of these types may not come back equal. If there are any, the writer has
             to try reading it.
+        large_enums: the enums of which it lists only some members.
     """
 
     tail: bytes
     risks: tuple[str, ...]
+    large_enums: tuple[Any, ...] = ()
 
 
-def description_of(hint: Any, named: frozenset[type] = frozenset()) -> Description:
-    """Describe a hint, or a tuple of the hints of arguments. ``named`` are further classes that the
-    value names itself.
-    """
+def description_of(
+    hint: Any, named: frozenset[Any] = frozenset(), level: int = LEVEL
+) -> Description:
+    """Describe a hint, or a tuple of the hints of arguments. ``named`` is as in ``CALL``."""
     try:
-        return _cached(hint, named)
+        return _cached(hint, named, level >= NAMED_VALUES)
     except TypeError:  # a hint with metadata that cannot be hashed
-        return _cached.__wrapped__(hint, named)
+        return _cached.__wrapped__(hint, named, level >= NAMED_VALUES)
 
 
 @functools.lru_cache(_CACHE_MAX)
-def _cached(hint: Any, named: frozenset[type]) -> Description:
-    describer = _Describer()
+def _cached(hint: Any, named: frozenset[Any], names_all: bool) -> Description:
+    members = {each for each in named if type(each) is tuple}
+    describer = _Describer(members, names_all=names_all)
     root = describer.items(hint) if type(hint) is tuple else describer.type(hint)
-    others = [cls for cls in sorted(named, key=type_name) if cls not in describer.hints]
-    names = [type_name(cls) for cls in others if describer.named(cls) is not None]
-    risks = tuple(describer.risks)
-    if root is None and not describer.classes:
+    others = [cls for cls in sorted(named - members, key=type_name) if cls not in describer.hints]
+    names: list[Any] = [type_name(cls) for cls in others if describer.named(cls)]
+    risks, classes = tuple(describer.risks), describer.classes
+    if root is None and not classes:
         return Description(b"", risks)
-    data = cbor2.dumps([root, describer.classes, names])
-    if len(data) >= _COMPRESSED_FROM_BYTES:
-        data = zlib.compress(data)
-    return Description(tail_of(data), risks)
+    if names_all and any(kind not in (ENUM, CONVERTER) for kind, *_ in classes):
+        names.append(NAMED_VALUES)
+    return Description(_tail(root, classes, names), risks, tuple(describer.large_enums))
+
+
+def _tail(root: Any, classes: list[Any], names: list[Any]) -> bytes:
+    if root is None and not classes:
+        return b""
+    data = cbor2.dumps([root, classes, names])
+    return tail_of(zlib.compress(data) if len(data) >= _COMPRESSED_FROM_BYTES else data)
+
+
+def _entry(kind: str, name: str, fields: Mapping[str, Any], names: Names) -> list[Any]:
+    declared = [names.other, names.removed] if names.other or names.removed else []
+    return [kind, name, fields, *declared]
+
+
+def tail_with_parameters(tail: bytes, names: Names) -> bytes:
+    """Add the parameters to a description of arguments, which may be empty."""
+    root, classes, named = _loaded(tail) if tail else (None, [], [])
+    call = _entry(_CALL, _CALL_NAME, dict.fromkeys(names.current), names)
+    return _tail(root, [*classes, call], named)
 
 
 use_new_converters: Final = _cached.cache_clear
 
 
 class _Describer:
-    def __init__(self) -> None:
+    """``members`` are the members of large enums that the value contains. ``names_all`` is true
+    from ``NAMED_VALUES`` on.
+    """
+
+    def __init__(self, members: set[tuple[type, str]], *, names_all: bool) -> None:
+        self._members: Final = members
+        self._names_all: Final = names_all
+        self._converted: Final[set[type]] = set()
+        self.large_enums: Final[list[Any]] = []
         self.hints: Final[list[Any]] = []
         self.classes: Final[list[Any]] = []
         self.risks: Final[list[str]] = []
 
-    def named(self, cls: type) -> Any:
+    def named(self, cls: type) -> bool:
+        """Describe a class that no hint names. Returns False if it needs no description."""
+        if self._names_all and (converter := converter_of(cls)):
+            self._converter(converter)
+            return cls in self.hints
         if find_imported(name := type_name(cls)) is None:
             self.risks.append(
                 f"other processes cannot find the class {name}: name exactly this class in a type"
                 " hint, or define it at the top of a module"
             )
-        return self.type(cls)
+        return self.type(cls) is not None
 
     def items(self, hints: Iterable[Any]) -> Any:
         types = list(map(self.type, hints))
@@ -169,12 +217,16 @@ class _Describer:
     def type(self, hint: Any) -> Any:
         hint = bare(hint)
         origin, arguments = origin_of(hint), typing.get_args(hint)
-        if hint is None or is_any(hint) or has_converter(hint):
+        if hint is None or is_any(hint):
             return None
+        if converter := converter_of(hint):
+            self._converter(converter)
+            return None  # its wire form names the class
         if is_union(hint):
             return self._union(hint)
         if origin is typing.Literal:
             enums = {type(value) for value in arguments if is_enum(type(value))}
+            self._members.update((type(x), x.name) for x in arguments if type(x) in enums)
             return self.type(enums.pop()) if len(enums) == 1 else None
         if _kind_of(hint):
             return self._class(hint)
@@ -219,6 +271,31 @@ class _Describer:
             ),
         ]
 
+    def _converter(self, converter: Converter) -> None:
+        if not self._names_all or converter.cls in self._converted:
+            return
+        self._converted.add(converter.cls)
+        count, stored = len(self.risks), self.type(converter.stored_type)
+        del self.risks[count:]  # ``decode`` decides what comes back
+        if stored is not None:
+            self.hints.append(converter.cls)
+            self.classes.append([CONVERTER, converter.name, {VALUE_KEY: stored}])
+
+    def _tokens(self, cls: Any) -> dict[str, Token]:
+        """The enums of the standard library keep their values, and some of them are long."""
+        package = cls.__module__.partition(".")[0]
+        if package in sys.stdlib_module_names - {"__main__", "enum", "types"}:
+            return {}
+        values = {name: x.value for name, x in cls.__members__.items()}
+        numbers: dict[str, Token] = {name: x for name, x in values.items() if type(x) is int}
+        if not self._names_all or len(numbers) == len(values):
+            return numbers
+        if not is_large_enum(cls):
+            return tokens_of(cls)
+        self.large_enums.append(cls)
+        tokens = tokens_of(cls).items()
+        return {name: x for name, x in tokens if name in numbers or (cls, name) in self._members}
+
     def _class(self, hint: Any) -> int | None:
         if hint in self.hints:
             return self.hints.index(hint)
@@ -226,10 +303,9 @@ class _Describer:
             return None
         cls, index = origin_of(hint), len(self.hints)
         self.hints.append(hint)
-        entry: list[Any] = [_kind_of(hint), type_name(cls)]
-        self.classes.append(entry)
+        self.classes.append(None)  # its fields may refer to it
         if is_enum(cls):
-            fields, names = _numbers_of(cls), names_of(cls, cls.__members__)
+            fields, names = self._tokens(cls), names_of(cls, cls.__members__)
         else:
             count = len(self.risks)
             hints = hints_by_field(hint)
@@ -243,7 +319,7 @@ class _Describer:
                 " cannot be restored as it was: pass a plain dataclass or an id, or call"
                 f" fa.register_converter({cls.__name__}, encode=..., decode=...)",
             )
-        entry += [fields, names.other, names.removed] if names.other or names.removed else [fields]
+        self.classes[index] = _entry(_kind_of(hint), type_name(cls), fields, names)
         return index
 
 
@@ -256,15 +332,6 @@ def _kind_of(hint: Any) -> str:
     if is_typed_dict(hint):
         return TYPED_DICT
     return OBJECT if is_fielded(hint) else NAMED_TUPLE if is_named_tuple(hint) else ""
-
-
-def _numbers_of(cls: Any) -> dict[str, int]:
-    """Only numbers can come from ``auto()`` and change their meaning. The enums of the standard
-    library keep their numbers, and some of them are long.
-    """
-    if cls.__module__.partition(".")[0] in sys.stdlib_module_names - {"__main__", "enum", "types"}:
-        return {}
-    return {name: x.value for name, x in cls.__members__.items() if type(x.value) is int}
 
 
 def hints_by_field(hint: Any) -> dict[str, Any]:
@@ -309,12 +376,22 @@ class StoredClass:
 
 @frozen
 class StoredTypes:
-    """A parsed description. ``named`` are the names of the classes that no hint named."""
+    """A parsed description.
+
+    Attributes:
+        named: the names of the classes that no hint named.
+        is_protected: its fields must not be erased; see ``differences``.
+        parameters: those of the function, if it describes arguments that keep their names.
+        types_tail: the same description without the parameters.
+    """
 
     root: Any
     classes: tuple[StoredClass, ...]
     named: tuple[str, ...]
     by_name: Mapping[str, StoredClass]
+    is_protected: bool
+    parameters: Names | None
+    types_tail: bytes
 
 
 def stored_types(tail: bytes) -> StoredTypes:
@@ -350,26 +427,69 @@ def _uncompressed(tail: bytes) -> bytes:
         return b""
 
 
-@functools.lru_cache(64)
+@functools.lru_cache(256)
 def _parsed_if_small(tail: bytes) -> StoredTypes | None:
     """A short tail can stand for a description of several megabytes, so few of those are kept."""
     return _parsed(tail) if len(_uncompressed(tail)) <= _SMALL_BYTES else None
 
 
+def _loaded(tail: bytes) -> Any:
+    return load_one(_uncompressed(tail), depth_max=DEPTH_MAX)
+
+
 def _parsed(tail: bytes) -> StoredTypes:
     try:
-        root, entries, named = load_one(_uncompressed(tail), depth_max=DEPTH_MAX)
+        root, entries, named = _loaded(tail)
+        parameters = None
+        if entries and entries[-1][0] == _CALL:
+            parameters, tail = _parameters(*entries.pop()[2:]), _tail(root, entries, named)
         classes = tuple(
             StoredClass(kind, name, fields, Names(fields.keys(), *declared))
             for kind, name, fields, *declared in entries
         )
         by_name = {each.name: each for each in classes}
-        return StoredTypes(root, classes, tuple(map(str, named)), by_name)
+        names = tuple(name for name in named if type(name) is str)
+        return StoredTypes(root, classes, names, by_name, NAMED_VALUES in named, parameters, tail)
     except Exception:  # noqa: BLE001  # cbor2 raises errors of many types on malformed input
         raise TypeMismatch("the description of its types is malformed") from None
 
 
+def _parameters(current: Collection[Any], other: Any = None, removed: Iterable[Any] = ()) -> Names:
+    """A caller may have chosen these, so all names are made strings."""
+    if len(current) > _PARAMETERS_MAX:
+        raise TypeMismatch("it has too many parameters")
+    earlier = {str(name): [*map(str, names)] for name, names in (other or {}).items()}
+    return Names(tuple(map(str, current)), earlier, [*map(str, removed)])
+
+
 _parsed_large: Final = functools.lru_cache(4)(_parsed)
+
+
+def description_of_keys(hint: Any, level: int = LEVEL) -> bytes:
+    """The tail that describes the keys of a ``Map``. It lists all members of their enums."""
+    found = description_of(hint, level=level)
+    members = frozenset((cls, name) for cls in found.large_enums for name in cls.__members__)
+    return description_of(hint, members, level).tail if members else found.tail
+
+
+def is_unchanged(tail: bytes, hint: Any) -> bool:
+    """True if a value with this tail was written with types that equal the current ones."""
+    if tail == description_of(hint).tail:
+        return True
+    types = stored_types(tail)
+    named: frozenset[Any] = frozenset(map(find_imported, types.named))
+    if not all(isinstance(cls, type) for cls in named):
+        return False
+    if tail == description_of(hint, named, DESCRIBED_VALUES).tail:
+        return True
+    members = {
+        (cls, name)
+        for cls in description_of(hint, named).large_enums
+        if (old := types.by_name.get(type_name(cls)))
+        for name in old.fields
+        if name in cls.__members__
+    }
+    return tail == description_of(hint, named | members).tail
 
 
 def outline(stored: Any, types: StoredTypes) -> Any:
@@ -383,13 +503,3 @@ def outline_of(hint: Any) -> Any:
     """The ``outline`` of a current hint."""
     tail = description_of(hint).tail
     return outline(stored_types(tail).root, stored_types(tail)) if tail else None
-
-
-def is_unchanged(tail: bytes, hint: Any) -> bool:
-    """True if a value with this tail was written with types that equal the current ones."""
-    if tail == description_of(hint).tail:
-        return True
-    named: list[Any] = [find_imported(name) for name in stored_types(tail).named]
-    if not named or not all(isinstance(cls, type) for cls in named):
-        return False
-    return tail == description_of(hint, frozenset(named)).tail

@@ -8,14 +8,15 @@ import typing
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from flowactor.codec.changes.classes import match_names, member_for, names_of
+from flowactor.codec.changes.classes import match_names, names_of
 from flowactor.codec.changes.descriptions import (
     ENUM,
     NAMED_TUPLE,
     StoredClass,
-    description_of,
+    description_of_keys,
     stored_types,
 )
+from flowactor.codec.changes.members import member_for, shown_token, tokens_of
 from flowactor.codec.payloads.declared_classes import classes_in
 from flowactor.codec.payloads.types import (
     TypeMismatch,
@@ -33,7 +34,7 @@ def changed_keys(tail: bytes, hint: Any) -> str:
     """The reason why keys with the description ``tail`` would mean something else as ``hint``.
     Empty if they keep their meaning.
     """
-    if not tail or tail == description_of(hint).tail:
+    if not tail or tail == description_of_keys(hint):
         return ""
     literals = [type(each) for each in typing.get_args(hint)]
     for old in stored_types(tail).classes:
@@ -48,14 +49,14 @@ def changed_keys(tail: bytes, hint: Any) -> str:
     return ""
 
 
-def classes_of_keys(keys: Iterable[Any]) -> dict[str, bytes]:
+def classes_of_keys(keys: Iterable[Any], level: int) -> dict[str, bytes]:
     """The descriptions of the enums and named tuples in these keys, by the names of the classes."""
     found: dict[str, bytes] = {}
     for key in keys:
         if isinstance(key, tuple):
-            found |= classes_of_keys(key)
+            found |= classes_of_keys(key, level)
         if (cls := type(key)) not in _PLAIN and (is_enum(cls) or is_named_tuple(cls)):
-            found[type_name(cls)] = description_of(cls).tail
+            found[type_name(cls)] = description_of_keys(cls, level)
     return found
 
 
@@ -68,16 +69,19 @@ def changed_classes(classes: Mapping[str, bytes]) -> str:
 
 
 def _of_enum(old: StoredClass, cls: Any) -> str:
-    numbers = {member.value for member in cls.__members__.values()}
-    for name, number in old.fields.items():
+    tokens = tokens_of(cls)
+    for name, token in old.fields.items():
+        if tokens.get(name) == token:
+            continue
         try:
-            is_same = member_for(cls, number, old.fields, old.names).value == number
+            member = member_for(cls, token, old.fields, old.names)
+            is_same = tokens.get(member.name, member.value) == token
         except TypeMismatch:
-            is_same = number not in numbers  # then such a key stays a plain number
+            is_same = token not in tokens.values()  # then such a key stays a plain value
         if not is_same:
             return (
-                f"{cls.__qualname__}.{name} had the value {number} when they were stored. Give each"
-                " member its earlier value explicitly, and new members new values"
+                f"{cls.__qualname__}.{name} had {shown_token(token)} when they were stored. Give"
+                " each member its earlier value explicitly, and new members new values"
             )
     return ""
 

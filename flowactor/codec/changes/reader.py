@@ -23,8 +23,9 @@ from typing import Any, Final
 from attrs import define, evolve, field
 from cbor2 import CBORTag
 
-from flowactor.codec.changes.classes import Match, Names, doubt, match_names, member_for, names_of
+from flowactor.codec.changes.classes import Match, Names, doubt, match_names, names_of
 from flowactor.codec.changes.descriptions import (
+    CONVERTER,
     ENUM,
     MODEL,
     NAMED_TUPLE,
@@ -37,6 +38,9 @@ from flowactor.codec.changes.descriptions import (
     outline,
     outline_of,
 )
+from flowactor.codec.changes.differences import note_dropped, note_filled
+from flowactor.codec.changes.members import Token, is_left_to_enum, member_for, token_of
+from flowactor.codec.json.untyped import VALUE_KEY
 from flowactor.codec.payloads.context import CALL, DESCRIBED_VALUES, level_in_effect
 from flowactor.codec.payloads.converter_registry import CONVERTERS, has_converter, is_converted
 from flowactor.codec.payloads.decoder import Decode, Reader
@@ -207,6 +211,7 @@ class _Part:
         name: the name of the class in its tag or annotation, or empty.
         body: what is inside these.
         rest: the last part of its annotation, if it has one.
+        token: if it is a member of an enum that the description lists, the token of its value.
         old: the type that it was written with, as in ``descriptions``, or a ``StoredClass``.
     """
 
@@ -231,15 +236,28 @@ class _Part:
             else:
                 self._tag, self.body = object_in(self.body)
         self.name = self.name or self._tag
+        self.token: Token | None = None
         types = self._reading.types
         if types is not None:
             self.old = self._resolved(self.old)
-            if self.name in types.by_name and getattr(self.old, "name", "") != self.name:
+            self.token = self._listed_token()
+            is_other = self.token is None and getattr(self.old, "name", "") != self.name
+            if is_other and self.name in types.by_name:
                 self.old = types.by_name[self.name]
+                self.token = self._listed_token()
             if work and type(self.old) is StoredClass:
                 work.spend(self.old.size // 4)
             if self._kind(self.old) == ENUM and self.name != self.old.name:
                 self.name, self.body = "", self.plain  # the name is the type of the member's value
+
+    def _listed_token(self) -> Token | None:
+        old, plain = self.old, self.plain
+        if self._kind(old) != ENUM or not old.fields:
+            return None
+        while type(plain) is CBORTag and plain.tag == OBJECT_TAG and plain.value[0] == old.name:
+            plain = plain.value[1]
+        token = token_of(plain)
+        return token if token in old.fields.values() else None
 
     def _resolved(self, old: Any) -> Any:
         types = self._reading.types
@@ -257,7 +275,7 @@ class _Part:
                 return
         body = plain.value[1] if is_annotated(plain) else plain
         has_str = any(label == "str" for label, _, _ in members)
-        kinds: tuple[str, ...] = (PATH,) if type(body) is str and not has_str else ()
+        kinds: tuple[str, ...] = (PATH, ENUM) if type(body) is str and not has_str else ()
         if type(body) is int and not any(label == "int" for label, _, _ in members):
             kinds = (ENUM,)  # only a ``Literal`` writes a member without its name
         elif isinstance(body, ARRAYS):
@@ -355,8 +373,10 @@ class _Part:
     def rewritten(self, hint: Any) -> Any:
         """The wire form for ``hint`` with ``Stored`` parts, or the member of an enum."""
         body, rest = self.body, self.rest
-        if is_annotated(self.plain) and is_converted(self.plain):
-            return self.plain
+        if self.token is None and is_annotated(self.plain) and is_converted(self.plain):
+            old = self.old.fields.get(VALUE_KEY) if self._kind(self.old) == CONVERTER else None
+            output = self._part(rest[VALUE_KEY], old, keeps_type=True)
+            return annotated(self.name, NO_FIRST_FORM, {VALUE_KEY: output})
         has_fields = is_fielded(hint) or is_model(hint)
         if (
             has_fields
@@ -413,21 +433,27 @@ class _Part:
         if value is NO_FIRST_FORM and is_enum(hint):  # it is stored by name
             match = match_names(Names([self.rest]), names_of(hint, hint.__members__))
             return annotated(self.name, value, match.renamed.get(self.rest, self.rest))
-        if type(value) is str and is_enum(hint) and all(x.value != value for x in hint):
+        token = value if type(value) is int else self.token
+        if token is None and type(value) is str and is_enum(hint) and value not in _values(hint):
             other = old.names.other if self._kind(old) == ENUM else {}
             names = [value, value.upper()]  # ``auto()`` derives the value from the name
             now = names_of(hint, hint.__members__)
             for name in match_names(Names(names, other), now).renamed.values():
                 return hint[name]
-        if self._kind(old) != ENUM or type(value) is not int or not old.fields:
+        if self._kind(old) != ENUM or token is None or not old.fields:
             return self.plain
         literals = typing.get_args(hint) if origin_of(hint) is typing.Literal else ()
         cls = next((x for x in (hint, *map(type, literals), self._class(Any)) if is_enum(x)), None)
         if cls is None or (self.name and not same_name(self.name, type_name(cls))):
             return self.plain
+        is_number = type(token) is int
+        if not (is_number or literals or hint is cls):
+            return self.plain  # the reader wants the value, not the member
         try:
-            member = member_for(cls, value, old.fields, old.names)
+            member = member_for(cls, token, old.fields, old.names)
         except TypeMismatch as error:
+            if not is_number and is_left_to_enum(cls, token):
+                return self.plain
             self._reading.refuse(error.text)
             raise
         except ValueError:  # it never was a member
@@ -495,14 +521,21 @@ class _Part:
         *,
         keeps_types: bool = True,
         match: Match | None = None,
+        keeps_gone: bool = False,
     ) -> dict[str, Any]:
-        """The stored fields under their current names."""
+        """The stored fields under their current names. ``keeps_gone`` says that the object will
+        keep those that its class lacks.
+        """
         cls, old = origin_of(hint), self.old
         match = match or self._match(given, hint)
         match = match.only(given.__contains__, bool)  # an optional key of a TypedDict may be absent
         is_view = self._is_view(cls)
         if match.is_ambiguous and not is_view:
             self._reading.refuse(match.question(cls.__qualname__))
+        if match.gone and not keeps_gone:
+            is_protected = self._reading.types is not None and self._reading.types.is_protected
+            note_dropped(cls, match.gone, is_protected=is_protected and not is_view)
+        note_filled(cls, match.new)
         types = old.fields if type(old) is StoredClass else {}
         item_type = old[2] if self._kind(old) == "dict" else None
         removed = match.removed
@@ -555,10 +588,11 @@ class _Part:
         for name in [name for name in extra if name in match.new or name in renamed]:
             stored = {**stored, name: extra.pop(name)}
         match = Match(renamed, match.gone, promoted.new, match.removed)
-        fields = self._fields(stored, hint, match=match)
-        extra = {name: self._part(item) for name, item in extra.items()}
         allows_extras = is_model(cls) and cls.model_config.get("extra") == "allow"
-        if allows_extras and not had_extras:
+        keeps_gone = allows_extras and not had_extras
+        fields = self._fields(stored, hint, match=match, keeps_gone=keeps_gone)
+        extra = {name: self._part(item) for name, item in extra.items()}
+        if keeps_gone:
             extra = {
                 name: fields.pop(name) for name in match.gone if name in fields and name[0] != "_"
             }
@@ -571,6 +605,10 @@ class _Part:
             private if private or self.rest[-1] is not None else None,
         ]
         return annotated(self.name, NO_FIRST_FORM, parts)
+
+
+def _values(cls: Any) -> list[Any]:
+    return [member.value for member in cls]
 
 
 def _overridden(name: str, item: Any, mark: Any) -> tuple[str, Any]:

@@ -40,7 +40,13 @@ from flowactor.codec.generated.common import (
     tree_test,
 )
 from flowactor.codec.payloads.context import CALL
-from flowactor.codec.payloads.encoder import findable, is_undeclared_in_request, to_wire
+from flowactor.codec.payloads.encoder import (
+    findable,
+    is_large_enum,
+    is_undeclared_in_request,
+    note_member,
+    to_wire,
+)
 from flowactor.codec.payloads.fields import field_hints
 from flowactor.codec.payloads.forms import DEPTH_MAX
 from flowactor.codec.payloads.guard import constructor_code
@@ -259,6 +265,7 @@ class _Writers:
         values = source.name({member.value for member in cls.__members__.values()})
         return [
             _unless(f"type(value) is not cls or value._value_ not in {values}"),
+            *[f"{source.name(note_member)}(value)"] * is_large_enum(cls),
             # In a request, the reference also notes that this process has sent the class.
             f"if value._value_ not in {known} or {source.name(CALL)}.is_request:",
             f"    {known}[value._value_] = dumps({source.name(convert)}(value))",

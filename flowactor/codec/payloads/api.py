@@ -16,6 +16,7 @@ import cbor2
 
 from flowactor.codec.blob_ids import BLOB_KEY_PREFIX, without_blob_keys
 from flowactor.codec.cbor import ARRAY, count_opening_bytes, head, load_one
+from flowactor.codec.changes.classes import ADVICE, Names
 from flowactor.codec.changes.descriptions import (
     StoredTypes,
     description_of,
@@ -23,12 +24,14 @@ from flowactor.codec.changes.descriptions import (
     is_unchanged,
     stored_types,
 )
+from flowactor.codec.changes.differences import loss_in
 from flowactor.codec.changes.envelope import (
     HEAD,
     only_value,
     split_description,
     without_descriptions,
 )
+from flowactor.codec.changes.parameters import Parameters
 from flowactor.codec.changes.reader import (
     Reading,
     argument_types,
@@ -43,13 +46,14 @@ from flowactor.codec.json.numbers import parse_number
 from flowactor.codec.json.untyped import from_json_form, to_json_form
 from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import numpy_values
-from flowactor.codec.payloads.compact_form import expanded, may_have_short_models
+from flowactor.codec.payloads.compact_form import comparable, expanded, may_have_short_models
 from flowactor.codec.payloads.context import (
     ACTIVE,
     CALL,
     COMPACT_VALUES,
     DESCRIBED_VALUES,
     FAITHFUL_VALUES,
+    NAMED_VALUES,
     NUMPY_VALUES,
     STEP_INFO,
     blob_advice,
@@ -84,11 +88,17 @@ Ts = TypeVarTuple("Ts")
 LEFT_OUT: Final = object()
 """An argument that was left out, although a later one is given."""
 _TAG: Final = b"\xd8"
+_MAJOR_TYPE: Final = 0xE0
+_NO_ARGUMENTS: Final = cbor2.dumps([])
 _LEFT_OUT_BYTES: Final = cbor2.dumps(annotated(LEFT_OUT_NAME, NO_FIRST_FORM))
 _TOO_DEEP: Final = f"it is nested more than {DEPTH_MAX} levels deep, which cannot be stored"
 _REFUSED_DESCRIPTION: Final = "the description of its types is refused"
-_NO_CLASSES: Final[frozenset[type]] = frozenset()
+_NO_CLASSES: Final[frozenset[Any]] = frozenset()
 _FLAT: Final = frozenset({str, int, bool, bytes, type(None)})
+
+
+class FieldWouldBeLost(InvalidInput):
+    """Writing a value would erase a stored field that its class lacks."""
 
 
 def encode_payload(
@@ -126,9 +136,9 @@ def encode_payload(
         data = _write_quickly(b"", ((value, hint),), level, compact) or _write(
             _encode_value(value, hint, "$", where, level), where, level
         )
-        if level_in_effect(level) < DESCRIBED_VALUES:
+        if (level := level_in_effect(level)) < DESCRIBED_VALUES:
             return data
-        description = description_of(hint, CALL.named)
+        description = description_of(hint, CALL.named, level)
     finally:
         CALL.named = outer
     if description.risks:
@@ -180,7 +190,7 @@ def encode_unlimited(value: Any, where: str) -> bytes:
     outer, CALL.named = CALL.named, _NO_CLASSES
     try:
         data = _write(_encode_value(value, Any, "$", where, LEVEL), where, is_limited=False)
-        description = description_of(Any, CALL.named)
+        description = description_of(Any, CALL.named, level_in_effect(LEVEL))
     finally:
         CALL.named = outer
     if description.risks:
@@ -238,6 +248,25 @@ def decode_payload(
         raise _unreadable(error, source) from error.__cause__
 
 
+def replacement_of(
+    stored: bytes, data: bytes, hint: Any, where: str, losses: Mapping[str, str]
+) -> bytes:
+    """Return the payload to write in place of ``stored``, which may be empty. That is ``data``,
+    unless its writer has read values with ``losses`` (see ``changes.differences``). Then an
+    unchanged value stays as it is, with all its fields.
+
+    Raises:
+        FieldWouldBeLost: the value has changed, and has a class with such a loss.
+    """
+    if not losses or not (loss := loss_in(data, losses)):
+        return data
+    if stored:
+        before = encode_exact(decode_payload(stored, hint, where, keeps_type=True), hint, where)
+        if comparable(before) == comparable(data):
+            return stored
+    raise FieldWouldBeLost(f"{where}: {loss}")
+
+
 def _changed_types(tail: bytes, hint: Any, where: str) -> StoredTypes | None:
     """The types that a value was written with, or None if they are the current ones."""
     if CALL.work and (reason := excess_in_description(tail)):
@@ -271,7 +300,7 @@ def decode_untyped(data: bytes) -> Any:
 def _untyped(plain: Any) -> Any:
     if type(plain) is list:
         return list(map(_untyped, plain))
-    if is_annotated(plain) and plain.value[0] == LEFT_OUT_NAME:
+    if _is_left_out(plain):
         return ...
     try:
         return from_wire(plain, Any)
@@ -319,19 +348,23 @@ def encode_arguments(
     *,
     level: int = LEVEL,
     compact: bool = False,
+    parameters: Parameters | None = None,
 ) -> bytes:
     """Encode the arguments of a call as an array. ``hints`` are the types by parameter name, in
     order; there may be fewer values than parameters. For ``level`` and ``compact`` see
-    ``encode_payload``.
+    ``encode_payload``. With ``parameters``, the arguments keep their names.
     """
+    if parameters is not None and (not values or level_in_effect(level) < NAMED_VALUES):
+        parameters = None
     if _are_flat(values, hints):
-        return _write(list(values), where, level)
+        data = _write(list(values), where, level)
+        return data if parameters is None else _with_tail(data, parameters.tail_with(b""))
     outer, CALL.named = CALL.named, _NO_CLASSES
     try:
         data = _arguments_bytes(values, hints, where, level, compact)
         if level_in_effect(level) < DESCRIBED_VALUES:
             return data
-        description = description_of((*hints.values(),), CALL.named)
+        description = description_of((*hints.values(),), CALL.named, level_in_effect(level))
     finally:
         CALL.named = outer
     for value, (name, hint) in (
@@ -339,7 +372,8 @@ def encode_arguments(
     ):
         if value is not LEFT_OUT:
             _check_comes_back(value, hint, f"{where}: $.{name}", description.risks[0])
-    return _with_tail(data, description.tail)
+    tail = description.tail
+    return _with_tail(data, tail if parameters is None else parameters.tail_with(tail))
 
 
 def _arguments_bytes(
@@ -363,11 +397,18 @@ def _arguments_bytes(
 
 
 def decode_arguments(
-    data: bytes, hints: Mapping[str, Any], required: int, where: str, *, strict: bool = False
+    data: bytes,
+    hints: Mapping[str, Any],
+    required: int,
+    where: str,
+    *,
+    strict: bool = False,
+    parameters: Parameters | None = None,
 ) -> tuple[Any, ...]:
     """Decode arguments that ``encode_arguments`` encoded. ``strict`` is for arguments from a
     caller. It adds the checks of ``payloads.guard``, and refuses fields that their class does not
-    have. Recorded values drop such fields. A context is validated and left out.
+    have. Recorded values drop such fields. A context is validated and left out. With
+    ``parameters``, arguments that were stored with their names follow those names.
 
     Raises:
         InvalidInput: there are too few or too many, or one does not match its type; names the path,
@@ -377,12 +418,80 @@ def decode_arguments(
         check_collections(data, where)
     tail = b""
     if data[:1] == _TAG:
-        context_of(data)  # whoever reads the context later can rely on this check
-        data, tail = split_description(without_context(data))
+        if not data.startswith(HEAD):
+            context_of(data)  # whoever reads the context later can rely on this check
+            data = without_context(data)
+        data, tail = split_description(data)
+    if not tail:
+        return _by_position(data, b"", hints, required, where, strict)
+    try:
+        if parameters is not None and tail == parameters.tail_with(b""):  # the usual case
+            tail, stored = b"", None
+        else:
+            tail, stored = _split_parameters(tail, where)
+        if parameters is None or stored is None or stored.current == parameters.names.current:
+            return _by_position(data, tail, hints, required, where, strict)
+        return _by_name(data, tail, stored, parameters, hints, required, where, strict)
+    except InvalidInput as error:
+        is_input = parameters is not None and parameters.is_input
+        if tail or is_input or ADVICE in str(error):
+            raise _unreadable(error, "cbor" * strict) from error.__cause__
+        raise  # a message with plain values that no longer fit is refused, as if it were new
+
+
+def _split_parameters(tail: bytes, where: str) -> tuple[bytes, Names | None]:
+    """The description of the types of arguments, and their parameters if it has them."""
+    if CALL.work and (reason := excess_in_description(tail)):
+        raise InvalidInput(f"{where}: {_REFUSED_DESCRIPTION}: {reason}")
+    try:
+        types = stored_types(tail)
+    except TypeMismatch as error:
+        raise InvalidInput(f"{where}: {error.text}") from None
+    return types.types_tail, types.parameters
+
+
+def _by_name(
+    data: bytes,
+    tail: bytes,
+    stored: Names,
+    parameters: Parameters,
+    hints: Mapping[str, Any],
+    required: int,
+    where: str,
+    strict: bool,
+) -> tuple[Any, ...]:
+    """Decode the arguments of a function that had the parameters ``stored``."""
+    plain = _read(data, where)
+    if type(plain) is not list or len(plain) > len(stored.current):
+        raise InvalidInput(f"{where}: the arguments do not match their description")
+    if tail:
+        plain = stored_arguments(plain, stored_types(tail))
+    given = {name: x for name, x in zip(stored.current, plain, strict=False) if not _is_left_out(x)}
+    try:
+        items = {new: given[old] for old, new in parameters.current_names(stored, given).items()}
+    except TypeMismatch as error:
+        raise InvalidInput(f"{where}: {error.text}") from None
+    if missing := [name for name in hints if name not in items and name not in parameters.optional]:
+        raise InvalidInput(
+            f"{where}: the call was made without the parameter {missing[0]!r}: give it a default"
+        )
+    ordered = [items.get(name, annotated(LEFT_OUT_NAME, NO_FIRST_FORM)) for name in hints]
+    while len(ordered) > required and _is_left_out(ordered[-1]):
+        ordered.pop()
+    return _arguments(ordered, hints, required, where, strict=strict, undescribed=not tail)
+
+
+def _is_left_out(plain: Any) -> bool:
+    return is_annotated(plain) and plain.value[0] == LEFT_OUT_NAME
+
+
+def _by_position(
+    data: bytes, tail: bytes, hints: Mapping[str, Any], required: int, where: str, strict: bool
+) -> tuple[Any, ...]:
     is_large = len(data) >= recent_rows.BYTES_MIN
     if is_large and not strict and (tables := _known_tables(data, [*hints.values()])):
         rest, named = recent_rows.without_tables(data, tables), [*hints.items()]
-        values = [*decode_arguments(_with_tail(rest, tail), hints, required, where)]
+        values = [*_by_position(rest, tail, hints, required, where, strict=False)]
         for number, _, table in tables:
             name, hint = named[number]
             values[number] = _read_table(table, hint, f"$.{name}", where)
@@ -395,12 +504,9 @@ def decode_arguments(
         return _arguments(
             plain, hints, required, where, strict=strict, short=short, undescribed=True
         )
-    try:
-        if (types := _changed_types(tail, (*hints.values(),), where)) and type(plain) is list:
-            plain = stored_arguments(expanded(plain) if short else plain, types)
-        return _arguments(plain, hints, required, where, strict=strict, short=short)
-    except InvalidInput as error:
-        raise _unreadable(error, "cbor" * strict) from error.__cause__
+    if (types := _changed_types(tail, (*hints.values(),), where)) and type(plain) is list:
+        plain = stored_arguments(expanded(plain) if short else plain, types)
+    return _arguments(plain, hints, required, where, strict=strict, short=short)
 
 
 def _known_tables(
@@ -421,9 +527,7 @@ def _read_table(table: recent_rows.Table, hint: Any, root: str, where: str) -> A
 
 
 def with_description(data: bytes, hint: Any) -> bytes:
-    """Add a description to a payload that has none, once it has been read as the type ``hint``. For
-    arguments, pass the tuple of their hints.
-    """
+    """Add a description to a payload that has none, once it has been read as the type ``hint``."""
     value = without_context(data)
     if value.startswith(HEAD) or not (tail := description_of(hint).tail):
         return data
@@ -433,19 +537,38 @@ def with_description(data: bytes, hint: Any) -> bytes:
         return data
 
 
-def without_extra_hints(data: bytes, hints: Mapping[str, Any]) -> bytes:
-    """Remove the description from a caller's arguments if it has a type for a parameter that is
-    plain here. That caller has its own copy of the function, and the node may lack its classes.
+def adopted_arguments(
+    data: bytes, hints: Mapping[str, Any], parameters: Parameters | None, where: str
+) -> tuple[bytes, bytes]:
+    """Prepare a caller's arguments. Returns the payload to check, and the payload to store.
+
+    Arguments without types or names get those of this node. So do the arguments of a caller that
+    has its own copy of the function: its parameters have other names in the same positions, or one
+    has a type although it is plain here. The node may lack the classes of such a caller.
     """
-    value, tail = split_description(without_context(data))
-    if not tail or tail == description_of((*hints.values(),)).tail:
-        return data
-    with suppress(TypeMismatch, InvalidInput):  # decoding reports it
-        check_description(data, "")
+    own = description_of((*hints.values(),)).tail
+    usual = own if parameters is None else parameters.tail_with(own)
+    value, tail = split_description(data if data.startswith(HEAD) else without_context(data))
+    is_array = bool(value) and value[0] & _MAJOR_TYPE == ARRAY  # decoding refuses anything else
+    if not hints or tail == usual or not is_array:
+        return data, data
+    if tail:
+        check_description(data, where)
+        tail, theirs = _split_parameters(tail, where)
+        if parameters and theirs and not parameters.fits_by_position(theirs, where):
+            return data, data
+    if tail and tail != own:
         written = zip(argument_types(stored_types(tail)), hints.values(), strict=False)
         if any(old is not None and not description_of(hint).tail for old, hint in written):
-            return with_context(value, context_of(data))
-    return data
+            tail = b""
+    context, whole = context_of(data), tail or own
+    checked = with_context(_with_tail(value, tail), context)
+    if parameters is not None and value != _NO_ARGUMENTS:
+        whole = usual if whole == own else parameters.new_tail_with(whole)
+    try:
+        return checked, with_context(_with_tail(value, whole), context)
+    except InvalidInput:  # it would no longer fit
+        return checked, checked
 
 
 def check_collections(data: bytes, where: str) -> None:
@@ -463,7 +586,12 @@ def check_description(data: bytes, where: str) -> None:
 
 
 def payload_from_json(
-    source: Any, hints: Mapping[str, Any], where: str, *, required: int | None = None
+    source: Any,
+    hints: Mapping[str, Any],
+    where: str,
+    *,
+    required: int | None = None,
+    parameters: Parameters | None = None,
 ) -> bytes:
     """Encode the arguments of a call that are given as JSON.
 
@@ -474,6 +602,7 @@ def payload_from_json(
         hints: types by parameter name, in order.
         where: describes the arguments in error messages.
         required: the number of mandatory arguments; None means all.
+        parameters: see ``encode_arguments``.
 
     Raises:
         InvalidInput: the text is not JSON, or a value does not match its type; names the path of
@@ -489,7 +618,7 @@ def payload_from_json(
     del source  # each form of a large value takes up to 70 MB
     values = _arguments(plain, hints, count, where, from_json=True)
     del plain
-    return encode_arguments(values, hints, where)
+    return encode_arguments(values, hints, where, parameters=parameters)
 
 
 def parse_json(text: str, where: str) -> Any:
@@ -583,7 +712,7 @@ def _arguments(
         item
         if type(item) in _FLAT and hint is type(item) and not from_json
         else LEFT_OUT
-        if is_annotated(item) and item.value[0] == LEFT_OUT_NAME
+        if _is_left_out(item)
         else _decode_value(item, hint, f"$.{name}", where, source, strict, short, undescribed)
         for item, (name, hint) in zip(plain, hints.items(), strict=False)
     )

@@ -43,6 +43,13 @@ its types (``descriptions``), and are parked if it could have another meaning to
 values that would not come back equal, and keep the attributes that a constructor has set.
 """
 
+NAMED_VALUES: Final = 8
+"""From this level on, descriptions also name the members of enums whose values are not integers,
+the types that converters return, and the parameters of workflows, signals and updates. A value with
+such a description is not written back without a field that the current class lacks. Level 7 can
+read these descriptions, so they need not be removed for older nodes.
+"""
+
 
 class _Active(threading.local):
     scheduler: Any = None
@@ -67,7 +74,9 @@ class _Call(threading.local):
         elements: how many elements the ranges and networks in that value stand for.
         work: the ``input_work.Work`` of a value that has limits, else None.
         named: the classes whose names the encoder has written, because no hint names them.
+            It also has the class and name of each member of a large enum that was written.
         doubts: see ``changes.classes.collecting_doubts``.
+        differences: see ``changes.differences``.
         in_attributes: the encoder is inside an attribute that is not a field.
     """
 
@@ -77,8 +86,9 @@ class _Call(threading.local):
     refusal = ""
     elements = 0
     work: Any = None
-    named: frozenset[type] = frozenset()
+    named: frozenset[Any] = frozenset()
     doubts: list[str] | None = None
+    differences: Any = None
     in_attributes = False
 
 

@@ -62,6 +62,11 @@ class Converter:
         except (NameError, TypeError):  # imported only for type checkers, or not a function
             return Any
 
+    @functools.cached_property
+    def has_typed_output(self) -> bool:
+        """False if the wire form of what ``encode`` returns never needs a description."""
+        return not any(self.stored_type is each for each in (Any, *BUILTIN))
+
     def wrap(self, stored: Any) -> CBORTag:
         """The wire form of an object, given the wire form of what ``encode`` returned."""
         return annotated(self.name, NO_FIRST_FORM, {VALUE_KEY: stored})

@@ -29,7 +29,7 @@ from flowactor.codec.json.numbers import (
 )
 from flowactor.codec.json.untyped import VALUE_KEY, without_types
 from flowactor.codec.payloads import numpy_values
-from flowactor.codec.payloads.context import CALL
+from flowactor.codec.payloads.context import CALL, NAMED_VALUES, level_in_effect
 from flowactor.codec.payloads.converter_registry import (
     CONVERTERS,
     Converter,
@@ -119,6 +119,7 @@ from flowactor.codec.payloads.types import (
 )
 from flowactor.codec.payloads.value_classes import announce
 from flowactor.codec.truncation import shown
+from flowactor.limits import LEVEL
 
 Decode = Callable[[Any, Any], Any]
 
@@ -244,7 +245,13 @@ class Reader:
     def text(self, cls: type) -> Decode:
         name, _, read = TEXTS[cls]
 
-        def decode(value: Any, _: Any) -> Any:
+        def decode(value: Any, target: Any) -> Any:
+            # An enum may extend this class. Older runs got the plain value instead of its member.
+            if target is not cls and is_enum(target) and level_in_effect(LEVEL) >= NAMED_VALUES:
+                own = type_name(target)
+                if is_annotated(value) and value.value[0] == own:
+                    value = value.value[1]
+                return self.enum(target)(decode(untagged(value, own), cls), target)
             if is_annotated(value):
                 return self.exact(value, cls)
             value = untagged(value, name)

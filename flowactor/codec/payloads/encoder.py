@@ -29,6 +29,7 @@ from flowactor.codec.payloads.context import (
     CONVERTER_ADVICE,
     DESCRIBED_VALUES,
     FAITHFUL_VALUES,
+    NAMED_VALUES,
     NUMPY_VALUES,
     level_in_effect,
 )
@@ -111,6 +112,8 @@ _COPIES: Final[dict[type, Encode]] = {
 _STANDARD: Final = frozenset({dict, list, tuple, set, frozenset, collections.deque})
 _EXACT_FLOATS: Final = 2**53
 """Up to here, a float equals each integer."""
+_LISTED_MEMBERS_MAX: Final = 16
+"""An enum of all countries would otherwise add kilobytes to every value."""
 
 
 # -- values that cannot be stored -----------------------------------------------------------------
@@ -193,6 +196,7 @@ def _builtin_encoder(cls: type) -> Encode:
         if kind is cls:
             return value
         if isinstance(value, enum.Enum) and isinstance(value, cls):
+            note_member(value)
             return annotated(findable(kind), _encode_any(value.value))
         if isinstance(value, cls) and kind is not bool:
             return _with_class(value, cls, _atom(value, cls))
@@ -222,6 +226,8 @@ def _text_encoder(cls: type) -> Encode:
     def encode(value: Any) -> Any:
         if type(value) is cls or (isinstance(value, cls) and cls is not dt.date):
             if type(value) is not cls and _is_faithful():
+                if isinstance(value, enum.Enum):
+                    note_member(value)
                 value = _as_base(value, cls)
             rest = zone_of(value)
             return write(value) if rest is None else annotated(name, write(value), rest)
@@ -285,6 +291,18 @@ def _noted(cls: type) -> str:
     return type_name(cls)
 
 
+def is_large_enum(cls: Any) -> bool:
+    """True if a description should list only those members of an enum that its value contains."""
+    return len(cls._member_map_) > _LISTED_MEMBERS_MAX
+
+
+def note_member(member: Any) -> None:
+    """Note that a value contains this member of an enum."""
+    key = (type(member), member._name_)
+    if is_large_enum(key[0]) and type(member._value_) is not int and key not in CALL.named:
+        CALL.named |= {key}
+
+
 def _named(cls: type, plain: Any) -> CBORTag:
     """An object with its type name. If it has an annotation, the first form gets the name."""
     name = findable(cls)
@@ -328,6 +346,7 @@ def _encode_any(value: Any) -> Any:
 
 def _encode_member(value: enum.Enum) -> Any:
     """The value of a member of an enum, or its name if the value cannot be stored."""
+    note_member(value)
     try:
         return _encode_any(value.value)
     except TypeMismatch:
@@ -854,6 +873,9 @@ def _convert(value: Any, converter: Converter) -> CBORTag:
         )
     if converter_of(type(stored)) is converter:
         raise _converter_failed(converter, "must encode the object as a value of another type")
+    is_new = converter.cls not in CALL.named and level_in_effect(CALL.level) >= NAMED_VALUES
+    if is_new and converter.has_typed_output:
+        CALL.named |= {converter.cls}
     try:
         return converter.wrap(to_wire(converter.stored_type)(stored))
     except TypeMismatch as error:

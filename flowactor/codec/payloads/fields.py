@@ -79,7 +79,7 @@ def layout_of(cls: type) -> Layout:
     hooks = ("__attrs_pre_init__", "__attrs_post_init__", "__post_init__")
     has_initializer = (
         any(hasattr(cls, hook) for hook in hooks)
-        or not _is_generated(cls.__init__)  # type: ignore[misc]
+        or not is_generated(cls.__init__)  # type: ignore[misc]
         or _has_own_setattr(cls)
     )
     converts = attrs.has(cls) and any(field.converter for field in attrs.fields(cls))
@@ -172,7 +172,8 @@ def _dataclass_default(field: dataclasses.Field[Any]) -> Callable[[Any], Any] | 
     return None
 
 
-def _is_generated(method: object) -> bool:
+def is_generated(method: object) -> bool:
+    """True for a method that attrs or ``dataclasses`` has written."""
     code = getattr(method, "__code__", None)
     return code is not None and code.co_filename.startswith(_GENERATED)
 

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from attrs import evolve, frozen
 
+from flowactor.codec.changes.parameters import without_parameters
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.compact_form import comparable
 from flowactor.codec.payloads.context_envelope import without_context
@@ -169,17 +170,17 @@ def _compared_fields(command: Command) -> tuple[Any, ...]:
     match command:
         case ScheduleStep():
             return (ScheduleStep, command.step, command.name, command.arguments, command.local)
-        case Send():  # the key names the message; the options of a child and reasons may change
+        case Send():  # the key names it; a child's options, reasons and parameters may change
             return (
                 Send,
                 command.key,
                 command.target,
                 command.run_id,
                 command.wanted,
-                without_context(payload_of(command.message)),
+                without_parameters(without_context(payload_of(command.message))),
             )
         case ContinueAsNew():
-            return (evolve(command, arguments=without_context(command.arguments)),)
+            return (evolve(command, arguments=b""), without_context(command.arguments))
         case FailRun(Failure(error_type=error_type)) if error_type in _WITH_PLACES:
             return (FailRun, error_type)  # the message names a line, which may change
         case FailRun():

@@ -10,8 +10,9 @@ import contextvars
 import enum
 import random
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import partial
+from types import MappingProxyType
 from typing import Any, Final
 
 from attrs import frozen
@@ -54,6 +55,7 @@ from flowactor.workflow.guards.awaits import ForgottenAwaits
 from flowactor.workflow.guards.skipped_cleanup import inherit_cleanup, warn_if_cleanup
 from flowactor.workflow.steps.hooks import Hook
 
+_NO_LOSSES: Final[Mapping[str, str]] = MappingProxyType({})
 _COMMAND_BYTES: Final = 64
 """Estimated size of a command without its payload. The exact value does not matter, but all nodes
 must use the same one.
@@ -165,6 +167,7 @@ class Scheduler:
         "issued",
         "level",
         "live",
+        "losses",
         "marks",
         "now_ns",
         "patches",
@@ -191,6 +194,7 @@ class Scheduler:
         self.scheduled = ""
         self.level = 1
         self.unreadable = ""  # why a recorded value does not fit its class; set by the codec
+        self.losses: Mapping[str, str] = _NO_LOSSES  # see ``codec.changes.differences``
         self.era = self.generation = 0
         self.identity = b""
         self.cause: Cause | None = None

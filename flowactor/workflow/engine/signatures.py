@@ -1,5 +1,6 @@
 """The parameters and return type of a function, as the codec needs them."""
 
+import copy
 import inspect
 import typing
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
@@ -7,6 +8,7 @@ from typing import Any, Final, Optional
 from weakref import WeakKeyDictionary
 
 from flowactor._support.lazy_annotations import read_signature
+from flowactor.codec.changes.parameters import Parameters
 from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.declared_classes import declare_hints_of
@@ -33,6 +35,9 @@ class Signature:
         where: the name of its arguments in error messages, ``"arguments of step charge_card"``.
         skip_self: ignore the first parameter.
 
+    Attributes:
+        parameters: set if the arguments are stored with their names; see ``keeping_names``.
+
     Raises:
         ConfigurationError: the function takes ``*args`` or ``**kwargs``, which have no stable
             order.
@@ -58,7 +63,19 @@ class Signature:
         self._hints: dict[str, Any] | None = None
         self._returns: Any = Any
         self._errors: dict[int, ErrorArgument] = {}
+        self.parameters: Parameters | None = None
         declare_hints_of(function)
+
+    def keeping_names(self, *, is_input: bool = True) -> "Signature":
+        """A copy for calls that may wait while the function changes. The functions of flowactor
+        itself keep their parameters. ``is_input`` is false for a handler.
+        """
+        named = copy.copy(self)
+        if not self.function.__module__.startswith("flowactor."):
+            named.parameters = Parameters(
+                self.function, self.names, self.defaults, is_input=is_input
+            )
+        return named
 
     def resolve(self) -> None:
         """Resolve the type hints.
@@ -125,7 +142,9 @@ class Signature:
         hints = self._hints or self.hints
         if self._errors:
             args = self._convert(args, lambda form: form.write)
-        return payloads.encode_arguments(args, hints, self.where, level=level, compact=compact)
+        return payloads.encode_arguments(
+            args, hints, self.where, level=level, compact=compact, parameters=self.parameters
+        )
 
     def decode(
         self, data: bytes, *, strict: bool = False
@@ -139,7 +158,7 @@ class Signature:
         if data == _NO_ARGUMENTS and not self.required:
             return (), {}
         values = payloads.decode_arguments(
-            data, self.hints, self.required, self.where, strict=strict
+            data, self.hints, self.required, self.where, strict=strict, parameters=self.parameters
         )
         if self._errors:
             values = self._convert(values, lambda form: form.check if strict else form.read)
@@ -160,7 +179,9 @@ class Signature:
         Raises:
             InvalidInput: they do not match the parameters; names the path of the field.
         """
-        data = payloads.payload_from_json(source, self.hints, self.where, required=self.required)
+        data = payloads.payload_from_json(
+            source, self.hints, self.where, required=self.required, parameters=self.parameters
+        )
         if self._errors:
             self.decode(data, strict=True)
         return data

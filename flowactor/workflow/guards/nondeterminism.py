@@ -12,6 +12,7 @@ each workflow class.
 
 import random
 import sys
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dis import opmap
 from types import FrameType
@@ -75,6 +76,23 @@ def watch(frame: FrameType, event: str, called: Any) -> None:
         f"{caller.f_code.co_filename}:{caller.f_lineno} calls {name}, which differs from node to "
         f"node and on replay. Write instead: {fix}."
     )
+
+
+def is_nondeterministic(function: Callable[[], object]) -> bool:
+    """Call a function, and return True if it has made a call that ``watch`` would refuse."""
+    names = set[str]()
+
+    def look(_frame: FrameType, event: str, called: Any) -> None:
+        if event == "c_call":
+            names.add(name_of(called))
+
+    before = sys.getprofile()
+    sys.setprofile(look)
+    try:
+        function()
+    finally:
+        sys.setprofile(before)
+    return not names.isdisjoint(_REPLACEMENTS)
 
 
 def may_raise(frame: FrameType, event: str) -> bool:

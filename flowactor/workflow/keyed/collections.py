@@ -9,12 +9,13 @@ from attrs import frozen
 
 from flowactor.codec.changes.keys import changed_classes, classes_of_keys
 from flowactor.codec.payloads import api as payloads
-from flowactor.codec.payloads.context import DESCRIBED_VALUES
+from flowactor.codec.payloads.context import DESCRIBED_VALUES, NAMED_VALUES, level_in_effect
 from flowactor.errors import InvalidInput
+from flowactor.limits import LEVEL
 from flowactor.machine.level import TYPED_MAP_KEYS
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.engine.run_level import has_level
-from flowactor.workflow.keyed.key_types import KeyType
+from flowactor.workflow.keyed.key_types import KeyType, key_type_from, with_shapes_of
 from flowactor.workflow.keyed.map_keys import key_mismatch, pack_key, unpack_key
 from flowactor.workflow.keyed.rows import StateRows
 
@@ -26,6 +27,7 @@ V = TypeVar("V")
 
 _DELETED: Final = object()
 _SHOWN_MAX: Final = 10
+_SHAPES: Final = "key shapes"
 
 
 class UnreadableState(InvalidInput):
@@ -39,6 +41,14 @@ def read_value(rows: StateRows, key: bytes, hint: Any, where: str) -> Any:
         return payloads.decode_payload(data, hint, where, keeps_type=True)
     except InvalidInput as error:
         raise lose(rows, error) from None
+
+
+def write_value(rows: StateRows, key: bytes, value: Any, hint: Any, where: str) -> bytes:
+    """Encode the value that replaces a row. Raises like ``payloads.replacement_of``."""
+    data = payloads.encode_exact(value, hint, where)
+    if (scheduler := ACTIVE.scheduler) is None or not scheduler.losses:
+        return data
+    return payloads.replacement_of(rows.get(key), data, hint, where, scheduler.losses)
 
 
 def lose(rows: StateRows, why: object) -> UnreadableState:
@@ -72,6 +82,8 @@ class Map(MutableMapping[K, V], Generic[K, V]):
         self._key_type: KeyType | None = None
         self._given: dict[bytes, K] = {}  # the keys as they were added, if no type is declared
         self._classes: Mapping[str, bytes] = {}  # of such keys that are stored
+        self._shapes = ""  # see ``key_types``
+        self._type_of_shapes: KeyType | None = None
         if entries:
             self.update(entries)
 
@@ -131,7 +143,10 @@ class Map(MutableMapping[K, V], Generic[K, V]):
     def _typed_key(self, packed: bytes) -> Any:
         if self._key_type is not None:
             return self._key_type.restore(unpack_key(packed))
-        return self._given[packed] if packed in self._given else unpack_key(packed)
+        if packed in self._given:
+            return self._given[packed]
+        key = unpack_key(packed)
+        return key if self._type_of_shapes is None else self._type_of_shapes.restore(key)
 
     def __len__(self) -> int:
         return self._length
@@ -212,13 +227,15 @@ def is_unused(collection: Map[Any, Any] | Log[Any]) -> bool:
 class Entries:
     """The rows of the collection in one attribute. Its *head* is ``{"entries": n}``, and for a
     ``Log`` also has ``"first"``. If the type of the keys is not declared, the head also describes
-    the enums and named tuples among them, under the names of these classes.
+    the enums and named tuples among them, under the names of these classes. If that type
+    depends on source code, the head has the shapes of the keys (see ``key_types``).
 
     Attributes:
         prefix: the beginning of their keys.
         key_hint, hint: the types of the keys and of the values.
         where: the attribute, for error messages.
         key_type: what the keys are converted to, if a type is declared.
+        needs_source: only source code declares that type, or may declare it but is missing.
     """
 
     rows: StateRows
@@ -227,6 +244,7 @@ class Entries:
     hint: Any
     where: str
     key_type: KeyType | None
+    needs_source: bool
 
     def has(self, packed: bytes) -> bool:
         return bool(self.rows.get(self.prefix + packed))
@@ -261,7 +279,10 @@ class Entries:
         if "first" not in head:
             entries._key_type = self.key_type
             if len(head) > 1 and entries._length:
-                entries._classes = {name: tail for name, tail in head.items() if name != "entries"}
+                entries._classes = {name: x for name, x in head.items() if type(x) is bytes}
+                entries._shapes = shapes = head.get(_SHAPES, "")
+                if shapes and self.needs_source and self.key_type is None:
+                    entries._type_of_shapes = key_type_from(shapes, self.where)
                 if problem := changed_classes(entries._classes):
                     raise lose(self.rows, f"the keys of {self.where} cannot be read: {problem}")
             return entries
@@ -278,18 +299,32 @@ class Entries:
         head: dict[str, Any] = {"entries": len(collection)}
         if isinstance(collection, Log):
             head["first"], collection = collection._first, collection._map
-        elif (collection._given or collection._classes) and has_level(DESCRIBED_VALUES):
-            head |= {**collection._classes, **classes_of_keys(collection._given.values())}
+        else:
+            head |= self._about_keys(collection)
         replaces = collection._stored != self
         for packed, value in (Map(collection) if replaces else collection)._used.items():
-            data = b""
+            data, key = b"", self.prefix + packed
             if value is not _DELETED:
                 if (mismatch := self._key_mismatch(packed)) and not self.has(packed):
                     raise InvalidInput(f"{self._place(packed)}: {mismatch}")
-                data = payloads.encode_exact(value, self.hint, self._place(packed))
-            if replaces or data != self.rows.get(self.prefix + packed):
-                writes[self.prefix + packed] = data
+                data = write_value(self.rows, key, value, self.hint, self._place(packed))
+            if replaces or data != self.rows.get(key):
+                writes[key] = data
         return head, replaces
+
+    def _about_keys(self, entries: Map[Any, Any]) -> dict[str, Any]:
+        """The part of the head that describes the keys."""
+        found: dict[str, Any] = {}
+        if (entries._given or entries._classes) and has_level(DESCRIBED_VALUES):
+            added = classes_of_keys(entries._given.values(), level_in_effect(LEVEL))
+            found = {**entries._classes, **added}
+        if self.needs_source and has_level(NAMED_VALUES):
+            keys: Iterable[Any] = entries._given.values()
+            if self.key_type is not None:
+                keys = map(self.key_type.restore, map(unpack_key, entries._used))
+            if shapes := with_shapes_of(keys, entries._shapes):
+                found[_SHAPES] = shapes
+        return found
 
     def _place(self, packed: bytes) -> str:
         return f"{self.where}[{unpack_key(packed)!r:.80}]"

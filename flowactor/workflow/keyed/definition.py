@@ -21,7 +21,7 @@ from flowactor.workflow.definition import (
 )
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.keyed.collections import Log, Map
-from flowactor.workflow.keyed.key_types import annotations_in_init
+from flowactor.workflow.keyed.key_types import annotations_in_init, has_source_of_init
 from flowactor.workflow.messaging.updates import update
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.scopes import Span, span_ns
@@ -69,6 +69,7 @@ class ActorDefinition(WorkflowDefinition):
             if ClassVar not in (hint, typing.get_origin(hint)) and not isinstance(hint, InitVar):
                 self.hints[name] = hint
         self.init_hints.update(annotations_in_init(self.cls))
+        has_source_of_init(self.cls)  # it is cached, so workflow code opens no file
         for name, value in vars(self.cls).items():
             is_empty = isinstance(value, list | dict | set | Map | Log) and not value
             if is_empty and name not in hints and not name.startswith("__"):

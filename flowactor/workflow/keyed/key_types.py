@@ -3,14 +3,20 @@
 A key is stored as a plain ``str``, ``int``, ``bytes``, ``UUID`` or tuple, so that equal keys share
 a row. The declared type turns it back into an enum member, a named tuple, a ``bool`` or an object
 of another subclass.
+
+An annotation inside ``__init__`` exists only in the source code. So such a ``Map`` also records the
+*shapes* of its keys, which take the place of the annotation where the source is missing. A shape is
+the name of a class, an empty string for a plain type, or a list of shapes for a tuple.
 """
 
 import ast
 import inspect
+import json
+import logging
 import textwrap
 import types
 import typing
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum
 from functools import lru_cache
@@ -19,8 +25,13 @@ from uuid import UUID
 
 from attrs import frozen
 
+from flowactor.codec.payloads.fields import is_generated
+from flowactor.codec.payloads.types import find_imported, type_name
+
 _PLAIN: Final = (str, int, bytes, UUID, tuple)
 _UNIONS: Final = (typing.Union, types.UnionType)
+_SHAPES_MAX: Final = 16
+_LOGGER: Final = logging.getLogger("flowactor")
 
 
 @frozen
@@ -138,13 +149,71 @@ def _field_hints(cls: Any) -> tuple[Any, ...]:
     return tuple(hints.get(name, Any) for name in cls._fields)
 
 
+def with_shapes_of(keys: Iterable[Any], shapes: str) -> str:
+    """Add the shapes of those keys that are not plain to ``shapes``, which is JSON or empty."""
+    known = json.loads(shapes or "[]")
+    for shape in filter(None, map(_shape_of, keys)):
+        if shape not in known and len(known) < _SHAPES_MAX:
+            known.append(shape)
+    return json.dumps(known) if known else ""
+
+
+def _shape_of(key: Any) -> Any:
+    if _is_tuple(key):
+        shapes = list(map(_shape_of, key))
+        return shapes if any(shapes) else ""
+    return "" if type(key) in _PLAIN else type_name(type(key))
+
+
+def key_type_from(shapes: str, where: str) -> KeyType:
+    """The type of keys with the shapes that ``with_shapes_of`` has recorded."""
+    hints = tuple(_hint_of(shape, where) for shape in json.loads(shapes))
+    return KeyType(typing.Union[hints], is_plain=False)  # noqa: UP007  # it has any number of members
+
+
+def _hint_of(shape: Any, where: str) -> Any:
+    if isinstance(shape, list):
+        return tuple[tuple(_hint_of(each, where) for each in shape)]  # type: ignore[misc]
+    cls = find_imported(shape) if shape else Any
+    if cls is None:
+        _warn_of_class(where, shape)
+    return cls or Any
+
+
+@lru_cache(256)
+def _warn_of_class(where: str, name: str) -> None:
+    _LOGGER.warning(
+        "The keys of %s come back as plain values, because the source code of the actor is missing"
+        " and their class %s cannot be found. Annotate the attribute in the class body",
+        *(where, name),
+    )
+
+
+@lru_cache(1024)
+def has_source_of_init(cls: type) -> bool:
+    """False if a constructor of the class may have annotations that cannot be read."""
+    for base in cls.__mro__:
+        init = _init_of(base)
+        # Generated constructors have no source either, but they set only annotated attributes.
+        if inspect.isfunction(init) and not is_generated(init):
+            try:
+                inspect.getsource(init)
+            except (OSError, TypeError):
+                return False
+    return True
+
+
+def _init_of(cls: type) -> Any:
+    return inspect.unwrap(vars(cls).get("__init__", object.__init__))
+
+
 def annotations_in_init(cls: type) -> dict[str, Any]:
     """The types in lines such as ``self.stock: fa.Map[Color, int] = fa.Map()``. Python does not
     keep these annotations, so they are read from the source code, if that is available.
     """
     found: dict[str, Any] = {}
     for base in reversed(cls.__mro__):
-        init = inspect.unwrap(vars(base).get("__init__", object.__init__))
+        init = _init_of(base)
         for name, text in _annotated_attributes(init):
             holder = types.SimpleNamespace(__annotations__={name: text})
             with suppress(Exception):  # Python never evaluates it, so it may name anything

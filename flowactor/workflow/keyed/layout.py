@@ -14,10 +14,12 @@ from typing import Any, Final
 from attrs import frozen
 
 from flowactor.codec.changes.classes import Names, doubt, match_names, names_of
-from flowactor.codec.changes.descriptions import description_of
+from flowactor.codec.changes.descriptions import description_of_keys
 from flowactor.codec.changes.keys import changed_keys
 from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.context import level_in_effect
 from flowactor.errors import InvalidInput
+from flowactor.limits import LEVEL
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, LAYOUT
 from flowactor.workflow.keyed.rows import StateRows
 
@@ -49,10 +51,11 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> Layout:
     Raises:
         InvalidInput: the class has changed in a way that has more than one meaning.
     """
+    level = level_in_effect(LEVEL)
     try:
-        usual = _usual_layout(cls, keys)
+        usual = _usual_layout(cls, keys, level)
     except TypeError:  # a hint with metadata that cannot be hashed
-        usual = _usual_layout.__wrapped__(cls, keys)
+        usual = _usual_layout.__wrapped__(cls, keys, level)
     row = rows.get(LAYOUT)
     if row == usual.row:
         return usual
@@ -88,20 +91,20 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> Layout:
         places[name] = moved[name] = f"{name}'"
     places = {name: place for name, place in places.items() if place != name}
     moved = {name: place for name, place in moved.items() if place != places.get(name, name)}
-    return Layout(_encoded(cls, keys, places), places, moved)
+    return Layout(_encoded(cls, keys, places, level), places, moved)
 
 
 @lru_cache(1024)
-def _usual_layout(cls: type, keys: KeyHints) -> Layout:
-    return Layout(_encoded(cls, keys, {}), {}, {})
+def _usual_layout(cls: type, keys: KeyHints, level: int) -> Layout:
+    return Layout(_encoded(cls, keys, {}, level), {}, {})
 
 
-def _encoded(cls: type, keys: KeyHints, places: Mapping[str, str]) -> bytes:
+def _encoded(cls: type, keys: KeyHints, places: Mapping[str, str], level: int) -> bytes:
     if not keys:
         return b""  # any row would make the actor exist
     names = names_of(cls, dict(keys))
     fields = {
-        "keys": {name: tail for name, hint in keys if (tail := description_of(hint).tail)},
+        "keys": {name: tail for name, hint in keys if (tail := description_of_keys(hint, level))},
         "names": list(names.current),
         "other": dict(names.other),
         "places": dict(places),

@@ -34,6 +34,7 @@ from flowactor.workflow.engine.interpreter import ActiveRun, Interpreter
 from flowactor.workflow.engine.outgoing import Sent
 from flowactor.workflow.engine.run_updates import refusal_of
 from flowactor.workflow.engine.scheduler import RunInfo, Scheduler
+from flowactor.workflow.keyed.collections import lose
 from flowactor.workflow.keyed.definition import DELETE, ActorDefinition
 from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.keyed.state import ActorObject
@@ -162,7 +163,10 @@ class MessageInterpreter(Interpreter):
         if handling.deletes:
             self._cleared = [b""]
         else:
-            self._writes, self._cleared = actor.changes()
+            try:
+                self._writes, self._cleared = actor.changes()
+            except payloads.FieldWouldBeLost as error:  # the message is not at fault
+                raise lose(self._rows, error) from None
             self._writes |= handling.reminders
 
     def _last_command(self) -> Command:

@@ -31,9 +31,10 @@ from flowactor.workflow.keyed.collections import (
     is_unused,
     lose,
     read_value,
+    write_value,
 )
 from flowactor.workflow.keyed.definition import ActorDefinition
-from flowactor.workflow.keyed.key_types import KeyType, key_type_of
+from flowactor.workflow.keyed.key_types import KeyType, has_source_of_init, key_type_of
 from flowactor.workflow.keyed.layout import Layout, layout_in
 from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.starting.queues import Queue
@@ -50,6 +51,8 @@ class _Attribute:
     Attributes:
         where, loading: for error messages.
         declared: the class of its hint, or else of its initial value.
+        needs_source: only the source code of ``__init__`` declares the type of its keys, or may
+            declare it but is missing.
         plain: ``dict`` for a ``Map``, ``list`` for a ``Log``, otherwise None.
         row, head, prefix: the keys of its value, or of the head and entries of a collection.
     """
@@ -60,6 +63,7 @@ class _Attribute:
     hint: Any
     key_hint: Any
     key_type: KeyType | None
+    needs_source: bool
     entry_hint: Any
     declared: Any
     plain: Any
@@ -68,7 +72,8 @@ class _Attribute:
     prefix: bytes
 
     def entries(self, rows: StateRows) -> Entries:
-        return Entries(rows, self.prefix, self.key_hint, self.entry_hint, self.where, self.key_type)
+        hints = (self.key_hint, self.entry_hint)
+        return Entries(rows, self.prefix, *hints, self.where, self.key_type, self.needs_source)
 
     def at(self, place: str) -> "_Attribute":
         """The same attribute, with the rows of the name ``place``."""
@@ -87,13 +92,16 @@ def _attribute(definition: ActorDefinition, name: str, initial: object = None) -
     declared = annotation or type(initial)
     declared = getattr(declared, "__origin__", declared)
     types = typing.get_args(hint) if declared in (Map, Log, dict, list) else ()
+    key_type, in_init = key_type_of(hint), key_type_of(definition.init_hints.get(name))
+    depends = not in_init.is_plain if in_init else not has_source_of_init(definition.cls)
     return _Attribute(
         name=name,
         where=f"{definition.name}.{name}",
         loading=f"loading {definition.name}.{name}",
         hint=hint,
         key_hint=types[0] if len(types) == 2 else Any,
-        key_type=key_type_of(hint) or key_type_of(definition.init_hints.get(name)),
+        key_type=key_type or in_init,
+        needs_source=key_type is None and depends,
         entry_hint=types[-1] if types else Any,
         declared=declared,
         plain=dict if declared is Map else list if declared is Log else None,
@@ -253,7 +261,9 @@ class ActorObject:
             hint = attribute.hint
             if value is None and attribute.name in self._optional and has_level(NONE_ATTRIBUTES):
                 hint = Any
-            plain = payloads.encode_exact(value, hint, attribute.where)
+            place = self._layout.moved.get(attribute.name)
+            key = attribute.row if place is None else ATTRIBUTE + place.encode()
+            plain = write_value(self._rows, key, value, hint, attribute.where)
         rows = ((attribute.row, plain), (attribute.head, head))
         writes.update((key, data) for key, data in rows if data != self._rows.get(key))
         return replaces

@@ -4,6 +4,7 @@ Starts with the same id and ``fa.run`` both use this definition. Two inputs are 
 equal except for:
 
 - the order of a dict;
+- names and enum values that have changed, as a replay would follow them;
 - a parameter or a field that one input lacks, if the other has its default;
 - a default that neither caller sent, such as the current time.
 
@@ -19,6 +20,9 @@ from typing import Any, Final, NamedTuple
 
 import attrs
 
+from flowactor.codec.changes.descriptions import is_unchanged, stored_types
+from flowactor.codec.changes.differences import noting_differences
+from flowactor.codec.changes.envelope import split_description
 from flowactor.codec.changes.new_fields import with_new_fields_unset
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.compact_form import comparable
@@ -74,11 +78,12 @@ def is_same_input(signature: Signature, recorded: bytes, given: bytes) -> bool:
 
 
 def _decoded(signature: Signature, data: bytes, other: bytes) -> _Part:
-    return _Part(
-        *(
-            payloads.decode_arguments(each, signature.hints, signature.required, _WHERE)
-            for each in (data, with_new_fields_unset(data, other))
-        )
+    return _Part(_values(signature, data), _values(signature, with_new_fields_unset(data, other)))
+
+
+def _values(signature: Signature, data: bytes) -> tuple[Any, ...]:
+    return payloads.decode_arguments(
+        data, signature.hints, signature.required, _WHERE, parameters=signature.parameters
     )
 
 
@@ -175,9 +180,23 @@ def _is_complete(signature: Signature, data: bytes, values: tuple[Any, ...]) -> 
     """False if decoding has dropped a field that the class lacks on this node. The inputs may
     differ in that field.
     """
+    if (tail := split_description(data)[1]) and _has_changed(signature, tail):
+        with noting_differences() as found:
+            _values(signature, data)
+        return not found.has_dropped
     kept = payloads.encode_arguments(values, signature.hints, _WHERE)
     before, after = (Counter(_atoms(payloads.payload_to_json(each))) for each in (data, kept))
     return before <= after
+
+
+def _has_changed(signature: Signature, tail: bytes) -> bool:
+    """True if an input was written for other classes or parameters, so its names may differ."""
+    types = stored_types(tail)
+    if types.parameters is not None and types.parameters.current != signature.names:
+        return True
+    return bool(types.types_tail) and not is_unchanged(
+        types.types_tail, (*signature.hints.values(),)
+    )
 
 
 def _atoms(shown: Any) -> Iterator[object]:

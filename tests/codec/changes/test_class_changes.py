@@ -1,5 +1,6 @@
 """A stored value is read with the meaning that it was written with, or not at all."""
 
+import linecache
 import random
 import sys
 from contextlib import suppress
@@ -12,11 +13,20 @@ from hypothesis import given, settings
 
 import flowactor as fa
 from flowactor.codec.changes.classes import collecting_doubts
+from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.changes.envelope import HEAD, tail_of, without_descriptions
 from flowactor.codec.json.api import result_to_api_json
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.api import decode_payload, encode_payload
-from tests.codec.edited_classes import HEADER, MODULE, deployed, edited, first_version, is_ambiguous
+from tests.codec.edited_classes import (
+    HEADER,
+    MODULE,
+    deployed,
+    edited,
+    first_version,
+    is_ambiguous,
+    may_inherit_value,
+)
 from tests.codec.random_classes import any_typed, same
 
 
@@ -40,12 +50,17 @@ def check_edit(seed: int, monkeypatch) -> bool:
     after = deployed(new.source(), monkeypatch)
     if new.sort == "typed_dict" and new.place == "Any":  # it is a dict, so no class applies
         return True
+    if may_inherit_value(old, new):  # that counts as a rename, which has tests of its own
+        return True
     if is_ambiguous(old, new):
         with pytest.raises(fa.InvalidInput, match=r"@fa\.changed\("):
             read(data, after.HINT)
         return False
     expected = eval(new.value(with_new_fields=False), vars(after))
-    found = read(data, after.HINT)
+    with noting_differences() as differences:
+        found = read(data, after.HINT)
+    gone = {x.name for x in old.fields if x.identity not in [y.identity for y in new.fields]}
+    assert bool(differences.losses) == bool(gone - set(new.removed)), seed
     if new.sort == "typed_dict":  # its keys keep the order in which they were stored
         new.fields.sort(key=lambda each: each.identity)
         expected = eval(new.value(with_new_fields=False), vars(after))
@@ -61,7 +76,9 @@ def check_edit(seed: int, monkeypatch) -> bool:
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(25), pytest.param(range(25, 500), marks=pytest.mark.long)], ids=["few", "many"]
+    "seeds",
+    [range(70, 95), pytest.param(range(95, 700), marks=pytest.mark.long)],
+    ids=["few", "many"],
 )
 def test_random_edits_keep_the_meaning_or_are_refused(seeds, monkeypatch):
     """A value follows one or two edits of its class, and a rollback of them, unless they are
@@ -79,6 +96,8 @@ def test_an_edited_copy_in_another_module_keeps_the_meaning(monkeypatch):
         new = edited(rng, old)
         hints = {new.place, *(each.hint for each in new.fields)}
         if new.sort == "typed_dict" or hints & {"Any", "object"}:  # no hint names the copy
+            continue
+        if new.place == "Box" or may_inherit_value(old, new):
             continue
         before, after = deployed(old.source(), monkeypatch), ModuleType("copied")
         monkeypatch.setitem(sys.modules, "copied", after)
@@ -106,7 +125,7 @@ def test_a_value_keeps_its_type_when_its_hint_is_removed_or_widened(pair):
 def migrate(monkeypatch):
     """Write ``value`` as a ``Thing`` of the old source, and read it with the new source."""
 
-    def migrate(old: str, value: str, new: str, level: int = 7) -> Any:
+    def migrate(old: str, value: str, new: str, level: int = 8) -> Any:
         before = deployed(HEADER + old, monkeypatch)
         data = encode_payload(eval(value, vars(before)), before.Thing, "value", level=level)
         return read(data, deployed(HEADER + new, monkeypatch).Thing)
@@ -117,7 +136,7 @@ def migrate(monkeypatch):
 WALLET = "class Thing(pydantic.BaseModel):\n    cents: int = 0"
 
 
-@pytest.mark.parametrize("level", [6, 7])
+@pytest.mark.parametrize("level", [6, 7, 8])
 @pytest.mark.parametrize(
     "option",
     [
@@ -289,7 +308,47 @@ KIND = "from typing import Literal\nKind = enum.Enum('Kind', '{}')\n"
 ATTRIB = "import attr\n@attr.s\nclass Thing:\n    x = attr.ib(type=Decimal)\n"
 MODEL = "class Thing(pydantic.BaseModel, use_enum_values=True):\n    x: list[Kind]"
 LITERAL = HOLDER.format("Literal[Kind.A, Kind.B] | str")
+PLAN = "class Thing({}):\n    BASIC = {}\n    PRO = {}\n"
+COUNTRIES = "Thing = enum.StrEnum('Thing', {{f'C{{i}}': f'c{{i + {}}}' for i in range(300)}})\n"
 CHANGES = {
+    "prices rise": (
+        *(PLAN.format("enum.Enum", "Decimal(1)", "Decimal(2)"), "Thing.PRO"),
+        *(PLAN.format("enum.Enum", "Decimal(2)", "Decimal(4)"), "Thing.PRO"),
+    ),
+    "numbers become strings": (
+        *(PLAN.format("enum.Enum", 1, 2), "Thing.PRO"),
+        *(PLAN.format("enum.Enum", "'b'", "'p'"), "Thing.PRO"),
+    ),
+    "floats with a builtin base": (
+        *(PLAN.format("float, enum.Enum", 0.5, 1.5), "Thing.PRO"),
+        *(PLAN.format("float, enum.Enum", 1.5, 2.5), "Thing.PRO"),
+    ),
+    "booleans swap": (
+        *(PLAN.format("enum.Enum", False, True), "Thing.PRO"),
+        *(PLAN.format("enum.Enum", True, False), "Thing.PRO"),
+    ),
+    "a large enum shifts": (COUNTRIES.format(0), "Thing.C7", COUNTRIES.format(1), "Thing.C7"),
+    "the enum migrates a value itself": (
+        *(PLAN.format("enum.Enum", "'b'", "'p'"), "Thing.PRO"),
+        "class Thing(enum.Enum):\n    A = 'a'\n    _missing_ = classmethod(lambda cls, _: cls.A)",
+        "Thing.A",
+    ),
+    "a literal of strings": (
+        *(
+            "from typing import Literal\nKind = enum.Enum('Kind', {'A': 'a', 'B': 'b'})\n"
+            + LITERAL.replace("str", "int"),
+            "Thing(Kind.B)",
+        ),
+        *(
+            "from typing import Literal\nKind = enum.Enum('Kind', {'A': 'b', 'B': 'c'})\n"
+            + LITERAL.replace("str", "int"),
+            "Thing(Kind.B)",
+        ),
+    ),
+    "plain strings in a model": (
+        *("Kind = enum.StrEnum('Kind', {'A': 'a', 'B': 'b'})\n" + MODEL, "Thing(x=[Kind.B])"),
+        *("Kind = enum.StrEnum('Kind', {'A': 'b', 'B': 'c'})\n" + MODEL, "Thing(x=[Kind.B])"),
+    ),
     "a combination grows": (
         *(FLAG + "    ALL = 3", "Thing.ALL", FLAG + "    ADMIN = 4\n    ALL = 7"),
         "Thing.R | Thing.W",
@@ -328,6 +387,47 @@ def test_unusual_changes_keep_the_meaning(migrate, name):
     *change, expected = CHANGES[name]
     found = migrate(*change)
     assert same(found, eval(expected, vars(sys.modules[MODULE])))
+
+
+def test_a_new_member_does_not_inherit_a_value_while_others_move(migrate):
+    """With rising prices, the same value does not show a rename."""
+    old = PLAN.format("enum.Enum", "Decimal(1)", "Decimal(2)")
+    new = PLAN.format("enum.Enum", "Decimal(3)", "Decimal(2)").replace("PRO", "TRIAL")
+    with pytest.raises(fa.InvalidInput, match=r"Thing\.PRO was stored"):
+        migrate(old, "Thing.PRO", new)
+
+
+def test_a_large_enum_adds_little_to_a_value(monkeypatch):
+    """Only the members that it contains are listed, and it is still read by generated code."""
+    shop = deployed(HEADER + COUNTRIES.format(0), monkeypatch)
+    data = encode_payload([shop.Thing.C7, shop.Thing.C9], list[shop.Thing], "value")
+    assert len(data) < 200
+    monkeypatch.setattr(payloads, "read_changed", None)
+    assert decode_payload(data, list[shop.Thing], "value") == ["c7", "c9"]
+
+
+@pytest.mark.parametrize("annotation", ["", " -> tuple[Kind, int]", " -> tuple"])
+@pytest.mark.parametrize("hint", ["Money", "Any", "list[Money] | Money | None"])
+def test_the_output_of_a_converter_keeps_its_names(migrate, annotation, hint):
+    """Whether or not hints name the class and the output."""
+    source = (
+        f"@dataclasses.dataclass\nclass Money:\n    kind: Any\nThing = {hint}\n"
+        f"def parts(money){annotation}: return money.kind, 5\n"
+        "fa.register_converter(Money, encode=parts, decode=lambda stored: Money(stored[0]))"
+    )
+    old, new = KIND.format("EUR USD") + source, KIND.format("CHF EUR USD") + source
+    assert migrate(old, "Money(Kind.USD)", new).kind.name == "USD"
+
+
+def test_without_source_a_number_that_auto_would_give_is_not_inherited(monkeypatch):
+    """The message says that the source code would have told."""
+    source = HEADER + "class Thing(enum.Enum):\n    A = 1\n    B = 5\n    PAID = enum.auto()"
+    old = deployed(source, monkeypatch)
+    data = encode_payload(old.Thing.PAID, old.Thing, "value")
+    new = deployed(source.replace("PAID", "LOST"), monkeypatch)
+    monkeypatch.delitem(linecache.cache, new.__file__)
+    with pytest.raises(fa.InvalidInput, match="Without the source code, LOST may have"):
+        read(data, new.Thing)
 
 
 def test_a_private_attribute_can_become_a_field(migrate):

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.codec.changes.envelope import without_description, without_descriptions
 from flowactor.codec.payloads import context_envelope as envelope
 from flowactor.codec.payloads.forms import first_form
 from flowactor.limits import PAYLOAD_BYTES_MAX
@@ -158,10 +159,11 @@ def test_arguments_get_an_envelope_only_with_a_context():
     plain = fa.call(child, True).arguments
     with fa.context(ACME):
         wrapped = fa.call(child, True).arguments
-    assert plain == cbor2.dumps([True])
+    assert without_description(plain) == cbor2.dumps([True])
     assert fa.decode_value(wrapped, tuple[bool]) == (True,)
     assert cbor2.loads(wrapped).value[0] == "fa.context"
-    assert first_form(wrapped) == envelope.without_context(wrapped) == plain
+    assert envelope.without_context(wrapped) == plain
+    assert first_form(wrapped) == cbor2.dumps([True])
     with pytest.raises(fa.InvalidInput, match="arguments and their context"):
         envelope.with_context(bytes(PAYLOAD_BYTES_MAX), ACME)
 
@@ -179,7 +181,8 @@ def test_a_node_refuses_a_malformed_context():
     ):
         with pytest.raises(fa.InvalidInput):
             checked_payload(bad, run)
-    assert checked_payload('\x1e{"a": "b"}\n\x1e[true]', run) == good
+    assert checked_payload('\x1e{"a": "b"}\n\x1e[true]', run) == checked_payload(good, run)
+    assert without_descriptions(checked_payload(good, run)) == good
 
 
 async def test_children_and_steps_get_the_context_of_their_caller(nodes, autojump_clock):

@@ -1,0 +1,93 @@
+"""Judges the differences between stored values and new classes, for ``check_deployment``."""
+
+import dataclasses
+import inspect
+from collections.abc import Callable, Iterator
+from functools import partial
+from types import CodeType
+from typing import Any
+
+import attrs
+
+from flowactor.codec.changes.descriptions import description_of, stored_types
+from flowactor.codec.changes.differences import Differences
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.types import is_model
+from flowactor.errors import UnencodableValue
+from flowactor.identity import RunId
+from flowactor.limits import LEVEL
+from flowactor.workflow import RunInfo
+from flowactor.workflow.definition import WorkflowDefinition
+from flowactor.workflow.engine.interpreter import ActiveRun
+from flowactor.workflow.engine.scheduler import Scheduler
+from flowactor.workflow.guards.nondeterminism import is_nondeterministic
+
+
+def has_unstable_default(cls: Any, name: str) -> bool | None:
+    """True if the default factory of a field returns different values, or uses the clock or random
+    numbers. None if it cannot be tried, for example because it needs the other fields.
+    """
+    factory = _factory_of(cls, name)
+    if factory is None:
+        return False
+    values: list[Any] = []
+    try:
+        values += [_in_run(factory), _in_run(factory)]
+        if _in_run(partial(is_nondeterministic, factory)):
+            return True
+        first, second = (payloads.encode_bare(value, Any, "the default") for value in values)
+    except UnencodableValue:  # its class is local, for example
+        return False if values and values[0] == values[1] else None
+    except Exception:  # noqa: BLE001  # runs users' code
+        return None
+    return first != second
+
+
+def unstable_default(cls: type, name: str, *, is_certain: bool) -> str:
+    """The explanation for such a field."""
+    return (
+        f"{cls.__qualname__} was stored without the field {name!r}, whose default factory"
+        f" {'returns' if is_certain else 'may return'} another value each time that the stored"
+        " value is read. Give the field a constant default, such as None, and set it where the"
+        " object is created"
+    )
+
+
+def _factory_of(cls: Any, name: str) -> Callable[[], Any] | None:
+    factory: Any = None
+    if is_model(cls):
+        factory = (cls.model_fields | cls.__private_attributes__)[name].default_factory
+    elif attrs.has(cls):
+        factory = getattr(attrs.fields_dict(cls)[name].default, "factory", None)
+    elif dataclasses.is_dataclass(cls):
+        field = next(each for each in dataclasses.fields(cls) if each.name == name)
+        factory = getattr(field.default, "default_factory", field.default_factory)  # or Pydantic's
+    return factory if callable(factory) else None
+
+
+def _in_run(function: Callable[[], Any]) -> Any:
+    """Call it as workflow code, where ``fa.now`` and ``fa.uuid4`` give repeatable results."""
+    scheduler = Scheduler(RunInfo("check", RunId("check"), "check", 1, 0))
+    scheduler.level = LEVEL
+    with ActiveRun(scheduler):
+        return function()
+
+
+def loss_at_continuation(definition: WorkflowDefinition, found: Differences) -> str:
+    """The loss that will park a run with these differences, if its code continues as new and has a
+    parameter of the class in question. Otherwise empty.
+    """
+    tail = description_of((*definition.run.hints.values(),)).tail
+    names = [name for name in found.losses if tail and name in stored_types(tail).by_name]
+    members = (inspect.unwrap(each) for _, each in inspect.getmembers(definition.cls, callable))
+    codes = (each.__code__ for each in members if inspect.isfunction(each))
+    if names and any("continue_as_new" in _names_in(code) for code in codes):
+        return f"continue_as_new: {found.losses[names[0]]}"
+    return ""
+
+
+def _names_in(code: CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for inner in code.co_consts:
+        if isinstance(inner, CodeType):
+            yield from _names_in(inner)
