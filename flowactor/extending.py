@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import astuple, evolve, frozen
 
+from flowactor import identity
 from flowactor.client.messages import Message, send_message
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import DESCRIBED_VALUES
@@ -12,6 +13,7 @@ from flowactor.errors import InvalidInput
 from flowactor.identity import UNIQUE_ID_PREFIX
 from flowactor.machine.level import CHECKPOINT_POSITIONS
 from flowactor.protocol import outboxes
+from flowactor.protocol.run_views import RunView
 from flowactor.steps.inline_calls import OUTSIDE_BODY
 from flowactor.workflow.starting.calls import Call
 from flowactor.workflow.steps.calls import current_step, step_info
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
 __all__ = [
     "CheckpointScope",
     "OutboxReport",
+    "RunView",
     "checkpoint_scope",
     "decode_value",
     "deliver",
@@ -32,6 +35,7 @@ __all__ = [
     "lineage",
     "on_change",
     "repeatable",
+    "repeatable_run_id",
     "report_outbox",
     "result_key",
 ]
@@ -75,7 +79,9 @@ def repeatable(call: Call, key: str) -> Call:
     """Return a call whose run is the same run whenever a client starts it with the same ``id``.
 
     Use it for a start that you send again after the cluster was restored from a backup. The run
-    then has the same run id as before, and its steps have the same idempotency keys.
+    then has the same run id as before, and its steps have the same idempotency keys. With
+    ``if_running`` or ``if_closed``, a repetition within 24 hours returns the same run as the first
+    start did, even if the policy would now replace that run.
 
     Args:
         call: the result of ``fa.call``, for ``Client.start`` or the option ``start=``.
@@ -92,14 +98,22 @@ def repeatable(call: Call, key: str) -> Call:
     return evolve(call, start_key=key)
 
 
-async def deliver(client: "Client", message: Message, key: str) -> None:
-    """Send a message. For 24 hours, a signal with the same ``key`` is not delivered again.
-    Never use a key for another message.
+def repeatable_run_id(workflow_id: str, key: str) -> str:
+    """The id of the run that the start of ``repeatable(call, key)`` creates, if it creates one."""
+    return identity.repeatable_run_id(workflow_id, key)
+
+
+async def deliver(client: "Client", message: Message, key: str, *, insist: bool = False) -> None:
+    """Send a message. For 24 hours, a signal or a cancellation with the same ``key`` is not
+    delivered again. Never use a key for another message.
+
+    A cancellation that found no run keeps raising ``NotFound``, because a run that exists now is a
+    later one. Pass ``insist=True`` to cancel that run.
 
     Raises:
         FlowactorError: as for the method of the client that sends such a message.
     """
-    await send_message(client._sender, message, UNIQUE_ID_PREFIX + key)  # noqa: SLF001
+    await send_message(client._sender, message, UNIQUE_ID_PREFIX + key, insist=insist)  # noqa: SLF001
 
 
 async def lineage(client: "Client") -> tuple[str, str, tuple[float, ...]]:

@@ -6,6 +6,7 @@ earlier rules, so it returns at once.
 
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from random import Random
 from typing import Final
 
@@ -14,9 +15,17 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.identity import RunId
-from flowactor.machine.level import FAITHFUL_FORKS, LASTING_VERSIONS, OWN_CHILDREN
+from flowactor.limits import ACTOR_ANSWER_SECONDS
+from flowactor.machine.level import (
+    EXPIRING_UPDATE_IDS,
+    FAITHFUL_FORKS,
+    LASTING_VERSIONS,
+    OWN_CHILDREN,
+    REUSED_CALLS,
+)
 from flowactor.machine.messages.kinds import id_of_message
 from flowactor.simulation.failure import CheckFailed
+from flowactor.simulation.faults import ClockDrift, ClockJump, ClockOffset
 from flowactor.simulation.scenario import Act, Fork, Scenario, Start, Terminate
 from flowactor.simulation.world import World
 from flowactor.workflow.engine.context import current
@@ -24,6 +33,8 @@ from flowactor.workflow.engine.context import current
 PREFIX: Final = "forked/"
 RIGHT: Final = "right"
 DELAY: Final = 3.0
+GARDENER_SHARE: Final = 0.2
+"""Its run lasts a day, which two groups must measure alike."""
 
 
 class SoldOut(Exception):
@@ -97,7 +108,8 @@ class Booking:
         await fa.sleep(0.05)
         async with fa.saga() as saga:
             paid_in = await saga.step(take_deposit, undo=return_deposit)
-            child = await fa.start_child(Voucher.run, 1, id=f"voucher/{first.workflow_id}")
+            issue = partial(fa.start_child, Voucher.run, 1, id=f"voucher/{first.workflow_id}")
+            child = await saga.step(issue, undo=return_deposit)
             await child.result()
             seated_in = await take_seat(first.run_id)
         if paid_in != seated_in:
@@ -186,6 +198,51 @@ class Encore:
         return "it has the result of an earlier run with its child's id"
 
 
+@fa.workflow
+class Payday:
+    """Its first run goes on after an error, and raises it last. A retry repeats only that call."""
+
+    async def run(self) -> str:
+        if current("level").level < REUSED_CALLS:
+            return RIGHT
+        first, errors = fa.workflow_info().run_id, []
+        await fa.sleep(0.05)
+        try:
+            await take_seat(first)
+        except SoldOut as error:
+            errors.append(error)
+        paid_in, voucher = await take_deposit(), await fa.execute_child(Voucher.run, 0)
+        if errors:
+            raise errors[0]
+        if paid_in != first:
+            return "it has taken the deposit again"
+        return RIGHT if voucher == _last_voucher(first) else "it has issued the voucher again"
+
+
+@fa.actor
+class Greenhouse:
+    waterings: int = 0
+
+    @fa.update
+    def water(self) -> int:
+        self.waterings += 1
+        return self.waterings
+
+
+@fa.workflow
+class Gardener:
+    """Uses the same update id on two days."""
+
+    async def run(self) -> str:
+        if current("level").level < EXPIRING_UPDATE_IDS:
+            return RIGHT
+        house = fa.get_actor(Greenhouse, fa.workflow_info().run_id)
+        await house.update(Greenhouse.water, id="morning")
+        await fa.sleep(ACTOR_ANSWER_SECONDS + 60)
+        count = await house.update(Greenhouse.water, id="morning")
+        return RIGHT if count == 2 else "the actor has remembered an id for more than a day"
+
+
 @fa.step
 async def rewrite() -> str:
     """The variable is named like the run, so both are in the same group."""
@@ -225,6 +282,9 @@ WORKFLOWS: Final = (
     Audition,
     Casting,
     Encore,
+    Payday,
+    Greenhouse,
+    Gardener,
     Rewriter,
     Chime,
 )
@@ -243,8 +303,11 @@ def with_forked(scenario: Scenario) -> Scenario:
     """Add one run of each workload, and its forks."""
     chance = Random(f"forked {scenario.seed}")
     begins = chance.uniform(0, scenario.seconds / 4)
+    wrong = ClockDrift | ClockJump | ClockOffset
+    has_right_clocks = not any(isinstance(fault, wrong) for fault in scenario.faults)
     acts = (
-        evolve(act, at=round(min(begins + act.at, scenario.seconds), 3)) for act in _acts(chance)
+        evolve(act, at=round(min(begins + act.at, scenario.seconds), 3))
+        for act in _acts(chance, has_right_clocks=has_right_clocks)
     )
     return evolve(
         scenario,
@@ -253,7 +316,7 @@ def with_forked(scenario: Scenario) -> Scenario:
     )
 
 
-def _acts(chance: Random) -> Iterator[Act]:
+def _acts(chance: Random, *, has_right_clocks: bool) -> Iterator[Act]:
     booking, call, bank = (f"{PREFIX}{name}" for name in ("booking", "call", "bank"))
     yield Start(0, "Booking", booking)
     yield Fork(chance.uniform(0.5, 2), booking, client=3)
@@ -270,4 +333,8 @@ def _acts(chance: Random) -> Iterator[Act]:
     yield Fork(chance.uniform(0.5, 2), f"{PREFIX}ledger", client=3)
     yield Start(0, "Encore", f"{PREFIX}encore", client=2)
     yield Fork(chance.uniform(1, 2), f"{PREFIX}encore", client=3)
+    yield Start(0, "Payday", f"{PREFIX}payday", client=2)
+    yield Fork(chance.uniform(1, 2), f"{PREFIX}payday", client=3)
+    if chance.random() < GARDENER_SHARE and has_right_clocks:
+        yield Start(0, "Gardener", f"{PREFIX}gardener", client=2)
     yield Start(0.2, "Rewriter", f"{PREFIX}rewriter", client=2)

@@ -40,6 +40,7 @@ from flowactor.simulation.strike import Strike
 from simulations.calls import draw_calls
 from simulations.careless import with_careless
 from simulations.continuing import draw_tallies
+from simulations.executions import with_executions
 from simulations.families import with_families
 from simulations.keyed import draw_accounts, draw_mailrooms
 from simulations.large_values import with_documents
@@ -105,6 +106,8 @@ WALLETS_SHARE = 0.15
 """Share of runs that also have the workload of ``simulations.wallets``."""
 TILLS_SHARE = 0.1
 """Share of runs that also have the workload of ``simulations.tills``."""
+EXECUTIONS_SHARE = 0.4
+"""Share of runs at node depth that also have the workload of ``simulations.executions``."""
 CARELESS_SHARE = 0.07
 """Share of runs that have workloads of ``simulations.careless``, instead of that of ``queued``."""
 FILMS_SHARE = 0.3
@@ -226,6 +229,8 @@ def _draw_workloads(depth: Depth, seed: int) -> Scenario:
         scenario = with_wallets(scenario)
     if Random(f"has tills {seed}").random() < TILLS_SHARE:
         scenario = with_tills(scenario, depth)
+    if depth is Depth.NODE and Random(f"has executions {seed}").random() < EXECUTIONS_SHARE:
+        scenario = with_executions(scenario)
     if Random(f"has documents {seed}").random() < DOCUMENTS_SHARE:
         scenario = with_documents(scenario, depth)
     has_families = Random(f"has families {seed}").random() < FAMILIES_SHARE

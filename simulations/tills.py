@@ -1,7 +1,7 @@
 """A workload in which several clients use the same idempotency keys, some with other arguments.
 
-Each start would replace the run if its key were forgotten. At node depth, hash slots migrate
-meanwhile. The checker I62 judges the answers.
+Each start would replace the run if its key were forgotten, and each cancellation would end another
+run. At node depth, hash slots migrate meanwhile. The checker I62 judges the answers.
 """
 
 from random import Random
@@ -12,10 +12,11 @@ from attrs import evolve
 import flowactor as fa
 from flowactor.limits import SIGNAL_ID_SECONDS
 from flowactor.simulation.faults import ClockJump
-from flowactor.simulation.scenario import Act, Depth, Scenario, Signal, Start, Update
+from flowactor.simulation.scenario import Act, Cancel, Depth, Scenario, Signal, Start, Update
 from simulations.families import moves_near
 
 NAME: Final = "keyed-till"
+CANCELLED: Final = "cancelled-till"
 KEYS: Final = 3
 REQUESTS_PER_KEY: Final = 3
 
@@ -64,6 +65,11 @@ def with_tills(scenario: Scenario, depth: Depth) -> Scenario:
         for key in map(str, range(KEYS)):
             acts.append(Signal(at(), NAME, "tip", (cents(),), client, idempotency_key=key))
             acts.append(Update(at(), NAME, "pay", (cents(),), "", client, idempotency_key=key))
+    for client in range(1, REQUESTS_PER_KEY + 1):
+        begins = round(seconds * (client - 1) / REQUESTS_PER_KEY, 3)
+        start = Start(begins, "KeyedTill", CANCELLED, (0, seconds), client=client)
+        acts.append(evolve(start, if_running="replace", if_closed="replace"))
+        acts.append(Cancel(round(begins + seconds / 6, 3), CANCELLED, client, idempotency_key="0"))
     moves = moves_near(rng, acts[:1], scenario.seconds) if depth is Depth.NODE else ()
     return evolve(
         scenario,

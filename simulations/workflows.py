@@ -11,6 +11,7 @@ from flowactor.simulation.world import current_world
 from simulations import (
     calls,
     continuing,
+    executions,
     keyed,
     large_values,
     payouts,
@@ -539,6 +540,7 @@ app: Final = fa.App(
         *retention.WORKFLOWS,
         *webhooks.WORKFLOWS,
         *tills.WORKFLOWS,
+        *executions.WORKFLOWS,
         *wallets.WORKFLOWS,
         *large_values.WORKFLOWS,
         GivesUp,

@@ -47,7 +47,7 @@ from flowactor.client.streams import EventStream
 from flowactor.client.version_uses import VersionUse, version_uses
 from flowactor.codec.payloads import api as payloads
 from flowactor.concurrency.bridge import Home
-from flowactor.identity import DEBOUNCE_TYPE, NodeId, RunId
+from flowactor.identity import DEBOUNCE_TYPE, UNIQUE_ID_PREFIX, NodeId, RunId
 from flowactor.limits import REQUEST_TIMEOUT_SECONDS
 from flowactor.machine.interaction.promises import parse_token
 from flowactor.machine.replies import Done, Received, RunStatus, Started
@@ -182,11 +182,14 @@ class Client:
     def _start_request(self, call: Call, workflow_id: str | None, fields: Any) -> StartRun:
         entropy = self._sender.entropy
         workflow_id = entropy.token_hex(16) if workflow_id is None else workflow_id
+        policy = fields["policy"]
+        has_choice = policy is not None and (policy.if_running.value or policy.if_closed.value)
         return StartRun(
             workflow_id=workflow_id,
             run_id=typed_calls.new_run_id(call, workflow_id, entropy),
             arguments=call.arguments,
             origin=NodeId(0),
+            key=UNIQUE_ID_PREFIX + call.start_key if call.start_key and has_choice else "",
             **fields,
         )
 

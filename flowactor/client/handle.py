@@ -5,20 +5,20 @@ from typing import Any, Generic, TypeVar, TypeVarTuple, overload
 
 from flowactor.client.calls import typed as typed_calls
 from flowactor.client.calls import updates
+from flowactor.client.calls.histories import read_history
 from flowactor.client.calls.results import outcome, wait_for_end
 from flowactor.client.connection.request_sender import RequestSender, expect, request_span
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.planning import Before, check_forkable, era_of, fork_request, step_name
+from flowactor.client.forks.relatives import check_retry
 from flowactor.client.streams import RunEventStream, StreamReader, newest_events
-from flowactor.codec import records
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import (
     InvalidInput,
-    MalformedDataError,
     Overloaded,
     Refused,
 )
-from flowactor.identity import NodeId, RunId
+from flowactor.identity import RunId
 from flowactor.limits import FORK_READS_MAX
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.replies import Done, Started
@@ -39,8 +39,6 @@ from flowactor.protocol.requests import (
     DescribeRun,
     Ended,
     EventView,
-    ExportHistory,
-    HistoryPart,
     PayloadAnswer,
     Query,
     QueryJson,
@@ -318,18 +316,24 @@ class WorkflowHandle(Generic[R]):
         compensated because of the failure. The fork takes over a closed run's workflow id unless
         you pass a different ``id``. ``version=0`` keeps this run's version.
 
+        Without ``before``, the fork does not repeat finished work. If it makes a call that this run
+        completed later, and no saga has compensated that call, it gets the earlier result.
+
         Raises:
             AlreadyExists: the id has an open run, or now belongs to another run.
             NotFound: the run has not called that step.
-            InvalidInput: ``before`` is required, because the run completed or there is no other
-                safe point.
+            InvalidInput: ``before`` is required, because the run completed, there is no safe
+                point, or the fork would repeat the work of a child or of another fork.
             DeterminismViolation: the code does not match the history that the fork would keep.
         """
         step, view = step_name(before), await self.describe()
         check_forkable(view)
         origin, answers = await read_origin(self._sender, self.id, view.run_id)
         name, run_id = view.workflow_id if id is None else id, self._sender.entropy.token_hex(16)
-        body = fork_request(origin, step, name, RunId(run_id), version, view.filing, answers)
+        is_retry = not step and not (name == view.workflow_id and view.repair.replaced_by)
+        joins = await self._sender.run(check_retry, view, origin) if is_retry else {}
+        ids = (name, RunId(run_id))
+        body = fork_request(origin, step, *ids, version, view.filing, answers, joins)
         started = expect(await self._sender.change(body), Started)
         return WorkflowHandle(self._sender, name, started.run_id, self._result_type)
 
@@ -400,26 +404,7 @@ class WorkflowHandle(Generic[R]):
         return await self._export(opened=False)
 
     async def _export(self, *, opened: bool) -> ExportedHistory:
-        rows: list[bytes] = []
-        stamps: list[tuple[int, NodeId]] = []
-        details = None
-        run_id, started_ns, total, after, offset = self.run_id, 0, 1, 0, 0
-        while after < total:
-            body = ExportHistory(self.id, run_id, after, offset, opened)
-            part = expect(await self._sender.read(body), HistoryPart)
-            if not part.pieces:
-                raise MalformedDataError(f"a node has {after} rows of {total} of {self.id}")
-            if not rows:  # later rows are left out, or this might never end
-                run_id, started_ns, total = part.run_id, part.started_ns, part.rows
-            begun = rows.pop() if offset else b""
-            rows += (begun + part.pieces[0], *part.pieces[1:])
-            stamps += part.stamps
-            after, offset, details = part.next_after, part.next_offset, part.details
-        later = after - total + bool(offset)  # the last part may end within a row
-        facts = tuple(map(records.decode, rows[: max(1, len(rows) - later)]))
-        if len(stamps) != len(rows) or later:  # it was open at first, or the level was too low
-            return ExportedHistory(RunId(run_id), started_ns, facts)
-        return ExportedHistory(RunId(run_id), started_ns, facts, tuple(stamps), details)
+        return await self._sender.run(read_history, self.id, self.run_id, opened=opened)
 
     def stream(self, stream: Stream[T], *, after: int = 0, follow: bool = True) -> StreamReader[T]:
         """Read the values that the run has sent after the offset ``after``. With ``follow``, keep

@@ -1,6 +1,7 @@
 """``Message``: a signal, an answer or a cancellation that is described now and sent later."""
 
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any, Literal, TypeVar, TypeVarTuple, overload
 
 from attrs import evolve, field, frozen
@@ -9,11 +10,11 @@ from flowactor.client.calls import typed as typed_calls
 from flowactor.client.connection.request_sender import RequestSender
 from flowactor.codec import records
 from flowactor.codec.payloads import api as payloads
-from flowactor.errors import InvalidInput
+from flowactor.errors import InvalidInput, Refused
 from flowactor.identity import BUILT_IN_TYPES, actor_of
 from flowactor.limits import TEXT_BYTES_MAX
 from flowactor.machine.interaction.promises import parse_token
-from flowactor.machine.requests import CancelRun, SettlePromise, SignalRun
+from flowactor.machine.requests import CancelOnce, CancelRun, SettlePromise, SignalRun
 from flowactor.workflow import HandlerKind, actor_id
 from flowactor.workflow.names import checked_name, checked_signal_id
 
@@ -114,11 +115,18 @@ class Message:
         return Message(request)
 
 
-async def send_message(sender: RequestSender, message: Message, signal_id: str) -> None:
-    """Send a message. ``signal_id`` makes a signal safe to repeat."""
+async def send_message(
+    sender: RequestSender, message: Message, message_id: str, *, insist: bool = False
+) -> None:
+    """Send a message. ``message_id`` makes it safe to repeat. For ``insist`` see ``CancelOnce``."""
     request = message._request  # noqa: SLF001  # one module, one owner
     if isinstance(request, SignalRun):
-        request = evolve(request, id=checked_signal_id(signal_id))
+        request = evolve(request, id=checked_signal_id(message_id))
+    elif isinstance(request, CancelRun):
+        once = CancelOnce(request.workflow_id, "", request.reason, message_id, insist)
+        with suppress(Refused):  # until the upgrade to level 8 is complete, it can have no id
+            await sender.change(once)
+            return
     await sender.change(request)
 
 

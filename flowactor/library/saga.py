@@ -58,8 +58,8 @@ class Saga:
         """
         _check_not_called("the first argument of saga.step", function)
         await checkpoint()  # a cancelled block begins nothing, so there is nothing to undo
-        self._register(undo, args).before_step()
-        return await function(*args)
+        with self._register(undo, args).covering():
+            return await function(*args)
 
     def on_failure(self, undo: Callable[[*Ts], Awaitable[object]], /, *args: *Ts) -> None:
         """Register the compensation ``undo(*args)`` without running a step. Use this when the

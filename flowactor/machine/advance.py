@@ -47,6 +47,7 @@ from flowactor.machine.commands import (
 )
 from flowactor.machine.continuation import continue_run
 from flowactor.machine.events import RunEvent, StepCompleted
+from flowactor.machine.forks.reuse import reuse_message, reuse_step
 from flowactor.machine.interaction.updates import UPDATE_ANSWERS
 from flowactor.machine.level import WAITING_PARENTS
 from flowactor.machine.live_state import LiveState
@@ -214,12 +215,16 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
     """Carry out a command that is known to be possible."""
     match command:
         case ScheduleStep():
-            live.steps.begin_attempt(run, PendingStep(command, 1, StepState.RUNNING, live.clock_ns))
+            if command.earlier is None or not reuse_step(live, run, command, command.earlier):
+                pending = PendingStep(command, 1, StepState.RUNNING, live.clock_ns)
+                live.steps.begin_attempt(run, pending)
         case CompleteRun(result):
             live.close_run(run, RunStatus.COMPLETED, result=result)
         case Send():
             is_fork = live.lineage.is_open_fork(run.run_id)
             send = _of_fork(live, run, command) if is_fork else command
+            if send.earlier is not None and reuse_message(live, run, send, send.earlier):
+                return
             live.awaited.add(run.run_id, send, live.clock_ns)
             live.outbox.send(run, _with_trace(live, run, send))
             if live.level >= WAITING_PARENTS:

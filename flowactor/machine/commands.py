@@ -10,7 +10,7 @@ from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.payloads.marks import NotPayload, Payload, StateRows
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import StepKey, TimerKey
-from flowactor.machine.events import RunEvent
+from flowactor.machine.events import EarlierCall, RunEvent
 from flowactor.machine.failures import Failure
 from flowactor.machine.messages.kinds import Message, Wanted
 from flowactor.machine.retention.attributes import Attributes
@@ -43,7 +43,7 @@ class ScheduleStep:
 
     ``name`` is the registered name of the step function. ``local`` marks a ``compute``: only the
     run's own code can find its function. A timeout of 0 means none. For ``identity`` see
-    ``call_identities``.
+    ``call_identities``. In a fork, ``earlier`` is the same call of its origin.
     """
 
     step: StepKey
@@ -55,10 +55,13 @@ class ScheduleStep:
     local: bool = False
     site: str = field(default="", eq=False)
     identity: NotPayload = since(7, default=b"", eq=False)
+    earlier: EarlierCall | None = since(8, default=None, eq=False)
 
     @property
     def level(self) -> int:
         """The lowest level of a group that can record this command."""
+        if self.earlier is not None:
+            return 8
         return 6 if self.retry.at_most_once or self.retry.counts_only_failures else 1
 
 
@@ -128,7 +131,7 @@ class CreatePromise:
 @frozen
 class Send:
     """Send a message to the workflow id ``target``. With a ``run_id`` it is for that run only.
-    For ``identity`` see ``call_identities``.
+    For ``identity`` see ``call_identities``, and for ``earlier`` see ``ScheduleStep``.
     """
 
     key: StepKey
@@ -138,11 +141,12 @@ class Send:
     wanted: Wanted = Wanted.ANY
     site: str = field(default="", eq=False)
     identity: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
+    earlier: EarlierCall | None = since(8, default=None, eq=False)  # noqa: RUF009
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
-        return getattr(self.message, "level", 4)
+        return 8 if self.earlier else getattr(self.message, "level", 4)
 
 
 @record(540)
@@ -171,9 +175,10 @@ class MarkUndo:
             of commands before that call.
         error: the type and the message of the exception that left the block.
         sealed_error: that exception in encrypted form. ``error`` then has no real message.
+        covered: the calls of ``saga.step``, if the saga has no other compensations. Each has the
+            path of its task, the number of branches that the task had started, and the number of
+            commands before and after it. If this is empty, all calls of the block may be undone.
     """
-
-    level = 6
 
     scope: tuple[int, ...]
     spawned: int
@@ -183,6 +188,12 @@ class MarkUndo:
     is_finished: bool
     site: str = field(default="", eq=False)
     sealed_error: Failure | None = since(6, default=None)  # noqa: RUF009
+    covered: tuple[tuple[tuple[int, ...], int, int, int], ...] = since(8, default=())
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a group that can record this command."""
+        return 8 if self.covered else 6
 
 
 @record(703)

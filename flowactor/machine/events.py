@@ -10,17 +10,59 @@ from flowactor.machine.failures import Failure
 from flowactor.machine.replies import Done, Rejected, RunStatus
 
 
+@record(501)
+@frozen
+class Outcome:
+    """The outcome of a run or an update. ``refused`` applies only to an update. Since level 4."""
+
+    status: RunStatus
+    result: Payload = b""
+    failure: Failure | None = None
+    reason: str = ""
+    refused: bool = False
+
+
+@record(1800)
+@frozen
+class EarlierCall:
+    """A step or a message of a fork's origin after the fork point. Since level 8.
+
+    Attributes:
+        number: its place in the list that the fork has started with.
+        outcome: set if it has completed. The same call in the fork gets this outcome at once.
+        target: the workflow id to which a message was sent; empty for a step.
+        run_id: the run of a child. Without an ``outcome``, the fork waits for that run.
+        first_key: how the receiver of an unfinished call recognizes it: the prefix of a step's
+            first idempotency key, or the id of an update.
+    """
+
+    number: int
+    key: StepKey
+    arguments: Payload
+    outcome: Outcome | None = None
+    target: str = ""
+    run_id: str = ""
+    first_key: str = ""
+
+    @property
+    def is_reused(self) -> bool:
+        """True if a fork does not do the work of this call again."""
+        return self.outcome is not None or bool(self.run_id)
+
+
 @record(735)
 @frozen
 class Origin:
     """The origin of a fork, which the fork's code sees in place of its own run. The ids count until
-    ``Forked``.
+    ``Forked``. A fork that keeps no activations has its ``earlier`` calls here, because its code
+    starts before ``Forked``.
     """
 
     workflow_id: str
     run_id: RunId
     started_ns: int
     seed: RunId
+    earlier: tuple[EarlierCall, ...] = since(8, default=())
 
 
 @record(736)
@@ -31,7 +73,7 @@ class Forked:
 
     ``resumed`` lists the calls of steps that the origin left unfinished and the fork resumes, each
     with the prefix of its first idempotency key. Below level 7, that is the id of the run that
-    first attempted it.
+    first attempted it. ``earlier`` has the origin's calls after the fork point.
     """
 
     workflow_id: str
@@ -39,6 +81,7 @@ class Forked:
     origin_id: str
     origin_run_id: RunId
     resumed: tuple[tuple[StepKey, RunId], ...] = since(6, default=())
+    earlier: tuple[EarlierCall, ...] = since(8, default=())
 
 
 @record(10)
@@ -133,18 +176,6 @@ class PromiseSettled:
 @frozen
 class CancelRequested:
     reason: str
-
-
-@record(501)
-@frozen
-class Outcome:
-    """The outcome of a run or an update. ``refused`` applies only to an update. Since level 4."""
-
-    status: RunStatus
-    result: Payload = b""
-    failure: Failure | None = None
-    reason: str = ""
-    refused: bool = False
 
 
 @record(502)

@@ -321,6 +321,19 @@ operations still fires all that are due, so no operation overtakes a timer.
 CHILDREN_IN_PORTIONS: Final = 8
 """In runs that start at this level or a later one, an activation starts fewer children."""
 
+REUSED_CALLS: Final = 8
+"""From this level on, a retry reuses the calls that its origin finished after the fork point. In
+runs that start at this level or a later one, a saga records which calls it has compensated.
+"""
+
+REPEATABLE_CANCELLATIONS: Final = 8
+"""From this level on, a cancellation can have an id, so that it reaches only one run."""
+
+EXPIRING_UPDATE_IDS: Final = 8
+"""An update that a keyed actor answers at this level or a later one is forgotten after
+``ACTOR_ANSWER_SECONDS``. Older answers stay until later messages push them out.
+"""
+
 
 def version_in_reply(version: int, level: int) -> str:
     """Like ``describe_version``. Replies are state, so their text depends on the level."""

@@ -1,7 +1,8 @@
 """Answers for clients below level 6, which cannot decode what ordinary runs record from then on:
 short models, the marks of sagas, the scheduled time, and how attempts are counted.
 
-Clients of level 6 lack only the identities of calls, which are in histories since level 7.
+Clients of level 6 lack only the identities of calls, which are in histories since level 7. Those of
+level 7 lack only what retries and sagas record since level 8.
 """
 
 from collections.abc import Awaitable, Callable
@@ -21,7 +22,7 @@ from flowactor.limits import PAGE_BYTES_MAX
 from flowactor.machine.call_identities import STABLE_KEYS, key_prefix_of
 from flowactor.machine.commands import BeginMessage, Command, MarkUndo, ScheduleStep, Send
 from flowactor.machine.events import Forked, RunStarted
-from flowactor.machine.forks.plan import ForkPlan
+from flowactor.machine.forks.plan import ForkPlan, without_earlier
 from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
 from flowactor.machine.level import FAITHFUL_FORKS, SCHEDULED_TIMES
 from flowactor.machine.messages.kinds import Postpone, StartChild
@@ -58,6 +59,13 @@ async def serve_level_6_client(serve: _Serve, request: Request) -> Answer:
             return await serve(request)
 
 
+async def serve_level_7_client(serve: _Serve, request: Request) -> Answer:
+    """Answer a request of a client of that level."""
+    if isinstance(request.body, ExportHistory):
+        return await _export(serve, request, request.body, STABLE_KEYS)
+    return await serve(request)
+
+
 def _readable(data: bytes) -> bytes:
     return without_short_models(without_descriptions(data))
 
@@ -67,7 +75,7 @@ async def _export(serve: _Serve, request: Request, asked: ExportHistory, level: 
     part = await _whole_rows(serve, request, asked)
     if not isinstance(part, HistoryPart) or not part.pieces:
         return part
-    rows = [_without_identities(records.decode(piece)) for piece in part.pieces]
+    rows = [_at_level(records.decode(piece), max(level, FAITHFUL_FORKS)) for piece in part.pieces]
     if level >= FAITHFUL_FORKS:
         return _part_of(part, rows, asked)
     rows = [with_payloads(_row(row), _readable) for row in rows]
@@ -111,13 +119,13 @@ async def _whole_rows(serve: _Serve, request: Request, asked: ExportHistory) -> 
         begun, asked = pieces[0], evolve(asked, run_id=part.run_id, offset=part.next_offset)
 
 
-def _without_identities(record: T) -> T:
-    """A row, a command or an event without the fields of level 7."""
-    level, given = STABLE_KEYS - 1, cast("Any", record)
+def _at_level(record: T, level: int) -> T:
+    """A row, a command or an event without the fields of later levels."""
+    given = cast("Any", without_earlier(record))
     if isinstance(given, Advance):
-        given = evolve(given, commands=tuple(map(_without_identities, given.commands)))
+        given = evolve(given, commands=tuple(_at_level(each, level) for each in given.commands))
     elif isinstance(given, Arrived | BeginMessage):
-        given = evolve(given, event=_without_identities(given.event))
+        given = evolve(given, event=_at_level(given.event, level))
     return cast("T", without_later_fields(given, level))
 
 

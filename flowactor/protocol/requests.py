@@ -38,7 +38,7 @@ from flowactor.machine.messages.operations import Deliver, Delivered
 from flowactor.machine.migration.operations import CopyProgress
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Done, Received, Rejected, RunStatus, Started, Written
-from flowactor.machine.requests import ClientRequest, CompareAndSetVariable, WriteVariable
+from flowactor.machine.requests import ClientRequest, CompareAndSetVariable, ForkRun, WriteVariable
 from flowactor.machine.retention.attributes import Filing
 from flowactor.machine.start_policy import StartPolicy
 from flowactor.machine.traces import TRACES
@@ -448,6 +448,8 @@ class Request:
         body = request.body
         if level < QUEUE_APART and isinstance(body, SelectRuns | StartBulk) and body.criteria.queue:
             request = evolve(self, body=evolve(body, criteria=body.criteria.by_attribute()))
+        if isinstance(body, ForkRun):
+            request = evolve(request, body=evolve(body, plan=body.plan.for_level(level)))
         if level < UPDATE_TURNS and isinstance(body, BeginVariableUpdate | EndVariableUpdate):
             request = evolve(self, body=ReadVariable(body.name))
         if level < SEALED_VALUES:  # a cluster with such a node has no sealed values

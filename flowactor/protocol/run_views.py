@@ -57,6 +57,7 @@ class RunView:
             not complete. If that fork was forked in turn, it is the status of the latest fork.
             It is empty if there is no such fork.
         fork_id, fork_run_id: set if ``fork_status`` is that of a fork with another workflow id.
+        cancel_requested: the run is open, and is being cancelled. Lists do not show this.
     """
 
     workflow_id: str
@@ -86,6 +87,7 @@ class RunView:
     fork_status: str = since(FORK_STATUSES, default="")
     fork_id: str = since(FORK_STATUSES, default="")
     fork_run_id: str = since(FORK_STATUSES, default="")
+    cancel_requested: bool = since(8, default=False)
 
     @property
     def attributes(self) -> dict[str, Attribute]:

@@ -44,14 +44,18 @@ from flowactor.machine.actors.refusals import NOT_STARTED
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.imported import ImportedRow, RunDetails
 from flowactor.machine.forks.plan import ForkedFrom, ForkPlan
-from flowactor.machine.level import CONTEXTS, FAITHFUL_FORKS, SEALED_VALUES, UPDATES
+from flowactor.machine.level import CONTEXTS, SEALED_VALUES, UPDATES
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.machine.retention.attributes import Filing, check_filing
 from flowactor.machine.start_policy import StartPolicy
 from flowactor.observability.connection_events import RequestFailed
 from flowactor.protocol.calls import AnswersPage
-from flowactor.protocol.old_clients import serve_level_6_client, serve_old_client
+from flowactor.protocol.old_clients import (
+    serve_level_6_client,
+    serve_level_7_client,
+    serve_old_client,
+)
 from flowactor.protocol.requests import (
     Answer,
     Body,
@@ -373,8 +377,8 @@ def readable_at(level: int, serve: Serve) -> Serve:
         return serve
 
     async def serve_readable(request: Request) -> Answer:
-        if level >= DESCRIBED_VALUES:  # it can read every payload and every history
-            return _readable_fields(await serve(request), level)
+        if level >= DESCRIBED_VALUES:  # it can read every payload
+            return _readable_fields(await serve_level_7_client(serve, request), level)
         serve_client = serve_old_client if level < FAITHFUL_FORKS else serve_level_6_client
         answer = await serve_client(serve, request)
         if isinstance(answer, Ended) and answer.withheld and level < SEALED_VALUES:

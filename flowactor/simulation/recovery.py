@@ -46,7 +46,7 @@ from flowactor.simulation.checks.clients import (
 from flowactor.simulation.checks.deliveries import Accepted, check_deliveries
 from flowactor.simulation.checks.features.actor_calls import check_calls
 from flowactor.simulation.checks.features.actors import check_state, state_rows
-from flowactor.simulation.checks.features.answers import Observed, check_answers
+from flowactor.simulation.checks.features.answers import Observed, check_answers, check_ends
 from flowactor.simulation.checks.features.idempotency import check_keys
 from flowactor.simulation.checks.features.queues import check_queues
 from flowactor.simulation.checks.features.retention import check_retention
@@ -401,6 +401,8 @@ class Recovery:
         ids = ((book.info.workflow_id, run_id) for run_id, book in books.runs.items())
         gone = {name for name, run_id in ids if books.workflows.get(name) != run_id}
         check_keys(self._clients.calls)
+        ended = [book.end for book in books.runs.values() if book.end is not None]
+        check_ends(self._clients.calls, ended, self._checkers.keys)
         for ours in replicas.values():
             for replica in list(ours.values())[:1]:  # the other replicas have equal states
                 runs = replica.machine.runs.values()

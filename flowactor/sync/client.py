@@ -36,7 +36,7 @@ from flowactor.client.search import (
 )
 from flowactor.client.version_uses import VersionUse, version_uses
 from flowactor.codec.payloads import api as payloads
-from flowactor.identity import DEBOUNCE_TYPE, NodeId, RunId
+from flowactor.identity import DEBOUNCE_TYPE, UNIQUE_ID_PREFIX, NodeId, RunId
 from flowactor.machine.interaction.promises import parse_token
 from flowactor.machine.replies import Done, Received, RunStatus, Started
 from flowactor.machine.requests import SettlePromise, StartRun
@@ -172,11 +172,14 @@ class Client:
     def _start_request(self, call: Call, workflow_id: str | None, fields: Any) -> StartRun:
         entropy = self._sender.entropy
         workflow_id = entropy.token_hex(16) if workflow_id is None else workflow_id
+        policy = fields["policy"]
+        has_choice = policy is not None and (policy.if_running.value or policy.if_closed.value)
         return StartRun(
             workflow_id=workflow_id,
             run_id=typed_calls.new_run_id(call, workflow_id, entropy),
             arguments=call.arguments,
             origin=NodeId(0),
+            key=UNIQUE_ID_PREFIX + call.start_key if call.start_key and has_choice else "",
             **fields,
         )
 

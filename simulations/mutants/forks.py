@@ -6,6 +6,7 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.client.forks.compensations import Compensations
+from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.cluster_variables import Variables
 from flowactor.machine.forks.lineage import Lineage
 from flowactor.machine.interaction.updates import Updates
@@ -15,6 +16,7 @@ from flowactor.machine.requests import ForkRun
 from flowactor.machine.rows.history import HistoryRows
 from flowactor.machine.start_policy import IfTaken
 from flowactor.simulation.scenario import Scenario
+from flowactor.workflow.engine.earlier_calls import EarlierCalls
 from simulations import forked, swarm
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload
@@ -44,6 +46,21 @@ def rerun_stops_at_the_child(original: Original, lineage: Lineage, run_id: Any, 
     """A child that runs again cannot start its own named child again."""
     if lineage.origin_of(run_id) is not None:
         original(lineage, run_id, rerun)
+
+
+@mutant(EarlierCalls.claim, rule="retry_reuses_finished_work", workload=FORKED)
+def retry_repeats_later_calls(
+    original: Original, calls: Any, key: Any, target: Any, arguments: bytes, signature: Any
+) -> None:
+    """A retry runs the steps and children again that finished after the failure."""
+
+
+@mutant(KeyedActors.has_expired, rule="key_names_one_request", workload=FORKED, seeds=60)
+def quiet_actor_remembers_ids(
+    original: Original, actors: Any, run: Any, update_id: str, now_ns: int
+) -> bool:
+    """An actor that gets no other messages returns yesterday's answer."""
+    return False
 
 
 @mutant(ForkRun.apply, rule="fork_inherits_its_start", workload=FORKED)

@@ -1,13 +1,16 @@
-"""Mutants of idempotency keys."""
+"""Mutants of idempotency keys, and of the answer to ``execute``."""
 
 from typing import Any, Final
 
 from attrs import evolve
 
+from flowactor.cluster.service import runs
 from flowactor.machine.interaction.signal_ids import SignalIds
 from flowactor.machine.interaction.updates import Updates
+from flowactor.machine.replies import RunStatus
 from flowactor.simulation.scenario import Depth, Scenario
 from simulations import swarm
+from simulations.executions import with_executions
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload
 from simulations.tills import with_tills
@@ -19,6 +22,20 @@ def _draw(seed: int, depth: Depth) -> Scenario:
 
 TILLS: Final = Workload(lambda seed: _draw(seed, Depth.CORE))
 MOVING_TILLS: Final = Workload(lambda seed: _draw(seed, Depth.NODE), Depth.NODE)
+EXECUTIONS: Final = Workload(
+    lambda seed: with_executions(evolve(swarm.draw(seed), acts=(), old=(), invariants=())),
+    Depth.NODE,
+)
+
+
+@mutant(runs._early_result, rule="execute_reports_the_end", workload=EXECUTIONS)
+async def start_is_answered_with_a_guess(
+    original: Original, context: Any, started: Any, seconds: float
+) -> Any:
+    """A node takes a run that has not ended in time for terminated."""
+    ended = await original(context, started, seconds)
+    run = context.group.machine.find(started.workflow_id, started.run_id)
+    return ended or (run and evolve(runs._ended(run), status=RunStatus.TERMINATED))
 
 
 @mutant(SignalIds.find_start, rule="key_names_one_request", workload=TILLS)
@@ -26,6 +43,13 @@ def start_keys_are_forgotten(
     original: Original, ids: SignalIds, workflow_id: str, key: str, now_ns: int
 ) -> None:
     """A repeated start replaces the run that it has started."""
+
+
+@mutant(SignalIds.find_cancellation, rule="key_names_one_request", workload=TILLS)
+def cancellation_keys_are_forgotten(
+    original: Original, ids: SignalIds, workflow_id: str, key: str, now_ns: int
+) -> None:
+    """A repeated cancellation ends a later run of the workflow id."""
 
 
 @mutant(SignalIds.add, rule="key_names_one_request", workload=TILLS)

@@ -4,18 +4,25 @@ The fork of a parent starts a child again from the beginning unless the child's 
 run that is open or has completed. The order of the selection cannot ensure that: runs are handled
 50 at a time, and groups have clocks of their own.
 
-A child that lies after the fork point of a selected parent is not forked. The parent's fork starts
-it again, for example after it has repeated a payment that a saga refunded.
+A child is not forked if a saga or ``before`` has moved the fork point of a selected parent before
+its start. The parent's fork starts it again, for example after it has repeated a refunded payment.
 """
 
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import trio
 from attrs import evolve
 
 from flowactor.client.connection.request_sender import RequestSender, expect
-from flowactor.client.forks.planning import check_forkable, children_after, fork_request
+from flowactor.client.forks.planning import (
+    check_forkable,
+    children_after,
+    fork_request,
+    restarted_children,
+)
+from flowactor.client.forks.relatives import Relatives
 from flowactor.client.handle import WorkflowHandle, read_origin
 from flowactor.errors import (
     DeadlineExceeded,
@@ -47,13 +54,15 @@ class BulkForks:
         self._sender: Final = sender
         self._now_ns: Final = now_ns
         self._restarts: Final[dict[RunId, set[str]]] = {}
+        self._relatives: Final = Relatives(sender)
         self._reading: Final = trio.Lock()
 
     async def prepare(
         self, workflow_id: str, run_id: str, above: tuple[str, ...] = ()
     ) -> ForkRun | None:
         """Fork the selected children that the run's fork needs, and return the request for the run
-        itself. None if something else has replaced the run, or will start it again. ``above`` has
+        itself. None if another run has replaced or continued it, or will start it again.
+        ``above`` has
         the workflow ids of its ancestors: a run may have failed because it gave a child such an
         id, or its own.
 
@@ -67,13 +76,35 @@ class BulkForks:
         check_forkable(view)
         if not (above or view.repair.replaced_by) and await self._is_restarted(view):
             return None
+        if not (self._bulk.name or view.repair.replaced_by) and await self._is_continued(view):
+            return None
         bulk, (origin, answers) = self._bulk, await read_origin(self._sender, workflow_id, run_id)
-        ids = (workflow_id, new_id)
-        fork = fork_request(origin, bulk.name, *ids, bulk.version, view.filing, answers)
-        if view.repair.replaced_by:
-            return fork  # an earlier attempt has sent it
-        above = (*above, workflow_id)
-        for child_id in _awaited_children(fork):
+        plan = partial(
+            fork_request, origin, bulk.name, workflow_id, new_id, bulk.version, view.filing, answers
+        )
+        if view.repair.replaced_by or origin.status == "open":
+            return plan()  # an earlier attempt has sent it, or it is refused
+        if bulk.name:
+            fork = plan()
+            await self._fork_children(_awaited_children(fork), (*above, workflow_id))
+            return fork
+        await self._relatives.check_forks(view)
+        children = {send.target: None for send in restarted_children(origin)}
+        later = children_after(origin, "")
+        await self._fork_children([x for x in children if x not in later], (*above, workflow_id))
+        return plan(await self._relatives.joins(origin))
+
+    async def _is_continued(self, run: RunView) -> bool:
+        """True if another fork has done the run's work, is doing it, or is itself retried."""
+        for fork in await self._relatives.newer_branch(run) or await self._relatives.forks_of(run):
+            if fork.status.is_open or fork.status is RunStatus.COMPLETED:
+                return True
+            if await self._is_selected(fork):
+                return True
+        return False
+
+    async def _fork_children(self, children: list[str], above: tuple[str, ...]) -> None:
+        for child_id in children:
             try:
                 if child_id not in above:
                     await self._fork_child(child_id, above)
@@ -81,7 +112,6 @@ class BulkForks:
                 raise
             except FlowactorError as error:
                 raise Refused(f"its child {child_id} would be restarted: {error}") from None
-        return fork
 
     def _id_of_fork(self, run_id: str) -> RunId:
         return id_of_message(self._bulk.run_id, ((), run_id, 0))

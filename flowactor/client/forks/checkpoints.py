@@ -8,7 +8,7 @@ from attrs import evolve
 
 from flowactor.client.forks.compensations import Compensations
 from flowactor.client.forks.effects import ForkPoint
-from flowactor.identity import StepKey
+from flowactor.identity import RunId, StepKey
 from flowactor.machine.call_identities import key_prefix_of
 from flowactor.machine.commands import CancelStep, ScheduleStep
 from flowactor.machine.events import Forked, RunStarted, StepCompleted, StepEnded
@@ -25,13 +25,14 @@ def inherited_checkpoints(
     """The checkpoints of the steps that the origin did not complete and the fork resumes.
 
     A step starts from scratch if it has completed, if a saga has compensated it, or if it was
-    called after the fork point. Checkpoints that the origin inherited for a step that it has not
-    called yet are passed on.
+    called after a fork point that the caller chose. Checkpoints that the origin inherited for a
+    step that it has not called yet are passed on.
     """
     recorded = [row for row in origin if isinstance(row, Checkpoint)]
     if not recorded:
         return ()
     steps = {row.step for row in recorded} - _not_resumed(origin, history, point, plan)
+    steps |= {call.key for call in plan.own_earlier if not (call.outcome or call.target)}
     digests = {
         each.step: digest_of_arguments(each) for each in _calls(history) if each.step in steps
     }
@@ -53,6 +54,9 @@ def with_resumed_steps(
     first_runs = {
         call.step: key_prefix_of(origin_id, first.level, call) for call in _calls(history)
     }
+    for call in _calls(history):
+        if call.earlier and call.earlier.first_key and call.earlier.key == call.step:
+            first_runs[call.step] = RunId(call.earlier.first_key)
     for row in origin:
         match row:
             case Arrived(event=Forked() as earlier) if earlier.run_id == origin_id:

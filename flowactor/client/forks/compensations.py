@@ -5,7 +5,9 @@ From level 6 on, a history records when a saga starts and finishes compensating,
 ``OldCompensations`` infers from the source line of each call what may have been compensated.
 """
 
+from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -43,9 +45,22 @@ class _Saga(NamedTuple):
 
     def contains(self, key: StepKey) -> bool:
         """True if the key belongs to the saga's task, or to a branch that began in its block."""
-        path, depth = key[0], len(self.mark.scope)
-        is_older = len(path) > depth and path[depth] < self.mark.spawned
-        return path[:depth] == self.mark.scope and not is_older
+        return _is_within(key, self.mark.scope, self.mark.spawned)
+
+    def covers(self, effect: Effect) -> bool:
+        """True if the saga may have compensated this call."""
+        if not self.mark.covered:
+            is_in_block = self.contains(effect.key) and effect.number >= self.mark.first
+            return is_in_block and effect.position < self.failed
+        return any(
+            first <= effect.number < stop and _is_within(effect.key, scope, spawned)
+            for scope, spawned, first, stop in self.mark.covered
+        )
+
+
+def _is_within(key: StepKey, scope: tuple[int, ...], spawned: int) -> bool:
+    path, depth = key[0], len(scope)
+    return path[:depth] == scope and not (len(path) > depth and path[depth] < spawned)
 
 
 class Compensations:
@@ -137,16 +152,30 @@ class Compensations:
         )
         return next(kept, None)
 
-    def undone(self) -> set[StepKey]:
-        """The calls that a saga may have compensated."""
+    def undone(self, *, only_doubtful: bool = False) -> set[StepKey]:
+        """The calls that a saga may have compensated. With ``only_doubtful``, those of sagas that
+        have not recorded which calls they compensate.
+        """
         return {
             effect.key
-            for effect in self._effects
             for saga in self._sagas
-            if saga.contains(effect.key)
-            and effect.number >= saga.mark.first
-            and effect.position < saga.failed
+            if not (only_doubtful and saga.mark.covered)
+            for effect in self._between(saga.first, saga.failed + 1)
+            if saga.covers(effect)
         }
+
+    def compensations(self) -> set[StepKey]:
+        """The calls that the compensations have made."""
+        return {
+            effect.key
+            for saga in self._sagas
+            for effect in self._between(saga.failed, saga.finished)
+            if saga.contains(effect.key) and effect.number >= saga.mark.first
+        }
+
+    def _between(self, start: int, stop: int) -> list[Effect]:
+        at = partial(bisect_left, self._effects, key=lambda effect: effect.position)
+        return self._effects[at(start) : at(stop)]
 
     @staticmethod
     def _is_own(effect: Effect, sagas: Sequence[_Saga]) -> bool:

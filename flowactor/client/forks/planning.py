@@ -2,7 +2,9 @@
 
 ``fork_point`` chooses where the fork leaves that history, and ``fork_request`` builds the request.
 The fork keeps the activations before that point. Anything the code is waiting for at that point
-keeps its later outcome if it succeeded, and is started again otherwise.
+keeps its later outcome if it succeeded, and is started again otherwise. A *retry* is a fork without
+``before``. It also reuses the calls that finished after the point (``finished_work``), and the
+client refuses it if it would repeat the work of a child or of another fork (``relatives``).
 
 A node replays the plan, and one operation writes it as the new run's history, so that history must
 fit into one operation. Until the ``Forked`` event, the code sees the original run's ids, so that
@@ -29,7 +31,9 @@ the scheduled time from exports for these clients, and restore the time in their
 """
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from attrs import evolve
@@ -38,6 +42,7 @@ from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.checkpoints import inherited_checkpoints, with_resumed_steps
 from flowactor.client.forks.compensations import Compensations, OldCompensations
 from flowactor.client.forks.effects import ForkPoint, check_repeats
+from flowactor.client.forks.finished_work import Work, names_of
 from flowactor.codec.records import encode
 from flowactor.errors import AlreadyExists, InvalidInput, NotFound
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, TimerKey, describe_key
@@ -46,7 +51,7 @@ from flowactor.machine import commands, events
 from flowactor.machine.commands import CreatePromise, FailRun, ScheduleStep, Send
 from flowactor.machine.events import RunEvent
 from flowactor.machine.failures import Failure
-from flowactor.machine.forks.plan import ForkedFrom, ForkPlan, KeptActivation
+from flowactor.machine.forks.plan import ForkedFrom, ForkPlan, KeptActivation, without_earlier
 from flowactor.machine.history import Arrived, Held, Opened, Released
 from flowactor.machine.level import FAITHFUL_FORKS
 from flowactor.machine.messages.kinds import (
@@ -58,14 +63,13 @@ from flowactor.machine.messages.kinds import (
     Wanted,
     id_of_message,
 )
-from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import Done, RunStatus
 from flowactor.machine.requests import ForkRun, StartRun
 from flowactor.machine.retention.attributes import Filing
 from flowactor.machine.start_policy import StartPolicy
 from flowactor.protocol.run_views import RunView
 from flowactor.workflow import Activated, Step, members_of
-from flowactor.workflow.engine.replay import activations
+from flowactor.workflow.engine.replay import activations, unread_events
 from flowactor.workflow.engine.run_updates import refusals_in
 
 _FAILURE: Final = "@failure"
@@ -130,9 +134,10 @@ def fork_request(
     version: int,
     filing: Filing | None = None,
     answers: Sequence[commands.AnswerUpdate] = (),
+    joins: Mapping[str, RunId] = MappingProxyType({}),
 ) -> ForkRun:
     """The request for a fork with these ids. ``version`` 0 is the origin's version. ``answers``
-    are the stored answers of the origin's updates.
+    are the stored answers of the origin's updates. For ``joins`` see ``Relatives.joins``.
 
     Raises:
         InvalidInput, NotFound: the run cannot be forked, or not at that point.
@@ -140,7 +145,7 @@ def fork_request(
     """
     info = origin.info
     forked = events.Forked(workflow_id, run_id, info.workflow_id, info.run_id)
-    plan = _with_answers(_plan(origin, before, forked), origin, answers)
+    plan = _with_answers(_plan(origin, before, forked, joins), origin, answers)
     check_repeats(origin.rows, plan, before)
     if (size := len(encode(plan))) > FORK_BYTES_MAX:
         problem = f"the fork would keep {size} bytes of history, but the limit is {FORK_BYTES_MAX}"
@@ -175,13 +180,36 @@ def era_of(origin: ExportedHistory) -> int:
 
 
 def children_after(origin: ExportedHistory, before: str) -> set[str]:
-    """The workflow ids of the children that were started after the fork point. Raises like
-    ``fork_request``.
+    """The workflow ids of the children that must not run before the fork has reached them: those
+    after a point that the caller or a saga has chosen. Raises like ``fork_request``.
     """
     history = origin.activations()
-    later = history[fork_point(history, origin.status, before).position :]
-    sends = (each for one in later for each in one.commands if isinstance(each, commands.Send))
-    return {send.target for send in sends if isinstance(send.message, StartChild)}
+    point, ending = fork_point(history, origin.status, before), _ending(history, origin.status)
+    if not before and ending and point == ending.point and _records_compensations(history):
+        undone = Compensations(history).undone()
+        later = [each for each in _children_in(history[point.position :]) if each.key in undone]
+    else:
+        later = _children_in(history[point.position :])
+    return {send.target for send in later}
+
+
+def _children_in(history: Sequence[Activated]) -> list[Send]:
+    sends = (each for one in history for each in one.commands if isinstance(each, Send))
+    return [send for send in sends if isinstance(send.message, StartChild)]
+
+
+def restarted_children(origin: ExportedHistory) -> list[Send]:
+    """The starts that a retry may send again, although their child has neither completed nor been
+    compensated. Raises like ``fork_request``.
+    """
+    if not (children := Work(origin).unfinished_children()):
+        return []
+    history = origin.activations()
+    point = fork_point(history, origin.status, "")
+    waits = _Waits(origin.run_id)
+    waits.inbox_at(point, history, origin)
+    later = {send.key for send in _children_in(history[point.position :])}
+    return [send for send in children if send.key in later or send.key in waits.sends]
 
 
 # -- choosing the fork point -----------------------------------------------------------------------
@@ -294,17 +322,18 @@ def _before_step(history: Sequence[Activated], step: StepKey, called: int, last:
 def _cause(history: Sequence[Activated], end: Failure) -> tuple[int, RunEvent | None]:
     """Find the event that delivered the error that failed the run, and its activation.
 
-    If the same error arrived several times, the code must have handled all but the last. If several
-    different errors contributed, the earliest is the cause.
+    If an error arrived more often than the failure contains it, the code must have handled the
+    first ones. If several errors contributed, the earliest is the cause.
     """
-    errors = set(_errors_in(end))
-    latest: dict[tuple[str, str], tuple[int, RunEvent | None]] = {}
+    errors = Counter(_errors_in(end))
+    arrivals: dict[tuple[str, str], list[tuple[int, RunEvent | None]]] = {}
     for position, activated in enumerate(history):
         for event in activated.events:
             failure = _failure_of(event)
             if failure is not None and (error := (failure.error_type, failure.message)) in errors:
-                latest[error] = (position, event)
-    return min(latest.values(), key=lambda found: found[0], default=(len(history) - 1, None))
+                arrivals.setdefault(error, []).append((position, event))
+    firsts = (found[-errors[error] :][0] for error, found in arrivals.items())
+    return min(firsts, key=lambda found: found[0], default=(len(history) - 1, None))
 
 
 def _errors_in(failure: Failure) -> Iterator[tuple[str, str]]:
@@ -363,30 +392,38 @@ def _timeout_ns(origin: ExportedHistory) -> int:
     return max(0, opened.deadline_ns - max([origin.started_ns, *delays]))
 
 
-def _plan(origin: ExportedHistory, before: str, forked: events.Forked) -> ForkPlan:
-    history = list(activations(origin.rows))
+def _plan(
+    origin: ExportedHistory, before: str, forked: events.Forked, joins: Mapping[str, RunId]
+) -> ForkPlan:
+    history, work = list(activations(origin.rows)), Work(origin)
     point = fork_point(history, origin.status, before)
     if before and (undone := kept_but_compensated(history, origin.status, point)):
-        logging.getLogger("flowactor").warning(
+        _warn(
             "a fork of %r before %r keeps the result of %r, which a saga may have compensated."
             " That call does not run again. To repeat it, fork before it",
             *(forked.origin_id, before, describe_key(undone)),
         )
-    kept, later = history[: point.position], history[point.position :]
+    is_reusing = not before and _records_compensations(history)
+    if is_reusing:
+        point = point._replace(redo=tuple(key for key in point.redo if key not in work.outcomes))
+    earlier = _earlier_calls(work, point, joins, is_reusing=is_reusing)
+    if not before:
+        _report(forked.origin_id, work, point, earlier)
     waits = _Waits(origin.run_id)
-    for activated in kept:
-        waits.follow(activated)
-    inbox = list(waits.inherited_events(later, _unread(origin), point))
-    inbox += waits.answers()
+    inbox = waits.inbox_at(point, history, origin)
+    kept = [
+        KeptActivation(one.now_ns, one.events, waits.copied(one.commands, joins), one.last_turn)
+        for one in history[: point.position]
+    ]
     if kept:
         first, *rest = kept[0].events
         kept[0] = evolve(kept[0], events=(_as_origin(first, origin, None), *rest))
-        inbox.insert(0, forked)
+        inbox.insert(0, evolve(forked, earlier=earlier))
     else:
-        inbox[:1] = _as_origin(inbox[0], origin, forked), forked
+        inbox[:1] = _as_origin(inbox[0], origin, evolve(forked, earlier=earlier)), forked
     plan = ForkPlan(
         ForkedFrom(forked.origin_id, forked.origin_run_id),
-        tuple(KeptActivation(one.now_ns, one.events, one.commands, one.last_turn) for one in kept),
+        tuple(kept),
         tuple(inbox),
         tuple(waits.deadlines.items()),
         tuple((key, waits.update_ids.get(key, "")) for key in waits.sends),
@@ -394,6 +431,46 @@ def _plan(origin: ExportedHistory, before: str, forked: events.Forked) -> ForkPl
     )
     plan = with_resumed_steps(origin.rows, history, point, plan)
     return evolve(plan, checkpoints=inherited_checkpoints(origin.rows, history, point, plan))
+
+
+def _earlier_calls(
+    work: Work, point: ForkPoint, joins: Mapping[str, RunId], *, is_reusing: bool
+) -> tuple[events.EarlierCall, ...]:
+    """Other forks than retries only need the arguments to which their checkpoints belong."""
+    resumed = [
+        each
+        for each in work.effects
+        if each.is_step and each.position == point.position and point.repeats
+        if each.key not in work.outcomes
+    ]
+    if is_reusing:
+        return work.earlier_calls(point.position, {each.key for each in resumed}, joins)
+    calls = (work.as_earlier(each, {}) for each in resumed if each.key in work.checkpointed)
+    return tuple(evolve(call, number=at, first_key="") for at, call in enumerate(calls))
+
+
+def _report(
+    workflow_id: str, work: Work, point: ForkPoint, earlier: Sequence[events.EarlierCall]
+) -> None:
+    """Tell the caller of a retry what becomes of the calls that finished after its fork point."""
+    if reused := [call.key for call in earlier if call.outcome is not None]:
+        _warn(
+            "the retry of %r does not repeat %s, which finished after its fork point. A call with"
+            " the same arguments gets the earlier result. To repeat them, pass before=",
+            *(workflow_id, names_of(reused)),
+        )
+    known = set(reused)
+    others = [each for each in work.effects if each.key in work.outcomes and each.key not in known]
+    if repeated := [each.key for each in (*work.doubtful, *others) if not point.keeps(each)]:
+        _warn(
+            "the retry of %r repeats %s, which had finished, but may have been undone by a saga or"
+            " by the restart of a child",
+            *(workflow_id, names_of(repeated)),
+        )
+
+
+def _warn(text: str, *values: str) -> None:
+    logging.getLogger("flowactor").warning(text, *values)
 
 
 def _as_origin(first: RunEvent, origin: ExportedHistory, own: events.Forked | None) -> RunEvent:
@@ -404,18 +481,8 @@ def _as_origin(first: RunEvent, origin: ExportedHistory, own: events.Forked | No
         info.workflow_id, info.run_id, info.started_ns, info.run_id
     )
     if own is not None:
-        seen = evolve(seen, workflow_id=own.workflow_id, run_id=own.run_id)
+        seen = evolve(seen, workflow_id=own.workflow_id, run_id=own.run_id, earlier=own.earlier)
     return evolve(first, origin=seen)
-
-
-def _unread(origin: ExportedHistory) -> list[RunEvent]:
-    """The events that no activation has consumed."""
-    inbox = {row.number: row.event for row in origin.rows if isinstance(row, Arrived)}
-    for row in origin.rows:
-        for item in row.consumed if isinstance(row, Advance) else ():
-            if isinstance(item, InboxRef):
-                del inbox[item.number]
-    return list(inbox.values())
 
 
 class _Waits:
@@ -437,7 +504,30 @@ class _Waits:
         self._refused: Final[set[StepKey]] = set()
         self._sender = run_id
 
-    def follow(self, activated: Activated) -> None:
+    def inbox_at(
+        self, point: ForkPoint, history: Sequence[Activated], origin: ExportedHistory
+    ) -> list[RunEvent]:
+        """Follow the history up to the point, and return the events that the fork receives next."""
+        for activated in history[: point.position]:
+            self._follow(activated)
+        later, unread = history[point.position :], unread_events(origin.rows)
+        return [*self._inherited_events(later, unread, point), *self._answers()]
+
+    def copied(
+        self, issued: Sequence[commands.Command], joins: Mapping[str, RunId]
+    ) -> tuple[commands.Command, ...]:
+        """The kept commands. A start that is sent again names the run that continues its child."""
+        return tuple(
+            evolve(each, earlier=events.EarlierCall(-1, each.key, b"", None, each.target, run_id))
+            if isinstance(each, Send)
+            and isinstance(each.message, StartChild)
+            and each.key in self.sends
+            and (run_id := joins.get(each.target))
+            else without_earlier(each)
+            for each in issued
+        )
+
+    def _follow(self, activated: Activated) -> None:
         """Account for an activation that the fork keeps."""
         for event in activated.events:
             self._receive(event)
@@ -460,7 +550,8 @@ class _Waits:
 
     def _sent(self, send: commands.Send) -> None:
         if isinstance(send.message, SendUpdate):
-            self.update_ids[send.key] = send.message.id or id_of_message(self._sender, send.key)
+            given = send.message.id or (send.earlier and send.earlier.first_key)
+            self.update_ids[send.key] = given or id_of_message(self._sender, send.key)
         if send.wanted is not Wanted.NONE:
             self.sends[send.key] = send
         if isinstance(send.message, SendCancel | SendTerminate):
@@ -485,7 +576,7 @@ class _Waits:
             case _:
                 pass
 
-    def inherited_events(
+    def _inherited_events(
         self, later: Sequence[Activated], unread: Sequence[RunEvent], point: ForkPoint
     ) -> Iterator[RunEvent]:
         """Yield the events after the fork point that the fork also receives."""
@@ -526,7 +617,7 @@ class _Waits:
             case _:
                 return isinstance(event, events.SignalReceived | events.RunStarted)
 
-    def answers(self) -> Iterator[RunEvent]:
+    def _answers(self) -> Iterator[RunEvent]:
         """Yield answers for the messages that must not be sent again. The origin still delivers
         them, even after it has ended.
         """

@@ -24,7 +24,7 @@ from flowactor.identity import (
 from flowactor.machine.commands import Send
 from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.replies import Rejected
-from flowactor.machine.requests import CONTROLS, ForkRun
+from flowactor.machine.requests import CONTROLS, CancelOnce, ForkRun
 from flowactor.protocol.built_ins import role_for
 from flowactor.protocol.bulk import StartBulk
 from flowactor.protocol.requests import Answer, DescribeRun, PayloadAnswer, Query, Request
@@ -91,7 +91,7 @@ def _schedule_of(workflow_id: str) -> str:
 
 def _needs_lookup(body: Any) -> bool:
     """False for most starts, signals and updates, which therefore cost no further request."""
-    if isinstance(body, CONTROLS):
+    if isinstance(body, (*CONTROLS, CancelOnce)):
         return True
     is_message = hasattr(body, "run_id") and hasattr(body, "name") and hasattr(body, "arguments")
     return is_message and (not body.workflow_id or bool(_schedule_of(body.workflow_id)))

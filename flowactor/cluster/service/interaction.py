@@ -271,11 +271,14 @@ async def _wait_for_answer(
     body: UpdateRun | UpdateRunJson | GetUpdate,
     wait_seconds: float,
 ) -> UpdateState:
-    """An answer is final, so returning it needs no barrier."""
+    """An answer is final until it expires, so returning it needs no barrier."""
     deadline, is_current = trio.current_time() + wait_seconds, False
     while True:
         run = await context.locate(request, body.workflow_id, body.run_id)
         known = _find_update(context.group.machine, run, body.id)
+        now_ns = context.group.clock.now_ns()
+        if not is_current and context.group.machine.actors.has_expired(run, body.id, now_ns):
+            known = None  # its id may have been used again
         if isinstance(known, AnswerUpdate):
             answer = evolve(known, fingerprint=b"") if known.fingerprint else known
             return UpdateState(run.run_id, known.name, answer)

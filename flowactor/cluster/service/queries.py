@@ -40,7 +40,7 @@ from flowactor.concurrency import Promise
 from flowactor.errors import InvalidInput, NotFound, StorageError, Unavailable
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey
 from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
-from flowactor.machine.level import WORKERS
+from flowactor.machine.level import REPEATABLE_CANCELLATIONS, WORKERS
 from flowactor.machine.sealed_failures import names_a_key
 from flowactor.machine.sealed_records import opened, plain_bytes
 from flowactor.machine.shared_values import restored
@@ -142,6 +142,8 @@ class RunQueries:
         if live is not None and self._group.machine.level >= WORKERS:
             steps = zip(sorted(live.steps), view.steps, strict=True)
             view = evolve(view, steps=tuple(self._with_worker(live, *each) for each in steps))
+        if live is not None and self._group.machine.level >= REPEATABLE_CANCELLATIONS:
+            view = evolve(view, cancel_requested=live.cancel_requested)
         is_actor = summary.version == ACTOR_VERSION
         return actor_view(view, self._group.machine.actors) if is_actor else view
 

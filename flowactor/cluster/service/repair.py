@@ -39,7 +39,8 @@ async def fork_run(context: RequestContext, request: Request, body: ForkRun) -> 
     if 0 < body.plan.until_ns <= context.group.clock.now_ns():
         # The client does not know the log time. A fork whose delay is over does not need level 6.
         body = evolve(body, plan=evolve(body.plan, until_ns=0))
-        request = evolve(request, body=body)
+    body = evolve(body, plan=body.plan.for_level(context.group.machine.level))
+    request = evolve(request, body=body)
     context.check_level(body)
     if malformed := body.malformed():
         return malformed

@@ -39,7 +39,7 @@ from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.fingerprints import FINGERPRINTS, fingerprint_of
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Ending, Moved, Rejected, RunStatus, Started
-from flowactor.machine.requests import RunControl, SignalRun, StartRun
+from flowactor.machine.requests import CancelOnce, RunControl, SignalRun, StartRun
 from flowactor.machine.state import RunSummary
 from flowactor.protocol import validation
 from flowactor.protocol.requests import (
@@ -145,6 +145,13 @@ async def control(context: RequestContext, request: Request, body: RunControl) -
     return await context.change(request, body)
 
 
+async def cancel_once(context: RequestContext, request: Request, body: CancelOnce) -> Answer:
+    """Propose a cancellation that has an id."""
+    await context.leases.announced()
+    context.check_level(body)
+    return await context.change(request, body)
+
+
 async def query(context: RequestContext, request: Request, body: Query | QueryJson) -> Answer:
     """Call a query handler. If the run has no interpreter, its history is replayed first."""
     await context.barrier(request)
@@ -204,4 +211,4 @@ def _ended(run: RunSummary) -> Ended:
     return Ended(run.run_id, run.status, run.result or b"", run.failure, run.reason)
 
 
-HANDLERS: Final = (open_session, start, signal, control, query, result)
+HANDLERS: Final = (open_session, start, signal, control, cancel_once, query, result)

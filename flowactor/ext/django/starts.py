@@ -29,6 +29,8 @@ def start(
     id: str,  # noqa: A002 - as in Client.start
     delay: float | timedelta | None = None,
     using: str | None = None,
+    if_running: outbox.IfRunning | None = None,
+    if_closed: outbox.IfClosed | None = None,
 ) -> None:
     """Start a run. Inside ``transaction.atomic``, it starts if and only if that commits.
 
@@ -42,13 +44,16 @@ def start(
         delay: the run begins no earlier than this long after the call.
         using: the database whose transaction decides. By default, it is the database with an open
             transaction, or the first of several in the order of the option ``databases``.
+        if_running: what to do if the id has an open run, as in ``Client.start``.
+        if_closed: the same for a finished run. Without it, a start whose id belongs to a
+            cancelled or terminated run stays in the outbox with an error.
 
     Raises:
         InvalidInput: an argument is invalid. Nothing has been written.
         CallerError: outside a transaction, the cluster has refused the start.
         ImproperlyConfigured: the database has no outbox.
     """
-    start_row(outbox.Start.of(call, id, delay), using, is_new_id=False)
+    start_row(outbox.Start.of(call, id, delay, if_running, if_closed), using, is_new_id=False)
 
 
 async def astart(
@@ -57,9 +62,13 @@ async def astart(
     id: str,  # noqa: A002 - as in Client.start
     delay: float | timedelta | None = None,
     using: str | None = None,
+    if_running: outbox.IfRunning | None = None,
+    if_closed: outbox.IfClosed | None = None,
 ) -> None:
     """Like ``start``, for async views and steps."""
-    await sync_to_async(start)(call, id=id, delay=delay, using=using)
+    await sync_to_async(start)(
+        call, id=id, delay=delay, using=using, if_running=if_running, if_closed=if_closed
+    )
 
 
 @async_unsafe("send() would block the event loop: await asend()")
@@ -125,10 +134,25 @@ def _send_directly(config: conf.Config, row: outbox.Start) -> outbox.Start | Non
         return row
     timeouts = dict.fromkeys(("connect_timeout", "request_timeout"), _PATIENCE_SECONDS)
     try:
-        row.send(conf.connect(config.connect, config.tls, config.token, **timeouts))
+        obstacle = _start(conf.connect(config.connect, config.tls, config.token, **timeouts), row)
     except fa.WorldError as error:
         if not config.databases:
             raise
         _LAST_OUTAGE[config.connect] = system.now()
         return evolve(row, attempted=row.created) if error.outcome_unknown else row
+    if obstacle and not config.databases:
+        raise obstacle
+    return row if obstacle else None
+
+
+def _start(client: fa.sync.Client, row: outbox.Start) -> fa.AlreadyExists | None:
+    """Start the run as the relay does. Returns the reason if the row has to wait."""
+    if row.policies:
+        with suppress(fa.NotFound):
+            if obstacle := row.obstacle(client.get_handle(row.id).describe()):
+                return obstacle
+    run = row.send(client)
+    if not row.policies and run.run_id != row.run_id:
+        with suppress(fa.NotFound):
+            return row.obstacle(run.describe())
     return None

@@ -76,7 +76,8 @@ class LocalNode:
         tables.delete(table, is_it)
         if table == "messages":
             raise fa.Refused(f"a message could not be delivered: {error or 'no relay has run'}")
-        starts[0].send(self.client)
+        if obstacle := starts[0].obstacle(starts[0].send(self.client).describe()):
+            raise obstacle
 
 
 @contextmanager

@@ -8,12 +8,14 @@ The application inserts a row in its own transaction (``rows``). The relay, a sc
 
 from flowactor.ext.outbox.delivery import has_cancellation
 from flowactor.ext.outbox.relay import KEEP, relay_of
-from flowactor.ext.outbox.rows import Message, Start, seconds_of
+from flowactor.ext.outbox.rows import IfClosed, IfRunning, Message, Start, seconds_of
 from flowactor.ext.outbox.tables import Condition, Subquery, Table, Tables
 
 __all__ = [
     "KEEP",
     "Condition",
+    "IfClosed",
+    "IfRunning",
     "Message",
     "Start",
     "Subquery",

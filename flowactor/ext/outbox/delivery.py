@@ -1,15 +1,15 @@
 """Delivers the rows of the outbox exactly once, and in order for each workflow id.
 
 A relay may die after it has delivered a row and before it has removed it. Repeating it is harmless
-for a limited time: a start is recognized for as long as its run is retained, and a signal for 24
-hours. So the relay first notes the time in the row, and never repeats a delivery that the cluster
-may have forgotten.
+for a limited time: a start is recognized for as long as its run is retained, and a signal or a
+cancellation for 24 hours. So the relay first notes the time in the row, and never repeats a
+delivery that the cluster may have forgotten.
 
-A row is started with the default policy of ``client.start``. ``attach`` would silently drop a start
-whose id belongs to a run with another input, whereas the default leaves the conflict visible in the
-table. A row that is too old to repeat stays with an error, and an operator decides. A cluster that
-remembered the ids of deleted runs would need a new replicated table, and that table would need a
-time limit as well.
+A row is started like ``client.start``, except that it does not attach to a cancelled run unless its
+policy says so. Like any other conflict, that leaves the row in the table with an error.
+
+A row that is too old to repeat stays with an error, and an operator decides. A cluster that
+remembered the ids of deleted runs for longer would need a time limit as well.
 
 To learn a run's retention period, the relay creates a delayed run of the same call,
 ``outbox-probe-KEY``, and deletes it before it begins.
@@ -28,7 +28,7 @@ from flowactor.errors import MalformedDataError
 from flowactor.ext import system
 from flowactor.ext.outbox.rows import Message, Row, Start
 from flowactor.ext.outbox.tables import Condition, Subquery, Tables, load
-from flowactor.extending import deliver
+from flowactor.extending import RunView, deliver
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -241,7 +241,7 @@ async def _send(client: fa.Client, row: Row) -> Outcome:
             if isinstance(row, Message):
                 await _send_message(client, row)
             elif not row.attempted or await _should_repeat(client, row):
-                await row.send(client)
+                await _send_start(client, row)
     except fa.FlowactorError as error:  # one row must not hold up other runs
         kind = "Refused" if isinstance(error, _DoubtError) else type(error).__name__
         reason, due = f"{kind}: {error}", _next_attempt(row, error, system.now())
@@ -281,6 +281,33 @@ def _next_attempt(row: Row, error: fa.FlowactorError, now: float) -> float:
     return now + min(max(seconds / 4, RETRY_SECONDS_MIN), RETRY_SECONDS_MAX)
 
 
+async def _send_start(client: fa.Client, row: Start) -> None:
+    """The cluster remembers its reply to a start with policies, so such a row looks for an obstacle
+    first. Other rows look only if they did not create a run, which is rare.
+    """
+    if row.policies and (run := await _find(client, row.id)) and (error := row.obstacle(run)):
+        refusal: fa.AlreadyExists | None = error
+    else:
+        try:
+            started = await row.send(client)
+        except fa.AlreadyExists as conflict:
+            refusal = conflict
+        else:
+            if row.policies or started.run_id == row.run_id:
+                return
+            run = await _find(client, row.id, started.run_id)
+            refusal = row.obstacle(run) if run else None
+    if refusal and not await _find(client, row.id, row.run_id):  # its run may have been replaced
+        raise refusal
+
+
+async def _find(client: fa.Client, workflow_id: str, run_id: str = "") -> RunView | None:
+    try:
+        return await client.get_handle(workflow_id, run_id or None).describe()
+    except fa.NotFound:
+        return None
+
+
 async def _send_message(client: fa.Client, row: Message) -> None:
     message = fa.Message.from_bytes(row.message)
     if message.kind == "cancel":
@@ -291,7 +318,7 @@ async def _send_message(client: fa.Client, row: Message) -> None:
         ):
             raise _DoubtError(f"the run {row.id!r} began after an earlier delivery. {_ADVICE}")
         with suppress(fa.AlreadyClosed):  # there is nothing left to cancel
-            await deliver(client, message, row.key)
+            await deliver(client, message, row.key, insist=bool(row.patience or row.refused))
     elif message.kind == "signal" and 0 < row.attempted < system.now() - _SIGNAL_ID_SECONDS:
         raise _DoubtError(
             "an earlier delivery was interrupted too long ago to tell whether the signal arrived."
@@ -307,8 +334,17 @@ async def _should_repeat(client: fa.Client, row: Start) -> bool:
     Raises:
         Refused: there is no run, but there may have been one that has expired.
     """
-    with suppress(fa.NotFound):
-        run = await client.get_handle(row.id).describe()
+    if row.policies:  # the run that has the id now may be a later one, which it would replace
+        if system.now() - row.attempted < _SIGNAL_ID_SECONDS:
+            return True
+        if await _find(client, row.id, row.run_id):
+            return False
+        raise fa.Refused(
+            f"an earlier start of {row.id!r} was interrupted too long ago to tell whether it"
+            " arrived. If it did, delete this row of the outbox. Otherwise, set the row's column"
+            " 'attempted' to 0"
+        )
+    if run := await _find(client, row.id):
         may_expire_first = 0 < run.expires_ns / 1e9 < system.now() + RETRY_SECONDS_MAX
         return not (may_expire_first and run.started_ns / 1e9 >= row.attempted)
     if system.now() - row.attempted < _RETENTION_SECONDS_MIN:
@@ -327,7 +363,7 @@ async def _retention_of(client: fa.Client, row: Start) -> float:
     """The shorter retention period that the row's run gets. Only the cluster knows the defaults of
     the nodes, so this creates a run of the same call, and deletes it before it begins.
     """
-    call, probe_id = fa.Call.from_bytes(row.call), f"outbox-probe-{row.key}"
+    call, probe_id = row.decoded(), f"outbox-probe-{row.key}"
     probe = await client.start(call, id=probe_id, delay=_PROBE_DELAY_SECONDS)
     filing = (await probe.describe()).filing
     await probe.terminate("the outbox has only looked up the retention period")

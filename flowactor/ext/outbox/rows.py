@@ -2,17 +2,24 @@
 
 import math
 from datetime import timedelta
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, Literal, get_args
 
 from attrs import field, frozen
 
 import flowactor as fa
 from flowactor.ext import system
 from flowactor.ext.outbox.tables import Table
-from flowactor.extending import repeatable
+from flowactor.extending import RunView, repeatable, repeatable_run_id
 
 ID_BYTES_MAX: Final = 1024
 """The cluster's limit. It is checked before the commit, while the caller can still react."""
+
+IfRunning = Literal["attach", "refuse", "replace"]
+IfClosed = Literal["attach", "refuse", "replace", "retry"]
+_POLICIES: Final = b"policies "
+"""Begins a line before the serialized call. The table cannot get new columns, and an older relay
+must refuse such a row, whereas it would ignore a new field of the call.
+"""
 
 
 @frozen
@@ -21,7 +28,7 @@ class Start:
 
     Attributes:
         key: the row's primary key. Several rows may have the same workflow ``id``.
-        call: the serialized ``fa.Call``.
+        call: the serialized ``fa.Call``, after the policies of the start, if it has any.
         created, not_before: seconds since 1970. ``not_before`` is 0 if the run has no delay.
         attempted: the time of the first delivery whose outcome is unknown, or 0.
     """
@@ -36,7 +43,13 @@ class Start:
     attempted: float = 0.0
 
     @staticmethod
-    def of(call: object, workflow_id: object, delay: float | timedelta | None = None) -> "Start":
+    def of(
+        call: object,
+        workflow_id: object,
+        delay: float | timedelta | None = None,
+        if_running: IfRunning | None = None,
+        if_closed: IfClosed | None = None,
+    ) -> "Start":
         """Validate a start, and make its row.
 
         Raises:
@@ -50,14 +63,55 @@ class Start:
             )
         data, now = call.in_current_context().to_shared_bytes(), system.now()
         fa.Call.from_bytes(data)
+        if if_running is not None or if_closed is not None:
+            running = _checked_policy("if_running", if_running, get_args(IfRunning))
+            closed = _checked_policy("if_closed", if_closed, get_args(IfClosed))
+            data = _POLICIES + f"{running},{closed}\n".encode() + data
         not_before = 0.0 if delay is None else now + seconds_of("delay", delay)
         return Start(system.unique_id(), workflow_id, data, now, not_before)
+
+    @property
+    def policies(self) -> dict[str, Any]:
+        """The options ``if_running`` and ``if_closed``, as far as they were given."""
+        if not self.call.startswith(_POLICIES):
+            return {}
+        line = self.call.partition(b"\n")[0].removeprefix(_POLICIES).decode(errors="replace")
+        given = zip(("if_running", "if_closed"), line.split(","), strict=False)
+        return {name: value for name, value in given if value}
+
+    @property
+    def run_id(self) -> str:
+        """The id of the run that this row creates, unless it attaches to another run."""
+        return repeatable_run_id(self.id, self.key)
+
+    def decoded(self) -> fa.Call:
+        """The call to start."""
+        has_policies = self.call.startswith(_POLICIES)
+        return fa.Call.from_bytes(self.call.partition(b"\n")[2] if has_policies else self.call)
+
+    def obstacle(self, run: RunView) -> fa.AlreadyExists | None:
+        """The error if this start must not attach to the run that has its id. A start that follows
+        a cancellation is not a duplicate, so attaching would drop it.
+        """
+        if run.run_id == self.run_id:
+            return None
+        if run.status.is_open:
+            if not run.cancel_requested or self.policies.get("if_running") == "replace":
+                return None
+            return fa.AlreadyExists(f"the earlier run of {self.id!r} is still being cancelled")
+        is_stopped = run.status in (fa.RunStatus.CANCELLED, fa.RunStatus.TERMINATED)
+        if "if_closed" in self.policies or not is_stopped:
+            return None
+        return fa.AlreadyExists(
+            f"workflow id {self.id!r} belongs to a run that was {run.status.value}. To run this"
+            ' start, delete that run. To reuse ids, call start with if_closed="replace"'
+        )
 
     def send(self, client: Any) -> Any:
         """Start the run, and return what ``start`` of this sync or async client returns."""
         delay = self.not_before - system.now()
-        call = repeatable(fa.Call.from_bytes(self.call), self.key)
-        return client.start(call, id=self.id, delay=delay if delay > 0 else None)
+        call = repeatable(self.decoded(), self.key)
+        return client.start(call, id=self.id, delay=delay if delay > 0 else None, **self.policies)
 
 
 @frozen
@@ -117,6 +171,13 @@ def seconds_of(name: str, span: object, *, may_be_infinite: bool = False) -> flo
             " seconds"
         )
     return value
+
+
+def _checked_policy(name: str, given: object, choices: tuple[str, ...]) -> str:
+    if given is not None and given not in choices:
+        known = ", ".join(map(repr, choices))
+        raise fa.InvalidInput(f"{name} is {given!r:.80}, but it must be one of {known}")
+    return str(given or "")
 
 
 def _is_valid_id(workflow_id: str) -> bool:

@@ -88,6 +88,8 @@ class Database:
         *,
         id: str,
         delay: float | timedelta | None = None,
+        if_running: outbox.IfRunning | None = None,
+        if_closed: outbox.IfClosed | None = None,
     ) -> None: ...
     @overload
     def start(
@@ -97,6 +99,8 @@ class Database:
         *,
         id: str,
         delay: float | timedelta | None = None,
+        if_running: outbox.IfRunning | None = None,
+        if_closed: outbox.IfClosed | None = None,
     ) -> Coroutine[Any, Any, None]: ...
     def start(
         self,
@@ -105,6 +109,8 @@ class Database:
         *,
         id: str,  # noqa: A002 - as in Client.start
         delay: float | timedelta | None = None,
+        if_running: outbox.IfRunning | None = None,
+        if_closed: outbox.IfClosed | None = None,
     ) -> Coroutine[Any, Any, None] | None:
         """Start a run if, and only if, the session's transaction commits. This only inserts a row,
         so it also works while the cluster is down. With an async session, await the result.
@@ -114,11 +120,15 @@ class Database:
             call: the workflow with its arguments and options, from ``fa.call``.
             id: the workflow id. As with ``Client.start``, the same id and input give one run.
             delay: the run begins no earlier than this long after the call.
+            if_running: what to do if the id has an open run, as in ``Client.start``.
+            if_closed: the same for a finished run. Without it, a start whose id belongs to a
+                cancelled or terminated run stays in the outbox with an error.
 
         Raises:
             InvalidInput: an argument is invalid. Nothing has been written.
         """
-        values = attrs.asdict(outbox.Start.of(call, id, delay), recurse=False)
+        row = outbox.Start.of(call, id, delay, if_running, if_closed)
+        values = attrs.asdict(row, recurse=False)
         return sessions.insert("start", session, self._engine, self.starts, values)
 
     @overload

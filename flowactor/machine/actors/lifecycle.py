@@ -57,7 +57,7 @@ from flowactor.machine.events import (
     is_actor_message,
 )
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import FAILED_MESSAGES, KEYED_ACTORS, LONG_LIVES
+from flowactor.machine.level import EXPIRING_UPDATE_IDS, FAILED_MESSAGES, KEYED_ACTORS, LONG_LIVES
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.migration.slots import Slots
 from flowactor.machine.notices import ActorHandled, ActorIdled, ActorWoke
@@ -71,7 +71,7 @@ from flowactor.machine.retention.old_answers import ANSWER_NS
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.run_records import StoredTable
 from flowactor.machine.rows.tables import INTEGER_MAX
-from flowactor.machine.state import Parking, RunState
+from flowactor.machine.state import Parking, RunState, RunSummary
 from flowactor.machine.timers import DueKind, DueQueue, earliest
 
 IDLE: Final = "idle"
@@ -96,6 +96,10 @@ class KeptAnswers:
 
 
 ACTOR_ANSWERS: Final = StoredTable[KeptAnswers]("actor_answers", order=37)
+"""By number, in the order of the answers. Since level 8, the time of an answer is also stored under
+its id, because a quiet actor deletes nothing.
+"""
+_BY_ID: Final = "id "
 
 
 class KeyedActors:
@@ -323,7 +327,25 @@ class KeyedActors:
             return state
         kept = KeptAnswers(self._live.clock_ns, ids)
         self._answers.put(advance.run_id, str(state.next_answer), kept)
+        live = self._live
+        for update_id in ids if live.level >= EXPIRING_UPDATE_IDS else ():
+            # A generated id is never reused, and a fork may repeat it at any time.
+            if live.signal_ids.is_chosen(live.open[advance.run_id], update_id, live.level):
+                self._answers.put(advance.run_id, _BY_ID + update_id, evolve(kept, ids=()))
         return evolve(state, next_answer=state.next_answer + 1)
+
+    def has_expired(self, run: RunState | RunSummary, update_id: str, now_ns: int) -> bool:
+        """True if the run is an actor that has answered this update too long ago to remember it."""
+        if run.version != ACTOR_VERSION or update_id in self._live.updates.pending(run.run_id):
+            return False
+        latest = self._answers.get(run.run_id, _BY_ID + update_id)
+        return latest is not None and latest.answered_ns <= now_ns - ANSWER_NS
+
+    def forget_answer(self, run_id: RunId, update_id: str) -> None:
+        """Delete the answer of an update, so that its id counts as new."""
+        self._live.updates.forget(run_id, update_id)
+        if self._live.level >= EXPIRING_UPDATE_IDS:
+            self._answers.delete(run_id, _BY_ID + update_id)
 
     def _trim(self, run: RunState, state: ActorState, row: int) -> ActorState:
         """Periodically delete old history rows and answers, faster than new ones are added."""
@@ -337,7 +359,9 @@ class KeyedActors:
             if kept.answered_ns > old_ns:
                 break
             for update_id in kept.ids:
-                self._live.updates.forget(run.run_id, update_id)
+                latest = self._answers.get(run.run_id, _BY_ID + update_id)
+                if latest is None or latest.answered_ns <= old_ns:  # the id may be in use again
+                    self.forget_answer(run.run_id, update_id)
             self._answers.delete(run.run_id, str(first))
             first += 1
         return evolve(state, first_row=rows.stop, first_answer=first)

@@ -2,14 +2,18 @@
 4.
 """
 
-from attrs import frozen
+from typing import Any, TypeVar, cast
+
+from attrs import evolve, frozen
 
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey, TimerKey
-from flowactor.machine.commands import AnswerUpdate, Command, Send
-from flowactor.machine.events import Forked, RunEvent, RunStarted
+from flowactor.machine.commands import AnswerUpdate, Command, ScheduleStep, Send
+from flowactor.machine.events import EarlierCall, Forked, RunEvent, RunStarted
 from flowactor.machine.history import Checkpoint
-from flowactor.machine.level import STEP_CHECKPOINTS
+from flowactor.machine.level import REUSED_CALLS, STEP_CHECKPOINTS
+
+T = TypeVar("T")
 
 
 @record(740)
@@ -59,11 +63,36 @@ class ForkPlan:
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
+        if self.earlier:
+            return REUSED_CALLS
         starts = [event for event in self.events if isinstance(event, RunStarted)]
         is_new = any(s.level >= 6 or s.scheduled for s in starts)
         is_new |= bool(self.until_ns or self.answers or self.checkpoints)
         is_new |= any(isinstance(event, Forked) and event.resumed for event in self.events)
         return max([6 if is_new else 4, *(getattr(each, "level", 1) for each in self.commands)])
+
+    @property
+    def earlier(self) -> list[EarlierCall]:
+        """The calls of the origin, or of its origins, that the fork is told about."""
+        holders = (e.origin if isinstance(e, RunStarted) else e for e in self.events)
+        return [call for each in holders for call in getattr(each, "earlier", ())]
+
+    @property
+    def own_earlier(self) -> tuple[EarlierCall, ...]:
+        """Like ``earlier``, without those that only the kept history has used."""
+        first = self.inbox[0]
+        return getattr(first.origin if isinstance(first, RunStarted) else first, "earlier", ())
+
+    def for_level(self, level: int) -> "ForkPlan":
+        """The plan for a cluster of this level. It stays as it is if the fork would otherwise
+        repeat finished work, and is then refused.
+        """
+        if level >= REUSED_CALLS or any(call.is_reused for call in self.earlier):
+            return self
+        kept = (
+            evolve(one, commands=tuple(map(without_earlier, one.commands))) for one in self.kept
+        )
+        return evolve(self, kept=tuple(kept), inbox=tuple(map(without_earlier, self.inbox)))
 
     @property
     def events(self) -> list[RunEvent]:
@@ -80,6 +109,18 @@ class ForkPlan:
         """The position of the first activation: 0, unless the origin has continued as new."""
         first = self.events[0]
         return first.position if isinstance(first, RunStarted) else 0
+
+
+def without_earlier(part: T) -> T:
+    """A command or an event without the earlier calls that it names."""
+    given: Any = part
+    if isinstance(given, RunStarted) and given.origin:
+        given = evolve(given, origin=evolve(given.origin, earlier=()))
+    elif isinstance(given, Forked):
+        given = evolve(given, earlier=())
+    elif isinstance(given, ScheduleStep | Send) and given.earlier:
+        given = evolve(given, earlier=None)
+    return cast("T", given)
 
 
 @record(790)

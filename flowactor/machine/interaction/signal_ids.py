@@ -5,9 +5,10 @@ An id is stored under its workflow id and hash slot, not among the rows of a run
 memory. They expire after ``SIGNAL_ID_SECONDS``, and later log entries delete their rows, so an idle
 group is not woken for that.
 
-Since level 7, the idempotency keys of starts are stored in the same way. The uses of the id of a
-signal or an update are counted for ``ID_USES_SECONDS`` longer, because a message that reuses an
-expired id is another message (see ``call_identities``).
+Since level 7, the idempotency keys of starts are stored in the same way, and since level 8
+the ids of cancellations. The uses of the id of a signal or an update are counted for
+``ID_USES_SECONDS`` longer, because a message that reuses an expired id is another message (see
+``call_identities``).
 
 A plain signal is a duplicate if the run that accepted the id is its target, or an origin of its
 target. A signal with ``start=`` is a duplicate whichever run accepted it, because its sender cannot
@@ -45,6 +46,7 @@ SIGNAL_ID_EXPIRIES: Final = declare_table(
 _START: Final = "start"
 """Keeps the key of a start apart from a signal id with the same text."""
 _UPDATE: Final = "update"
+_CANCEL: Final = "cancel"
 
 
 @record(1020)
@@ -95,6 +97,18 @@ class SignalIds:
         found = self._read(_key(workflow_id, key, _START))
         return found if isinstance(found, AcceptedStart) and now_ns < found.expires_ns else None
 
+    def find_cancellation(self, workflow_id: str, key: str, now_ns: int) -> str | None:
+        """The run that the cancellation with this id has reached. Empty if there was no run, and
+        None if the id is new or has expired.
+        """
+        found = self._read(_key(workflow_id, key, _CANCEL))
+        return found.run_id if found is not None and now_ns < found.expires_ns else None
+
+    def add_cancellation(self, workflow_id: str, key: str, run_id: str, now_ns: int) -> None:
+        """See ``find_cancellation``."""
+        accepted = AcceptedSignal(RunId(run_id), "", _expiry(now_ns))
+        self._put(workflow_id, _key(workflow_id, key, _CANCEL), accepted)
+
     def add(
         self, run: RunState, signal_id: str, name: str, now_ns: int, fingerprint: bytes, uses: int
     ) -> None:
@@ -109,6 +123,10 @@ class SignalIds:
             accepted = AcceptedSignal(run.run_id, "", _expiry(now_ns), uses=uses)
             self._put(run.workflow_id, _key(run.workflow_id, update_id, _UPDATE), accepted)
         return uses
+
+    def is_chosen(self, run: RunState, update_id: str, level: int) -> bool:
+        """True if a caller has chosen the id of this accepted update."""
+        return self.next_use(run, update_id, level, _UPDATE) > 1
 
     def next_use(self, run: RunState, message_id: str, level: int, *kind: str) -> int:
         """The number of the next message with this id, from 1; 0 if its uses are not counted.

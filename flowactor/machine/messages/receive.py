@@ -56,6 +56,8 @@ def _may_pass(state: MachineState, send: Send, refusal: Rejected) -> bool:
 
 
 def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
+    if send.earlier is not None and state.live.level < send.level:  # the sender's group is ahead
+        return Rejected("Overloaded", f"the group of {send.target!r} is being upgraded")
     match message := send.message:
         case StartChild():
             return start_child(state, sender, send, message)
@@ -120,6 +122,8 @@ def _signal(state: MachineState, sender: Address, send: Send, signal: SendSignal
 
 def _update(state: MachineState, caller: Address, send: Send, update: SendUpdate) -> Reply:
     live, update_id = state.live, update.id or id_of_message(caller.run_id, caller.key)
+    if send.earlier is not None and not update.id:  # the origin of this fork may have sent it
+        update_id = send.earlier.first_key or update_id
     reply = UpdateRun(
         send.target, send.run_id, update_id, update.name, update.arguments, trace=update.trace
     ).apply(state, b"" if update.id else cause_of_message(live.level, caller, send))

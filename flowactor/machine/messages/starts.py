@@ -69,6 +69,8 @@ def _instead(
     """The reply, unless the child replaces the run that has its id."""
     choice = IfTaken.REFUSE
     if other.workflow_type == start.workflow_type:
+        if _continues(state, send, start, other):
+            return _attach(state, parent, send, other)
         choice = StartPolicy(IfTaken.REFUSE, start.if_closed).choice(other.status)
         if (of_fork := _choice_of_fork(state, parent, start, other)) is not None:
             if isinstance(of_fork, Rejected):
@@ -89,6 +91,18 @@ def _instead(
     if is_reusable and level >= CHILD_IDS_REUSED:
         text += '. To reuse the id, start the child with if_closed="replace", "retry" or "attach"'
     return Rejected("AlreadyExists", text)
+
+
+def _continues(state: MachineState, send: Send, start: StartChild, other: _Run) -> bool:
+    """True if a retry has chosen to wait for this run. It must not start the child again, even if
+    that run has failed in the meantime.
+    """
+    live = state.live
+    return (
+        send.earlier is not None
+        and live.lineage.descends_from(other.run_id, RunId(send.earlier.run_id))
+        and other.input_digest == input_digest(start.arguments, live.level, start.digest)
+    )
 
 
 def _choice_of_fork(

@@ -4,6 +4,7 @@
 group on every node.
 """
 
+from flowactor.machine.requests.cancel_once import CancelOnce
 from flowactor.machine.requests.control import (
     CONTROLS,
     CancelRun,
@@ -27,6 +28,7 @@ from flowactor.machine.requests.variables import CompareAndSetVariable, WriteVar
 
 __all__ = [
     "CONTROLS",
+    "CancelOnce",
     "CancelRun",
     "ClientRequest",
     "CompareAndSetVariable",
@@ -56,6 +58,7 @@ ClientRequest = (
     | UpdateRun
     | SettlePromise
     | RunControl
+    | CancelOnce
     | WriteVariable
     | CompareAndSetVariable
 )

@@ -61,6 +61,8 @@ class ForkRun:
     @property
     def feature(self) -> str:
         """The feature that a refusal names if the level is too low."""
+        if self.plan.earlier:
+            return "a retry that reuses calls which finished after the failure"
         return "a fork that waits for the delay of its origin" if self.plan.until_ns else "fork"
 
     def malformed(self) -> Rejected | None:
@@ -194,7 +196,7 @@ def _copy(live: "LiveState", run: RunState, kept: KeptActivation) -> None:
         consumed.append(InboxRef(run.inbox_last))
     place = (run.run_id, run.epoch, run.position)
     commands = tuple(  # whatever the fork does again is a call of its own
-        evolve(each, identity=b"") if isinstance(each, ScheduleStep) and each.identity else each
+        evolve(each, identity=b"", earlier=None) if isinstance(each, ScheduleStep) else each
         for each in kept.commands
     )
     advance = Advance(*place, kept.now_ns, tuple(consumed), commands, kept.last_turn)

@@ -55,6 +55,8 @@ class UpdateRun:
         """
         live = state.live
         found = live.find(self.workflow_id, self.run_id)
+        if found is not None and state.actors.has_expired(found, self.id, live.clock_ns):
+            state.actors.forget_answer(found.run_id, self.id)
         if found is not None and (known := live.updates.find(found.run_id, self.id)):
             return same_update(found.run_id, self.id, self.name, self.fingerprint, known)
         if self.start is not None and (rejected := self.start.apply_if_new(state)):

@@ -170,7 +170,11 @@ class StepsChecker:
         if book.ended or book.rule is None:
             raise CheckFailed("I22", f"{where} has two outcomes")
         book.ended = True
+        earlier = book.call and book.call.earlier
         match event:
+            case _ if earlier and earlier.outcome:
+                if book.attempts or not isinstance(event, StepCompleted):
+                    raise CheckFailed("I91", f"{where} ran, although its origin had finished it")
             case StepCompleted(attempt=attempt):
                 if book.attempts.get(attempt) != "completed":
                     raise CheckFailed("I22", f"{where}: attempt {attempt} did not complete")

@@ -20,12 +20,19 @@ from flowactor.machine.fingerprints import FINGERPRINTS, stored_form
 from flowactor.machine.interaction.promises import parse_token
 from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import Done, Rejected, Reply
-from flowactor.machine.requests import ClientRequest, SettlePromise, SignalRun, StartRun, UpdateRun
+from flowactor.machine.requests import (
+    CancelOnce,
+    ClientRequest,
+    SettlePromise,
+    SignalRun,
+    StartRun,
+    UpdateRun,
+)
 from flowactor.simulation.checks.features.answers import Heard, heard_of
 from flowactor.simulation.checks.features.idempotency import Keyed, fingerprint_of_act
 from flowactor.simulation.core.heap import Heap
 from flowactor.simulation.core.node_process import NodeProcess
-from flowactor.simulation.scenario import AskQuery, Resolve, Update
+from flowactor.simulation.scenario import AskQuery, Cancel, Resolve, Update
 from flowactor.workflow import WorkflowDefinition
 from flowactor.workflow.engine.prechecks import PRECHECK, CheckPromise
 
@@ -52,6 +59,13 @@ def with_key(life: NodeProcess, act: Keyed, body: ClientRequest) -> ClientReques
         return evolve(body, key=act.idempotency_key, fingerprint=fingerprint)
     assert isinstance(body, SignalRun | UpdateRun), "no other request takes a key"
     return evolve(body, id=act.idempotency_key, fingerprint=fingerprint)
+
+
+def cancellation_of(life: NodeProcess, act: Cancel) -> CancelOnce:
+    """The request of a cancellation with a key. Raises like ``with_key``."""
+    if life.group.machine.level < CancelOnce.level:
+        raise Unavailable("the level of the group is too low")
+    return CancelOnce(act.id, "", "asked by the simulation", act.idempotency_key, insists=True)
 
 
 def await_answer(

@@ -41,7 +41,11 @@ from flowactor.simulation.checks.features.answers import (
     ObservedResolve,
     ObservedUpdate,
 )
-from flowactor.simulation.checks.features.idempotency import Keyed, ObservedKey
+from flowactor.simulation.checks.features.idempotency import (
+    Keyed,
+    ObservedCancellation,
+    ObservedKey,
+)
 from flowactor.simulation.core import calls, repairs
 from flowactor.simulation.core.cluster import CoreCluster
 from flowactor.simulation.core.heap import Heap
@@ -376,6 +380,8 @@ class CoreClient:
             ):
                 return repairs.request_of(life, act, RunId(request.run_id))
             case scenario.Cancel():
+                if act.idempotency_key:
+                    return calls.cancellation_of(life, act)
                 return CancelRun(act.id, "", "asked by the simulation")
             case scenario.Terminate():
                 return TerminateRun(act.id, "", "asked by the simulation")
@@ -495,6 +501,9 @@ class CoreClient:
             if isinstance(answer, Started | Done | Heard):
                 run_id = answer.run_id if isinstance(answer, Started) else ""
                 self.calls.append(ObservedKey(act, run_id))
+        elif isinstance(act, scenario.Cancel) and act.idempotency_key:
+            if isinstance(answer, Done) and answer.changed:
+                self.calls.append(ObservedCancellation(act))
         elif isinstance(act, scenario.Signal | scenario.Cancel) and isinstance(answer, Done):
             self.accepted.append(act)
         elif isinstance(act, scenario.Update) and not isinstance(answer, Rejected):

@@ -8,25 +8,45 @@ import trio
 
 from flowactor.client import Client
 from flowactor.client.calls.encoded import EncodedCalls
+from flowactor.client.connection.request_sender import expect
 from flowactor.codec.json.numbers import exact_json
+from flowactor.codec.payloads.api import encode_payload, payload_to_json
 from flowactor.errors import (
     AlreadyClosed,
     FlowactorError,
     NotFound,
     Refused,
     UpdateFailed,
+    WorkflowCancelled,
+    WorkflowFailed,
+    WorkflowTerminated,
+    WorkflowTimedOut,
     WorldError,
 )
 from flowactor.identity import ACTOR_VERSION, actor_of
 from flowactor.machine.interaction.promises import parse_token
-from flowactor.simulation.checks.features.answers import Heard, ObservedResolve, ObservedUpdate
+from flowactor.machine.replies import Done, RunStatus
+from flowactor.machine.requests import CancelOnce
+from flowactor.simulation.checks.features.answers import (
+    Heard,
+    ObservedEnd,
+    ObservedResolve,
+    ObservedUpdate,
+)
 from flowactor.simulation.checks.features.idempotency import Keyed, ObservedKey, fingerprint_of_act
 from flowactor.simulation.failure import CheckFailed
-from flowactor.simulation.scenario import Reimport, Resolve, Signal, Start, Update
+from flowactor.simulation.scenario import Cancel, Reimport, Resolve, Signal, Start, Update
 from flowactor.workflow import App, Call
 
 ANSWER_SECONDS: Final = 30.0
 """A handler may wait forever, and its caller must not."""
+_START_OPTIONS: Final = ("if_running", "if_closed", "delay", "queue", "key", "priority")
+_ENDS: Final[dict[type[FlowactorError], RunStatus]] = {
+    WorkflowFailed: RunStatus.FAILED,
+    WorkflowCancelled: RunStatus.CANCELLED,
+    WorkflowTerminated: RunStatus.TERMINATED,
+    WorkflowTimedOut: RunStatus.TIMED_OUT,
+}
 
 
 async def update(
@@ -54,8 +74,7 @@ async def send_with_key(client: Client, app: App, act: Keyed) -> ObservedKey:
     if isinstance(act, Start):
         definition = app.get(act.workflow, act.version)
         call = Call(act.workflow, definition.run.encode_json(values), Any, act.version)
-        names = ("if_running", "if_closed", "delay", "queue", "key", "priority")
-        options = {name: getattr(act, name) for name in names}
+        options = {name: getattr(act, name) for name in _START_OPTIONS}
         return ObservedKey(act, (await calls.start(call, act.id, options, key, fingerprint)).run_id)
     actor_type, actor_key = actor_of(act.id)
     if not (actor_key and (found := app.find(actor_type, ACTOR_VERSION))):
@@ -68,6 +87,30 @@ async def send_with_key(client: Client, app: App, act: Keyed) -> ObservedKey:
         arguments = found.update_named(act.name).signature.encode_json(values)
         await calls.update((act.id, ""), act.name, arguments, key, ANSWER_SECONDS, fingerprint)
     return ObservedKey(act)
+
+
+async def cancel_with_key(client: Client, act: Cancel) -> bool:
+    """Send a cancellation as an outbox does. Returns whether it has changed a run."""
+    body = CancelOnce(act.id, "", "asked by the simulation", act.idempotency_key, insists=True)
+    return expect(await client._sender.change(body), Done).changed  # noqa: SLF001  # ``deliver`` does not tell
+
+
+async def execute(client: Client, app: App, act: Start) -> ObservedEnd | None:
+    """Start a run and wait for its end. None if that takes too long. Raises like ``start``."""
+    arguments = app.get(act.workflow, act.version).run.encode_json(list(act.arguments))
+    call = Call(act.workflow, arguments, Any, act.version)
+    options = {name: getattr(act, name) for name in _START_OPTIONS}
+    with trio.move_on_after(ANSWER_SECONDS):
+        try:
+            result = await client.execute(call, id=act.id, **options)
+        except tuple(_ENDS) as error:
+            return ObservedEnd(
+                act, next(_ENDS[each] for each in type(error).mro() if each in _ENDS)
+            )
+        return ObservedEnd(
+            act, RunStatus.COMPLETED, payload_to_json(encode_payload(result, None, "result"))
+        )
+    return None
 
 
 async def resolve(client: Client, act: Resolve) -> ObservedResolve:

@@ -24,7 +24,7 @@ from flowactor.simulation.checks.checkers import Checkers
 from flowactor.simulation.checks.clients import Held, ObservedCall, Wrote
 from flowactor.simulation.checks.deliveries import Accepted
 from flowactor.simulation.checks.features.answers import Observed, ObservedQuery
-from flowactor.simulation.checks.features.idempotency import Keyed
+from flowactor.simulation.checks.features.idempotency import Keyed, ObservedCancellation
 from flowactor.simulation.network.network import Network
 from flowactor.simulation.nodes import calls
 from flowactor.simulation.nodes.cluster import transport_of
@@ -329,6 +329,15 @@ class _Client:
                     call = await calls.send_with_key(self._client, self._all.app, act)
                     self._all.calls.append(call)
                     return "done"
+                if isinstance(act, Cancel) and act.idempotency_key:
+                    if await calls.cancel_with_key(self._client, act):
+                        self._all.calls.append(ObservedCancellation(act))
+                    return "done"
+                if isinstance(act, Start) and act.execute:
+                    if (end := await calls.execute(self._client, self._all.app, act)) is None:
+                        return "unknown"
+                    self._all.calls.append(end)
+                    return end.status.value
                 return await self._ask_once(number, act)
             except NotFound:
                 if trio.current_time() >= deadline:

@@ -55,6 +55,7 @@ from flowactor.machine.commands import (
 )
 from flowactor.machine.events import (
     CancelRequested,
+    EarlierCall,
     Forked,
     MessageAnswered,
     PromiseSettled,
@@ -76,6 +77,7 @@ from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.causes import Cause, cause_of
 from flowactor.workflow.engine.context import ACTIVE, CallUserCode, call_directly, is_ctrl_c
+from flowactor.workflow.engine.earlier_calls import EarlierCalls
 from flowactor.workflow.engine.failures import encode_failure
 from flowactor.workflow.engine.prechecks import PRECHECK, precheck
 from flowactor.workflow.engine.read_only import read_only_view
@@ -508,6 +510,8 @@ class Interpreter:
             case RunStarted():
                 self._start(event)
             case Forked(workflow_id, run_id):
+                if run_id != scheduler.info.run_id:  # otherwise the run has started as this fork
+                    self._expect(event.earlier)
                 scheduler.info = evolve(scheduler.info, workflow_id=workflow_id, run_id=run_id)
                 scheduler.identity = b""
             case Reminder():
@@ -516,6 +520,10 @@ class Interpreter:
                 self._cancel(event.reason)
             case _:
                 assert_never(event)
+
+    def _expect(self, calls: tuple[EarlierCall, ...]) -> None:
+        level = self._scheduler.level
+        self._scheduler.earlier = EarlierCalls(calls, level, logger.warning) if calls else None
 
     def _step_done(self, step: StepKey, outcome: bytes | Failure) -> None:
         pending = self._scheduler.steps.pop(step, None)
@@ -531,6 +539,7 @@ class Interpreter:
             code = (self.info.workflow_type, self.info.version)
             info = RunInfo(origin.workflow_id, origin.run_id, *code, origin.started_ns)
             self._scheduler.info, self._scheduler.seed = info, origin.seed
+            self._expect(origin.earlier)
         self._scheduler.generation = event.generation
         if event.identity:
             self._scheduler.seed = event.identity.hex()

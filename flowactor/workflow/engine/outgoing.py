@@ -8,7 +8,7 @@ from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.identity import StepKey
 from flowactor.limits import ACTIVATION_BYTES_MAX, ACTIVATION_CHILDREN_MAX, MESSAGES_UNANSWERED_MAX
 from flowactor.machine.commands import Send
-from flowactor.machine.events import MessageAnswered, ReplyReceived
+from flowactor.machine.events import EarlierCall, MessageAnswered, ReplyReceived
 from flowactor.machine.level import CHILDREN_IN_PORTIONS
 from flowactor.machine.messages.kinds import (
     Message,
@@ -20,6 +20,7 @@ from flowactor.machine.messages.kinds import (
 )
 from flowactor.machine.replies import Done, Rejected
 from flowactor.workflow.engine import call_sites
+from flowactor.workflow.engine.earlier_calls import as_recorded
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.engine.tasks import Task, Wait, suspend
 
@@ -33,13 +34,15 @@ class Sent:
     Attributes:
         signature: the signature of its arguments, if known.
         waiting: the tasks to wake when its answer or its reply arrives.
+        earlier: in a fork, the same message of its origin.
     """
 
-    __slots__ = ("answer", "has_reply", "reply", "signature", "waiting")
+    __slots__ = ("answer", "earlier", "has_reply", "reply", "signature", "waiting")
 
     def __init__(self, signature: Signature | None, *, has_reply: bool) -> None:
         self.signature: Final = signature
         self.has_reply: Final = has_reply
+        self.earlier: EarlierCall | None = None
         self.answer: Done | Rejected | None = None
         self.reply: ReplyReceived | None = None
         self.waiting: Final[dict[Task, None]] = {}
@@ -81,6 +84,11 @@ class Outbox:
         """The key of the task's next message of this name."""
         return task.next_key(name, "message ")
 
+    def claim(self, key: StepKey, target: str | None, message: Message, sent: Sent) -> None:
+        """In a fork, look for the same message of its origin. See ``EarlierCalls.claim``."""
+        if (calls := self._scheduler.earlier) is not None:
+            sent.earlier = calls.claim(key, target, payload_of(message), sent.signature)
+
     async def send(
         self,
         task: Task,
@@ -106,7 +114,8 @@ class Outbox:
         """Issue the command."""
         calls_code = isinstance(message, StartChild | SendSignal | SendUpdate)
         identity = self._scheduler.identity_of(task, key) if calls_code else b""
-        command = Send(key, *to, message, wanted, call_sites.here(task.site), identity)
+        earlier = as_recorded(sent.earlier) if (sent := self._sent.get(key)) else None
+        command = Send(key, *to, message, wanted, call_sites.here(task.site), identity, earlier)
         # The size decides where an activation ends, which must not depend on the context.
         size = len(without_context(payload_of(message))) + len(getattr(message, "reason", ""))
         if isinstance(message, StartChild) and self._scheduler.level >= CHILDREN_IN_PORTIONS:

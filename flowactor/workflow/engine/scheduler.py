@@ -48,6 +48,7 @@ from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.causes import Cause
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.disposal import close_permanently, silence_ignored_exits
+from flowactor.workflow.engine.earlier_calls import EarlierCalls
 from flowactor.workflow.engine.outgoing import Outbox
 from flowactor.workflow.engine.tasks import Parent, Task, Wait, Yielded, suspend
 from flowactor.workflow.guards import awaits
@@ -157,6 +158,7 @@ class Scheduler:
         "commands",
         "continuation",
         "disposed",
+        "earlier",
         "era",
         "event_bytes",
         "events",
@@ -197,6 +199,7 @@ class Scheduler:
         self.losses: Mapping[str, str] = _NO_LOSSES  # see ``codec.changes.differences``
         self.era = self.generation = 0
         self.identity = b""
+        self.earlier: EarlierCalls | None = None
         self.cause: Cause | None = None
         self.events = self.event_bytes = 0
         self.continuation: ContinueAsNew | None = None

@@ -126,7 +126,13 @@ async def _child(
         name = f"{call.name:.200}-{scheduler.identity_of(task, key).hex() or run_id:.20}"
     else:
         name = checked_name(given, "child (its id)")
-    sent, to = Sent(call.signature, has_reply=not start.on_end), (name, run_id)
+    sent = Sent(call.signature, has_reply=not start.on_end)
+    outbox.claim(key, None if given is None else name, start, sent)
+    if sent.earlier is not None and sent.earlier.is_reused:
+        name, arguments = sent.earlier.target, sent.earlier.arguments
+        digest = digest_in_advance(arguments, scheduler.level)
+        start = evolve(start, arguments=arguments, digest=digest)
+    to = (name, run_id)
     await outbox.send(task, key, to, start, sent, Wanted.REFUSAL if to_end else Wanted.ANY)
     try:
         if to_end:

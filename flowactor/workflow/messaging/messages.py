@@ -86,7 +86,9 @@ async def send(
     scheduler, task = await sender(name)
     outbox, sent = scheduler.outbox, Sent(signature, has_reply=has_reply)
     wanted = Wanted.REFUSAL if has_reply else Wanted.ANY
-    await outbox.send(task, outbox.key(task, name), to, message, sent, wanted)
+    key = outbox.key(task, name)
+    outbox.claim(key, to[0], message, sent)
+    await outbox.send(task, key, to, message, sent, wanted)
     return sent
 
 

@@ -23,7 +23,7 @@ from flowactor.errors import ConfigurationError, InvalidInput, WorkflowMisuse
 from flowactor.identity import ACTOR_VERSION, RunId, StepKey, describe_key
 from flowactor.machine.commands import MarkUndo
 from flowactor.machine.failures import Failure, Frame
-from flowactor.machine.level import FAITHFUL_FORKS
+from flowactor.machine.level import FAITHFUL_FORKS, REUSED_CALLS
 from flowactor.workflow.contexts import CONTEXT, in_context
 from flowactor.workflow.engine.context import ACTIVE, current
 from flowactor.workflow.engine.failures import encode_failure
@@ -332,6 +332,7 @@ def _in_span(
 # -- compensations --------------------------------------------------------------------------------
 
 IS_UNDOING: Final = ContextVar("is_undoing", default=False)
+_UNFINISHED: Final = 2**62
 
 
 @contextmanager
@@ -357,17 +358,28 @@ class SagaMarks:
         self._first: int | None = None
         self._unexplained: int | None = None
         self._mark: MarkUndo | None = None
+        self._covered: Final[list[tuple[tuple[int, ...], int, int, int]]] = []
+        self._covers_block = False
 
-    def before_step(self) -> None:
-        """The step that is called next has a compensation."""
+    @contextmanager
+    def covering(self) -> Iterator[None]:
+        """The calls in this block have a compensation."""
+        scheduler, first = current("saga"), _commands_so_far()
+        assert scheduler.task is not None, "the caller has just passed a checkpoint"
         if self._first is None:
-            self._first = _commands_so_far()
+            self._first = first
+        index, place = len(self._covered), (scheduler.task.path, scheduler.task.spawned, first)
+        self._covered.append((*place, _UNFINISHED))
+        try:
+            yield
+        finally:  # this also runs when the run leaves memory, where ``current`` would raise
+            self._covered[index] = (*place, scheduler.issued + len(scheduler.commands))
 
     def without_step(self) -> None:
         """A compensation was registered alone, so it may belong to any step of the block."""
         if self._first is None:
             self._unexplained = _commands_so_far()
-        self._first = self._entered
+        self._first, self._covers_block = self._entered, True
 
     def compensating(self, error: BaseException) -> None:
         """Record that the compensations begin, if there are any. Actors cannot be forked."""
@@ -377,7 +389,8 @@ class SagaMarks:
             failure = encode_failure(error, level=scheduler.level)
             place = (self._scope, self._spawned, self._first, self._unexplained)
             self._mark = MarkUndo(*place, (failure.error_type, failure.message), is_finished=False)
-            scheduler.marks += (self._mark,)
+            is_exact = scheduler.level >= REUSED_CALLS and not self._covers_block
+            scheduler.marks += (evolve(self._mark, covered=tuple(self._covered) * is_exact),)
 
     def compensated(self) -> None:
         """Record that the compensations have ended."""

@@ -51,6 +51,7 @@ from flowactor.machine.level import ONLY_FAILURES_COUNT
 from flowactor.workflow.definition import single_step
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import ACTIVE, current
+from flowactor.workflow.engine.earlier_calls import as_recorded
 from flowactor.workflow.engine.failures import decode_failure
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.signatures import Signature, looks_async, signature_of
@@ -759,6 +760,10 @@ async def _perform(
         note_call(plan.name)
     key = task.next_key(plan.name)
     site, identity = call_sites.here(task.site), scheduler.identity_of(task, key)
+    size = len(arguments)
+    earlier = scheduler.earlier.claim(key, "", arguments, signature) if scheduler.earlier else None
+    if earlier:  # its checkpoints belong to these bytes
+        arguments, earlier = earlier.arguments, as_recorded(earlier)
     scheduler.emit(
         ScheduleStep(
             key,
@@ -770,8 +775,9 @@ async def _perform(
             plan.local,
             site,
             identity,
+            earlier,
         ),
-        len(arguments),
+        size,
     )
     pending = scheduler.steps[key] = AwaitedStep(
         scheduler, task, key, plan, signature, arguments, site, identity

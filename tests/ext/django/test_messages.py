@@ -104,3 +104,14 @@ def test_a_direct_start_does_not_overtake_a_cancellation(client):
     until(lambda: exists(client, "reused") and not left.filter(error=""))
     assert left.delete()[0] == 1
     assert client.get_handle("reused").describe().status.is_open
+
+
+def test_a_direct_start_after_a_cancellation_runs_or_stays_visible(client):
+    """Outside a transaction, the same rule holds as in the relay."""
+    call, run = fa.call(echo.run, "a"), client.get_handle("again")
+    start(call, id="again", delay=3600)
+    run.cancel()
+    start(call, id="again")
+    assert models.Start.objects.filter(workflow_id="again").delete()[0] == 1
+    start(call, id="again", if_closed="replace")
+    assert run.wait().status is fa.RunStatus.COMPLETED

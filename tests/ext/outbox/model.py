@@ -17,7 +17,8 @@ from flowactor.ext import outbox
 from flowactor.ext.outbox import delivery
 from flowactor.ext.outbox.relay import Round
 from flowactor.ext.sqlalchemy.tables import Tables, define_tables
-from flowactor.machine.requests import CancelRun
+from flowactor.extending import repeatable_run_id
+from flowactor.machine.requests import CancelOnce
 
 DAY = 86_400
 
@@ -78,13 +79,14 @@ class Cluster:
         def start():
             if target not in self.state.logs:
                 self.state.logs[target], self.state.started[target] = ["start"], now()
+            return SimpleNamespace(run_id=repeatable_run_id(target, call.start_key))
 
         if target.startswith("outbox-probe"):
             done = lambda *_: self.request(lambda: SimpleNamespace(filing=None))  # noqa: E731
             return SimpleNamespace(describe=done, terminate=done, delete=done)
         return await self.request(start)
 
-    def get_handle(self, target):
+    def get_handle(self, target, run_id=None):
         def describe():
             self.log_of(target)
             return SimpleNamespace(started_ns=self.state.started[target] * 1e9, expires_ns=0)
@@ -99,7 +101,7 @@ class Cluster:
     async def change(self, request):
         def apply():
             log = self.log_of(request.workflow_id)
-            if isinstance(request, CancelRun):
+            if isinstance(request, CancelOnce):
                 log.extend({"cancel"} - set(log))
             elif self.state.signal_ids.get(request.id, 0) < now() - DAY:
                 self.state.signal_ids[request.id] = now()

@@ -156,6 +156,20 @@ async def test_history_and_answers_do_not_grow(autojump_clock, tmp_path):
         ].detail == "add changed count"
 
 
+async def test_a_quiet_actor_forgets_an_id_after_a_day(autojump_clock, tmp_path):
+    """The second use counts for a whole day too, even if the first is deleted in that time."""
+    async with cluster(tmp_path, app, 1) as c:
+        counter = c.client(1).get_actor(Counter, "k")
+        assert await counter.update(Counter.add, id="daily") == 1
+        c.members[1].clock.ahead_seconds = ACTOR_ANSWER_SECONDS - 60
+        assert await counter.update(Counter.add, id="daily") == 1
+        c.members[1].clock.ahead_seconds = ACTOR_ANSWER_SECONDS + 60
+        assert await counter.update(Counter.add, id="daily") == 2
+        for _ in range(2 * ACTOR_HISTORY_ROWS):
+            await counter.update(Counter.add)
+        assert await counter.update(Counter.add, id="daily") == 2
+
+
 @fa.actor
 class Plain:
     words: list[str] = []  # noqa: RUF012

@@ -120,7 +120,7 @@ async def test_a_selected_child_is_forked_before_its_parent(nodes, autojump_cloc
 
 @pytest.mark.long
 async def test_a_parent_is_refused_if_the_fork_of_its_child_has_failed(nodes, autojump_clock):
-    """A child outside the selection begins again, as in a single fork."""
+    """A child outside the selection would repeat its finished step, as in a single fork."""
     async with nodes() as c:
         client = c.client(1)
         BROKEN.add("d")
@@ -135,6 +135,7 @@ async def test_a_parent_is_refused_if_the_fork_of_its_child_has_failed(nodes, au
         assert counts(["d0", "d"]) == [1, 2]
 
         BROKEN.clear()
-        assert await client.select(type=Parent).fork() == 1
+        assert await client.select(type=Parent).fork() == 0
+        assert await client.select().fork() >= 1
         await client.get_handle("parent").result()
-        assert counts(["d0", "d"]) == [2, 3]
+        assert counts(["d0", "d"]) == [1, 3]

@@ -88,7 +88,7 @@ async def test_the_failure_is_the_one_that_ended_the_run(nodes, autojump_clock):
         run = await failed(c.client(1), "b", Careful.run, timeout=20)
         await trio.sleep(30)
         assert await (await run.fork()).result() == "b"
-        assert counts(["optional", "a", "b", "clean"]) == [1, 1, 2, 2]
+        assert counts(["optional", "a", "b", "clean"]) == [1, 1, 2, 1]
 
 
 @pytest.mark.long
@@ -125,13 +125,17 @@ async def test_acknowledged_signals_and_updates_reach_the_fork(nodes, autojump_c
 @pytest.mark.long
 @pytest.mark.parametrize("child_first", [False, True])
 async def test_children_that_did_not_complete_start_again(nodes, autojump_clock, child_first):
-    """Unless they were forked before their parent, which then waits for these forks."""
+    """Only on request if they have finished steps. A parent waits for the forks of children."""
     async with nodes(groups=2) as c:
         run = await failed(c.client(1), "b", Parent.run, list("abc"))
-        if child_first:
-            await c.client(1).get_handle("b").fork()
-        assert await (await run.fork()).result() == [[f"{name}0", name] for name in "abc"]
-        assert counts(["a", "b0", "b", "c0"]) == [1, 2 - child_first, 2, 2]
+        with pytest.raises(fa.InvalidInput, match=r"child 'b' from the beginning.*repeat work in"):
+            await run.fork()
+        for name in "bc" * child_first:
+            await c.client(1).get_handle(name).wait()
+            await c.client(1).get_handle(name).fork()
+        fork = await run.fork(None if child_first else "@failure")
+        assert await fork.result() == [[f"{name}0", name] for name in "abc"]
+        assert counts(["a", "b0", "b", "c0"]) == [1, 2 - child_first, 2, 2 - child_first]
 
 
 @pytest.mark.long
@@ -146,7 +150,7 @@ async def test_promises_and_handles_work_in_a_fork(nodes, autojump_clock):
         await client.resolve(one.token, "p")
         await run.wait()
         BROKEN.clear()
-        fork = await run.fork()
+        fork = await run.fork("@failure")
         assert [await client.resolve(each.token, "p") for each in (one, other)] == [False, True]
         assert await fork.result() == ["1", "p", "p", "c", "hello"]
         assert await client.get_actor("Tally", "t").query("read") == 1

@@ -98,7 +98,7 @@ async def test_a_fork_does_nothing_before_its_turn(node, autojump_clock, broken,
         most = {f"a{number}": 1 for number in range(ATTRIBUTES_MAX)}  # the queue adds one
         run = await failed(client, broken, *call, queue="q", timeout=9, attributes=most)
         await client.start(Line.run, ["ahead"], 13, queue="q")
-        fork = await run.fork()
+        fork = await run.fork("@failure")
         await trio.sleep(12)
         assert counts([broken]) == [1]
         await fork.result(10)

@@ -185,7 +185,7 @@ def test_a_fork_with_another_id_marks_its_origin(node):
     origin, seen = node.client.get_handle("marked"), []
     for name in ("copy-1", "copy-2", "copy-3"):
         BROKEN.update("b" * (name != "copy-2"))
-        origin.fork(id=name).wait(30)
+        origin.fork("@failure", id=name).wait(30)
         BROKEN.clear()
         (run,) = command.json("list", "id_prefix=marked")["runs"]
         seen.append((run["fork_id"], run["fork_status"]))

@@ -39,7 +39,7 @@ def check_calls(book: ActorBook, calls: Sequence[Observed], accepted: Sequence[A
         if isinstance(call, ObservedQuery):
             placed.append((call.returned_ns, _state_seen(book, call, least, ask)))
             continue
-        if call.answer is not None:
+        if call.answer is not None and call.update_id not in book.reused:
             state, answer = book.answers.get(call.update_id, (0, None))
             if answer is None or heard_of(answer) != call.answer:
                 raise book.failure("I72", f"never gave {call.answer} to {call.act}")

@@ -23,6 +23,7 @@ from flowactor.machine.events import Reminder, RunEvent, SignalReceived, is_acto
 from flowactor.machine.history import Arrived, HistoryRecord
 from flowactor.machine.notices import Advanced, MessageRedelivered, MessagesDiscarded
 from flowactor.machine.operations import InboxRef
+from flowactor.machine.retention.old_answers import ANSWER_NS
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.sealing import ClusterKeys
 from flowactor.workflow import RunInfo, compare
@@ -42,6 +43,7 @@ class ActorBook:
     Attributes:
         states: its rows at first, and after each message.
         answers: by the id of an update, the number of the state after it and its answer.
+        answered_ns, reused: when each id was answered, and the ids that expired and came again.
         signals: how many of each name it has handled.
         current: the history of the message that waits.
         last: the number of the last message that has begun.
@@ -54,6 +56,8 @@ class ActorBook:
     definition: ActorDefinition
     states: list[dict[bytes, bytes]] = Factory(lambda: [{}])
     answers: dict[str, tuple[int, AnswerUpdate]] = Factory(dict)
+    answered_ns: dict[str, int] = Factory(dict)
+    reused: set[str] = Factory(set)
     signals: Counter[str] = Factory(Counter)
     current: list[HistoryRecord] = Factory(list)
     last: int = 0
@@ -116,7 +120,10 @@ def check_activation(book: ActorBook, fact: Advanced, keeps: Callable[[int], boo
     for each in advance.commands:
         if isinstance(each, AnswerUpdate):
             if each.id in book.answers:
-                raise book.failure("I72", f"handles update {each.id} twice")
+                if fact.advance.now_ns - book.answered_ns[each.id] < ANSWER_NS:
+                    raise book.failure("I72", f"handles update {each.id} twice")
+                book.reused.add(each.id)
+            book.answered_ns[each.id] = fact.advance.now_ns
             book.answers[each.id] = (len(book.states), each)
         elif isinstance(each, EndMessage):
             kept = {

@@ -23,11 +23,12 @@ from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import PromiseSettled, UpdateReceived
 from flowactor.machine.history import Arrived, HistoryRecord
 from flowactor.machine.operations import Advance
+from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.old_answers import ANSWER_NS
 from flowactor.machine.rows.history import kept_rows
-from flowactor.simulation.checks.features.idempotency import ObservedKey
+from flowactor.simulation.checks.features.idempotency import ObservedCancellation, ObservedKey
 from flowactor.simulation.failure import CheckFailed
-from flowactor.simulation.scenario import AskQuery, Resolve, Update
+from flowactor.simulation.scenario import AskQuery, Resolve, Start, Update
 from flowactor.simulation.sealing import ClusterKeys
 
 
@@ -69,7 +70,41 @@ class ObservedQuery:
     answer: Any
 
 
-Observed = ObservedUpdate | ObservedResolve | ObservedQuery | ObservedKey
+@frozen
+class ObservedEnd:
+    """The outcome that ``execute`` has reported. ``result`` is a JSON value."""
+
+    act: Start
+    status: RunStatus
+    result: Any = None
+
+
+Observed = (
+    ObservedUpdate
+    | ObservedResolve
+    | ObservedQuery
+    | ObservedKey
+    | ObservedCancellation
+    | ObservedEnd
+)
+
+
+def check_ends(calls: Iterable[Observed], ended: Sequence[RunSummary], keys: ClusterKeys) -> None:
+    """Check that ``execute`` has reported only outcomes that are in the log.
+
+    Raises:
+        CheckFailed: I63.
+    """
+    for call in calls:
+        if isinstance(call, ObservedEnd) and (call.status, call.result) not in [
+            (run.status, payload_to_json(keys.opener.open(run.result)) if run.result else None)
+            for run in ended
+            if run.workflow_id == call.act.id
+        ]:
+            outcome = f"{call.status.value} with {call.result!r}"
+            raise CheckFailed(
+                "I63", f"execute says that {call.act.id!r} is {outcome}, but it is not"
+            )
 
 
 def heard_of(answer: AnswerUpdate) -> Heard:

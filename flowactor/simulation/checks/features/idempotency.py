@@ -1,7 +1,7 @@
 """The checker of idempotency keys (I62).
 
 All acknowledged requests with the same key and id had the same arguments, and all such starts got
-the same run.
+the same run. Only one such cancellation had an effect.
 """
 
 import json
@@ -11,7 +11,7 @@ from attrs import frozen
 
 from flowactor.machine.fingerprints import fingerprint_of
 from flowactor.simulation.failure import CheckFailed
-from flowactor.simulation.scenario import Signal, Start, Update
+from flowactor.simulation.scenario import Cancel, Signal, Start, Update
 
 Keyed = Start | Signal | Update
 
@@ -22,6 +22,13 @@ class ObservedKey:
 
     act: Keyed
     run_id: str = ""
+
+
+@frozen
+class ObservedCancellation:
+    """A cancellation with an idempotency key that has changed a run."""
+
+    act: Cancel
 
 
 def fingerprint_of_act(act: Keyed) -> bytes:
@@ -36,7 +43,12 @@ def check_keys(calls: Iterable[object]) -> None:
         CheckFailed: I62.
     """
     firsts: dict[tuple[type, str, str], ObservedKey] = {}
+    cancelled: set[tuple[str, str]] = set()
     for call in calls:
+        if isinstance(call, ObservedCancellation):
+            if (name := (call.act.id, call.act.idempotency_key)) in cancelled:
+                raise CheckFailed("I62", f"the key {name[1]!r} of {name[0]!r} cancelled two runs")
+            cancelled.add(name)
         if not isinstance(call, ObservedKey):
             continue
         act = call.act

@@ -1,0 +1,204 @@
+"""The work that a run has finished, and the calls that a fork is told about so that it does not
+repeat that work. ``workflow.engine.earlier_calls`` matches them with the calls of the fork.
+
+**Why.** A retry must start before the failure, but the run may have finished other calls after it.
+Refusing all such retries would also refuse every run that has an ``except`` or ``finally`` block.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Final
+
+from attrs import evolve
+
+from flowactor.client.exports import ExportedHistory
+from flowactor.client.forks.compensations import Compensations
+from flowactor.client.forks.effects import Effect, effects_in, issued_in
+from flowactor.identity import RunId, StepKey, describe_key
+from flowactor.machine.call_identities import key_prefix_of
+from flowactor.machine.commands import ScheduleStep, Send
+from flowactor.machine.events import (
+    EarlierCall,
+    Forked,
+    MessageAnswered,
+    Outcome,
+    ReplyReceived,
+    RunEvent,
+    RunStarted,
+    StepCompleted,
+)
+from flowactor.machine.history import Checkpoint
+from flowactor.machine.messages.kinds import (
+    AwaitEnd,
+    SendUpdate,
+    StartChild,
+    Wanted,
+    id_of_message,
+    payload_of,
+)
+from flowactor.machine.replies import Rejected, RunStatus
+from flowactor.workflow.engine.replay import unread_events
+
+_NAMES_MAX: Final = 5
+
+
+class Work:
+    """The calls of one run. Compensations and the calls that they have undone are left out.
+
+    Attributes:
+        effects: the steps and the messages, in order.
+        outcomes: the outcomes of those that have completed.
+        doubtful: completed calls that count as compensated only because they are in a saga's block.
+        checkpointed: the steps that have checkpoints.
+        unclaimed: if the run is a fork, the earlier calls that it has not made.
+    """
+
+    def __init__(self, run: ExportedHistory) -> None:
+        history = run.activations()
+        events = [*(each for one in history for each in one.events), *unread_events(run.rows)]
+        sagas, every = Compensations(history), effects_in(issued_in(history))
+        left_out = sagas.undone() | sagas.compensations()
+        self._run_id: Final = run.run_id
+        self._level: Final = next((e.level for e in events if isinstance(e, RunStarted)), 1)
+        self._replies: Final = {e.key: e for e in events if isinstance(e, ReplyReceived)}
+        self._answers: Final = {e.key: e.answer for e in events if isinstance(e, MessageAnswered)}
+        self._every: Final = every
+        outcomes = dict(self._outcomes(every, events))
+        self.effects: Final = [each for each in every if each.key not in left_out]
+        self.outcomes: Final = {k: v for k, v in outcomes.items() if k not in left_out}
+        in_doubt = sagas.undone(only_doubtful=True)
+        self.doubtful: Final = [e for e in every if e.key in in_doubt and e.key in outcomes]
+        self.checkpointed: Final = {row.step for row in run.rows if isinstance(row, Checkpoint)}
+        self.fork_position: Final = _fork_position(run.run_id, [one.events for one in history])
+        claimed = {e.command.earlier.number for e in every if e.command.earlier is not None}
+        self.unclaimed: Final = [c for c in _given(run.run_id, events) if c.number not in claimed]
+
+    def _outcomes(
+        self, effects: Sequence[Effect], events: Sequence[RunEvent]
+    ) -> Iterator[tuple[StepKey, Outcome]]:
+        for event in events:
+            if isinstance(event, StepCompleted):
+                yield event.step, Outcome(RunStatus.COMPLETED, event.result)
+        for send in (each.command for each in effects):
+            if not isinstance(send, Send) or self._is_refused(send):
+                continue
+            if isinstance(send.message, StartChild | SendUpdate):
+                reply = self._replies.get(send.key)
+                if reply and reply.outcome.status is RunStatus.COMPLETED:
+                    yield send.key, reply.outcome
+            elif send.wanted is not Wanted.NONE and not isinstance(send.message, AwaitEnd):
+                yield send.key, Outcome(RunStatus.COMPLETED)  # it is delivered even after the end
+
+    def _is_refused(self, send: Send) -> bool:
+        return isinstance(self._answers.get(send.key), Rejected)
+
+    def has_started(self, child: Send) -> bool:
+        """True if the history proves that this child has existed."""
+        return child.key in self._replies or child.key in self._answers
+
+    def unfinished_children(self) -> list[Send]:
+        """The starts of the children that have not completed, as far as the run knows."""
+        return [
+            send
+            for send in (each.command for each in self.effects)
+            if isinstance(send, Send) and isinstance(send.message, StartChild)
+            if send.key not in self.outcomes and not self._is_refused(send)
+        ]
+
+    def finished(self, *, only_own: bool = False) -> list[StepKey]:
+        """The calls that have completed or have checkpoints. With ``only_own``, those that a fork
+        has taken from its origin are left out.
+        """
+        if not only_own:
+            inherited = [call.key for call in self.unclaimed if call.is_reused]
+            done = self.outcomes.keys() | self.checkpointed
+            return [each.key for each in self.effects if each.key in done] + inherited
+        return [
+            each.key
+            for each in self.effects
+            if (each.key in self.outcomes or each.key in self.checkpointed)
+            and each.position >= self.fork_position
+            and not (each.command.earlier and each.command.earlier.outcome)
+        ]
+
+    def earlier_calls(
+        self, position: int, resumed: Collection[StepKey], joins: Mapping[str, RunId]
+    ) -> tuple[EarlierCall, ...]:
+        """What a retry must know about the calls from this activation on.
+
+        Args:
+            position: the number of activations that the retry keeps.
+            resumed: the steps that it resumes whatever their arguments are.
+            joins: the runs that continue the work of unfinished children, by workflow id.
+        """
+        restarted = {  # they need their messages again
+            each.command.target
+            for each in self._every
+            if isinstance(each.command, Send) and isinstance(each.command.message, StartChild)
+        } - joins.keys()
+        restarted -= {
+            each.command.target
+            for each in self.effects
+            if each.key in self.outcomes and _is_child(each)
+            if isinstance(each.command, Send)
+        }
+        later = [each for each in self.effects if each.position >= position]
+        calls = [self.as_earlier(each, joins) for each in later] + self.unclaimed
+        reused = {call.key[1] for call in calls if call.is_reused}
+        wanted = (
+            call
+            for call in calls
+            if call.target not in restarted or not call.is_reused
+            if call.key[1] in reused
+            or call.key in self.checkpointed
+            or (call.first_key and call.key not in resumed)
+        )
+        return tuple(evolve(call, number=number) for number, call in enumerate(wanted))
+
+    def as_earlier(self, effect: Effect, joins: Mapping[str, RunId]) -> EarlierCall:
+        """Describe a call for a fork."""
+        call, outcome = effect.command, self.outcomes.get(effect.key)
+        first_key = (
+            call.earlier.first_key if call.earlier and call.earlier.key == effect.key else ""
+        )
+        if isinstance(call, ScheduleStep):
+            first_key = first_key or key_prefix_of(self._run_id, self._level, call)
+            return EarlierCall(0, call.step, call.arguments, outcome, first_key=first_key)
+        reply, run_id = self._replies.get(call.key), ""
+        if isinstance(call.message, StartChild):
+            run_id = reply.run_id if reply and outcome else joins.get(call.target, "")
+        elif isinstance(call.message, SendUpdate) and not (reply or self._is_refused(call)):
+            first_key = call.message.id or first_key or id_of_message(self._run_id, call.key)
+        else:
+            first_key = ""
+        arguments = payload_of(call.message)
+        return EarlierCall(0, call.key, arguments, outcome, call.target, run_id, first_key)
+
+
+def _is_child(effect: Effect) -> bool:
+    return isinstance(effect.command, Send) and isinstance(effect.command.message, StartChild)
+
+
+def _fork_position(run_id: RunId, events: Sequence[Sequence[RunEvent]]) -> int:
+    """The activation in which a fork has left its origin. 0 for other runs."""
+    for position, given in enumerate(events):
+        if any(isinstance(event, Forked) and event.run_id == run_id for event in given):
+            return position
+    first = events[0][0] if events else None
+    return len(events) if isinstance(first, RunStarted) and first.origin else 0
+
+
+def _given(run_id: RunId, events: Sequence[RunEvent]) -> tuple[EarlierCall, ...]:
+    """The earlier calls with which the run has started."""
+    for event in events:
+        if isinstance(event, RunStarted) and event.origin and event.origin.run_id == run_id:
+            return event.origin.earlier
+        if isinstance(event, Forked) and event.run_id == run_id:
+            return event.earlier
+    return ()
+
+
+def names_of(keys: Sequence[StepKey]) -> str:
+    """List the first few calls for a message."""
+    names = ", ".join(islice(map(describe_key, keys), _NAMES_MAX))
+    return names + (f" and {len(keys) - _NAMES_MAX} more" if len(keys) > _NAMES_MAX else "")

@@ -1,0 +1,171 @@
+"""Checks the other runs whose work a retry could repeat: the run's other forks, and its children.
+
+A run knows only one fork with another id, so a family of forks must stay a single line: only its
+newest run can be retried. A fork that ended without finishing anything does not count.
+"""
+
+from typing import Final
+
+from flowactor.client.calls.histories import read_history
+from flowactor.client.connection.request_sender import RequestSender, expect
+from flowactor.client.exports import ExportedHistory
+from flowactor.client.forks.finished_work import Work, names_of
+from flowactor.client.forks.planning import era_of, restarted_children
+from flowactor.errors import InvalidInput, NotFound
+from flowactor.identity import RunId
+from flowactor.machine.commands import Send
+from flowactor.machine.messages.kinds import ParentClose, StartChild
+from flowactor.machine.replies import RunStatus
+from flowactor.protocol.requests import DescribeRun
+from flowactor.protocol.run_views import RunView
+
+_OVERRIDE: Final = "To repeat that work, choose the fork point with before="
+
+
+class Relatives:
+    """Reads the relatives of runs. Use it in the event loop of the sender's channel."""
+
+    def __init__(self, sender: RequestSender) -> None:
+        self._sender: Final = sender
+
+    async def _find(self, workflow_id: str, run_id: str = "") -> RunView | None:
+        try:
+            return expect(
+                await self._sender.send_read(DescribeRun(workflow_id, run_id), 0), RunView
+            )
+        except NotFound:
+            return None
+
+    # -- forks ------------------------------------------------------------------------------------
+
+    async def forks_of(self, run: RunView) -> list[RunView]:
+        """The fork of a run, the fork of that fork, and so on.
+
+        Raises:
+            InvalidInput: one of them has been deleted, so its work is unknown.
+        """
+        forks: dict[str, RunView] = {}
+        while (ids := _fork_of(run)) and ids[1] not in forks:
+            if (fork := await self._find(*ids)) is None:
+                raise InvalidInput(
+                    f"{run.workflow_id!r} was already retried as {ids[0]!r}, which has been deleted"
+                    f" (its status was {run.fork_status}). {_OVERRIDE}"
+                )
+            forks[fork.run_id] = run = fork
+        return list(forks.values())
+
+    async def newer_branch(self, run: RunView) -> list[RunView]:
+        """If an ancestor of this fork was forked again, that other fork and its forks."""
+        seen = {run.run_id}
+        while (origin := run.repair.forked_from) and origin.run_id not in seen:
+            seen.add(origin.run_id)
+            if (ancestor := await self._find(origin.workflow_id, origin.run_id)) is None:
+                break
+            if (ids := _fork_of(ancestor)) and ids[1] != run.run_id:
+                return await self.forks_of(ancestor)
+            run = ancestor
+        return []
+
+    async def check_forks(self, run: RunView) -> None:
+        """Raise ``InvalidInput`` if another run has continued the work of this one."""
+        if newer := await self.newer_branch(run):
+            raise _continued(run, newer, "its origin was retried again")
+        forks = await self.forks_of(run)
+        if forks and run.repair.replaced_by == forks[0].run_id:
+            raise _continued(run, forks, "it was already retried")
+        for fork in forks:
+            if fork.status.is_open or fork.status is RunStatus.COMPLETED:
+                raise _continued(run, forks, "it was already retried")
+            if finished := await self._finished_by(fork, set(), only_own=True):
+                raise _continued(run, forks, f"its fork has finished {finished}")
+
+    # -- children ---------------------------------------------------------------------------------
+
+    async def joins(self, origin: ExportedHistory) -> dict[str, RunId]:
+        """The runs that continue the work of the unfinished children of a retry, by workflow id.
+        The other children start from the beginning.
+
+        Raises:
+            InvalidInput: such a child has finished work.
+        """
+        joins: dict[str, RunId] = {}
+        work = Work(origin)
+        for send in restarted_children(origin):
+            assert isinstance(send.message, StartChild), "only a start has a child"
+            child = await self._find(send.target)
+            if child and child.workflow_type == send.message.workflow_type:
+                is_ending = not child.repair.forked_from and (
+                    child.family.parent == origin.info.workflow_id
+                    and send.message.on_parent_close is not ParentClose.ABANDON
+                )
+                if child.status is RunStatus.COMPLETED or (child.status.is_open and not is_ending):
+                    joins[send.target] = child.run_id
+                    continue
+            if finished := await self._finished_in(send, work, {origin.run_id}):
+                raise InvalidInput(
+                    f"the retry would start the child {send.target!r} from the beginning, and so"
+                    f" repeat {finished}. Retry the child first, once it has ended. {_OVERRIDE}"
+                )
+        return joins
+
+    async def _finished_in(self, start: Send, parent: Work, seen: set[RunId]) -> str:
+        """Describe the work that a child or its forks have finished. Empty if there is none."""
+        assert isinstance(start.message, StartChild), "only a start has a child"
+        child = await self._find(start.target)
+        if child is None or child.workflow_type != start.message.workflow_type:
+            is_deleted = parent.has_started(start)
+            return f"whatever {start.target!r} had finished before it was deleted" * is_deleted
+        for run in (child, *await self.forks_of(child)):
+            if run is not child and run.status.is_open:
+                return f"the work of its fork {run.workflow_id!r}"
+            if finished := await self._finished_by(run, seen):
+                return finished
+        return ""
+
+    async def _finished_by(self, run: RunView, seen: set[RunId], *, only_own: bool = False) -> str:
+        if run.run_id in seen:  # a child may have been given the id of an ancestor
+            return ""
+        seen.add(run.run_id)
+        if run.status is RunStatus.COMPLETED:
+            return f"all of {run.workflow_id!r}, which has completed"
+        history = await read_history(self._sender, run.workflow_id, run.run_id, opened=True)
+        work = Work(history)
+        if finished := work.finished(only_own=only_own):
+            return f"{names_of(finished)} in {run.workflow_id!r}"
+        if era_of(history) and not (only_own and work.fork_position):
+            return f"the work of {run.workflow_id!r} before it continued as new"
+        for start in work.unfinished_children():
+            if found := await self._finished_in(start, work, seen):
+                return found
+        return ""
+
+
+async def check_retry(
+    sender: RequestSender, run: RunView, origin: ExportedHistory
+) -> dict[str, RunId]:
+    """Check the relatives of a run before a fork without ``before``, and return its ``joins``.
+
+    Raises:
+        InvalidInput: the retry would repeat their work.
+    """
+    if origin.status in ("open", RunStatus.COMPLETED.value):  # this fork is not a retry
+        return {}
+    relatives = Relatives(sender)
+    await relatives.check_forks(run)
+    return await relatives.joins(origin)
+
+
+def _fork_of(run: RunView) -> tuple[str, str] | None:
+    if run.fork_id:
+        return run.fork_id, run.fork_run_id
+    return (run.workflow_id, run.repair.replaced_by) if run.fork_status else None
+
+
+def _continued(run: RunView, forks: list[RunView], why: str) -> InvalidInput:
+    last = forks[-1]
+    is_over = last.status.is_open or last.status is RunStatus.COMPLETED
+    return InvalidInput(
+        f"a retry of {run.workflow_id!r} could repeat finished work, because {why}. Its newest fork"
+        f" is {last.workflow_id!r} (run {last.run_id}, {last.status.value})"
+        f"{'' if is_over else ': retry that run instead'}. {_OVERRIDE}"
+    )

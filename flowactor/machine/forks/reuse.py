@@ -1,0 +1,30 @@
+"""Gives a fork the outcome of a call that its origin has already made. Since level 8."""
+
+from flowactor.identity import RunId
+from flowactor.machine.commands import ScheduleStep, Send
+from flowactor.machine.events import EarlierCall, MessageAnswered, ReplyReceived, StepCompleted
+from flowactor.machine.live_state import LiveState
+from flowactor.machine.messages.kinds import SendUpdate, StartChild, Wanted
+from flowactor.machine.replies import Done
+from flowactor.machine.state import RunState
+
+
+def reuse_step(live: LiveState, run: RunState, call: ScheduleStep, earlier: EarlierCall) -> bool:
+    """Returns False if the step has to run. It then keeps its original key."""
+    if earlier.outcome is not None:
+        live.enqueue(run, StepCompleted(call.step, 0, earlier.outcome.result))
+    elif earlier.first_key and earlier.key == call.step:
+        live.lineage.resume_step(run.run_id, call.step, RunId(earlier.first_key))
+    return earlier.outcome is not None
+
+
+def reuse_message(live: LiveState, run: RunState, send: Send, earlier: EarlierCall) -> bool:
+    """Returns False if the message has to be sent."""
+    if earlier.outcome is None:
+        return False
+    if send.wanted is Wanted.ANY:
+        live.enqueue(run, MessageAnswered(send.key, send.target, Done()))
+    if isinstance(send.message, StartChild | SendUpdate):
+        sender = (send.target, RunId(earlier.run_id))
+        live.enqueue(run, ReplyReceived(send.key, *sender, earlier.outcome))
+    return True

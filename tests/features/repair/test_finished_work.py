@@ -1,0 +1,225 @@
+"""A retry does not repeat the work that its run, the run's children or its forks have finished."""
+
+import logging
+from contextlib import asynccontextmanager
+from dataclasses import make_dataclass
+
+import pytest
+import trio
+
+import flowactor as fa
+from flowactor.machine.level import REUSED_CALLS
+from tests.cluster.harness import OUTSIDE, cluster
+from tests.features.repair.workflows import BROKEN, Line, Parent, counts, work
+
+LONG = pytest.mark.long
+KEYS: dict[str, set[str]] = {}
+
+
+@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
+async def pay(name: str, stamp: int = 0) -> str:
+    KEYS.setdefault(name, set()).add(fa.step_info().original_key)
+    await fa.compute("debit", _debit, name)
+    if name in BROKEN:
+        raise ConnectionError("the bank is down")
+    OUTSIDE.bump(name)
+    return name.upper()
+
+
+async def _debit(name: str) -> None:
+    OUTSIDE.bump(f"debit {name}")
+
+
+@fa.workflow
+async def payroll(names: list[str], stamps: bool = False) -> list[str]:
+    paid, errors = [], []
+    for name in names:
+        try:
+            paid.append(await pay(name, fa.time_ns() * stamps))
+        except ConnectionError as error:
+            errors.append(error)
+    if errors:
+        raise ExceptionGroup("some payments have failed", errors)
+    return paid
+
+
+@fa.workflow
+async def with_fallback() -> None:
+    async with fa.saga() as saga:
+        saga.on_failure(work, "refund")
+        await work("charge")
+        await work("b")
+
+
+APP = fa.App([payroll, with_fallback, Line, Parent])
+
+
+@pytest.fixture
+def node(tmp_path):
+    BROKEN.clear()
+    KEYS.clear()
+
+    @asynccontextmanager
+    async def start(app=APP, **options):
+        async with cluster(tmp_path, app, 1, **options) as c:
+            yield c.client(1)
+
+    return start
+
+
+async def failed(client, broken, *call, **options):
+    BROKEN.update(broken)
+    run = await client.start(*call, **options)
+    assert (await run.wait()).status is fa.RunStatus.FAILED
+    BROKEN.clear()
+    return run
+
+
+@pytest.mark.parametrize("broken", ["bd", pytest.param("ac", marks=LONG)])
+async def test_errors_that_are_raised_last(node, autojump_clock, caplog, broken):
+    """Every failed step keeps its checkpoints and its original key. The client names the others."""
+    async with node() as client:
+        run = await failed(client, broken, payroll, list("abcde"))
+        with caplog.at_level(logging.WARNING):
+            assert await (await run.fork()).result() == list("ABCDE")
+        assert counts("abcde") == counts(f"debit {name}" for name in "abcde") == [1] * 5
+        assert [len(keys) for keys in KEYS.values()] == [1] * 5
+        assert "pay#4, which finished after its fork point" in caplog.text
+
+
+@LONG
+async def test_before_repeats_the_later_calls(node, autojump_clock):
+    """That is what the caller has asked for."""
+    async with node() as client:
+        run = await failed(client, "b", payroll, list("abc"))
+        await (await run.fork("pay#1")).result()
+        assert counts("abc") == [1, 1, 2]
+
+
+@LONG
+async def test_other_arguments_make_another_call_and_a_warning(node, autojump_clock, caplog):
+    """A result never goes to a call with other data."""
+    async with node() as client:
+        run = await failed(client, "a", payroll, list("ab"), True)
+        await trio.sleep(1)
+        await (await run.fork()).result()
+        assert counts("ab") == [1, 2]
+        assert "differ from those of pay#1, which had finished" in caplog.text
+
+
+@LONG
+async def test_calls_that_on_failure_may_have_undone_are_named(node, autojump_clock, caplog):
+    """It does not say which calls it compensates."""
+    async with node() as client:
+        await (await (await failed(client, "b", with_fallback)).fork()).result()
+        assert counts(["charge", "refund"]) == [2, 1]
+        assert "repeats work, which had finished, but may have been undone" in caplog.text
+
+
+def shop(*fields):
+    order = make_dataclass("Order", [("name", str), *fields])
+    order.__module__, globals()["Order"] = __name__, order
+
+    @fa.step(name="checkout", retry=fa.RetryPolicy(maximum_attempts=1))
+    async def checkout(given: order) -> None:
+        await fa.compute("debit", _debit, given.name)
+        if given.name in BROKEN:
+            raise KeyError(given.name)
+
+    @fa.workflow(name="buy")
+    async def buy() -> None:
+        try:
+            await checkout(order("a"))
+        finally:
+            await checkout(order("b"))
+
+    return fa.App([buy])
+
+
+@LONG
+@pytest.mark.parametrize("before", [None, "checkout#0"])
+async def test_a_new_field_does_not_change_a_call(node, autojump_clock, before):
+    """The failed call keeps its checkpoints, and the finished one its result."""
+    async with node(shop()) as client:
+        await failed(client, "a", "buy", id="order")
+    async with node(shop(("note", str, ""))) as client:
+        await (await client.get_handle("order").fork(before)).result()
+    assert counts(["debit a", "debit b"]) == [1, 2 if before else 1]
+
+
+async def test_a_repaired_run_is_not_retried(node, autojump_clock):
+    """A bulk operation leaves it unchanged."""
+    async with node() as client:
+        run = await failed(client, "a", Line.run, ["a"], id="x")
+        await (await run.fork(id="trial")).result()
+        with pytest.raises(fa.InvalidInput, match=r"already retried.*'trial' \(run .*completed"):
+            await run.fork()
+        assert await client.select().fork() == 0
+        assert counts("a") == [2]
+
+
+@LONG
+@pytest.mark.parametrize("trial_fails_at", "ab")
+async def test_a_bulk_retry_continues_a_run_and_its_fork_once(node, autojump_clock, trial_fails_at):
+    """Both have failed, so both are selected."""
+    async with node() as client:
+        run = await failed(client, "a", Line.run, list("abc"), id="x")
+        BROKEN.add(trial_fails_at)
+        await (await run.fork(id="trial")).wait()
+        BROKEN.clear()
+        assert await client.select().fork() == 1
+        await client.get_handle("trial").result()
+        assert await client.select().fork() == 0
+        assert counts("c") == [1]
+
+
+@LONG
+async def test_only_the_newest_fork_is_retried(node, autojump_clock):
+    """A fork that has finished nothing does not stand in the way of its origin."""
+    async with node() as client:
+        run = await failed(client, "a", Line.run, list("ab"), id="x")
+        BROKEN.update("ab")
+        await (first := await run.fork(id="first")).wait()
+        BROKEN.remove("a")
+        await (second := await run.fork(id="second")).wait()
+        BROKEN.clear()
+        with pytest.raises(fa.InvalidInput, match=r"finished work in 'second'.*retry that run"):
+            await run.fork()
+        with pytest.raises(fa.InvalidInput, match=r"its origin was retried again.*'second'"):
+            await first.fork()
+        assert await (await second.fork()).result() == list("ab")
+        assert counts("ab") == [3, 2]
+
+
+@LONG
+async def test_a_child_that_fails_again_is_not_restarted(node, autojump_clock):
+    """Its fork is open when the parent's retry is planned, and has failed when that begins."""
+    app = fa.App([Line, Parent], queues=[fa.Queue("q", concurrency=1)])
+    async with node(app) as client:
+        run = await failed(client, "b", Parent.run, ["b"], queue="q")
+        await client.start(Line.run, ["ahead"], 10, queue="q")
+        BROKEN.add("b")
+        await client.get_handle("b").fork()
+        assert (await (await run.fork()).wait()).status is fa.RunStatus.FAILED
+        assert counts(["b0", "b"]) == [1, 2]
+
+
+@LONG
+async def test_a_deleted_child_may_have_finished_work(node, autojump_clock):
+    """The retry does not guess."""
+    async with node() as client:
+        run = await failed(client, "b", Parent.run, ["b"])
+        await client.get_handle("b").delete()
+        with pytest.raises(fa.InvalidInput, match="'b' had finished before it was deleted"):
+            await run.fork()
+
+
+@LONG
+async def test_an_older_cluster_refuses_only_retries_that_would_repeat(node, autojump_clock):
+    """Checkpoints alone do not need the new level."""
+    async with node(level=REUSED_CALLS - 1) as client:
+        run = await failed(client, "a", payroll, list("ab"))
+        with pytest.raises(fa.Refused, match=r"a retry that reuses calls .* needs level 8"):
+            await run.fork()
+        await (await (await failed(client, "d", payroll, list("cd"))).fork()).result()
+        assert counts(["c", "d", "debit d"]) == [1, 1, 1]
