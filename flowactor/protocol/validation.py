@@ -44,7 +44,7 @@ from flowactor.machine.actors.refusals import NOT_STARTED
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.imported import ImportedRow, RunDetails
 from flowactor.machine.forks.plan import ForkedFrom, ForkPlan
-from flowactor.machine.level import CONTEXTS, SEALED_VALUES, UPDATES
+from flowactor.machine.level import CONTEXTS, FAITHFUL_FORKS, SEALED_VALUES, UPDATES
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.machine.retention.attributes import Filing, check_filing
