@@ -67,10 +67,12 @@ every row that it reads, so even two computing bodies make such a pass ten times
 """
 _IDLE_SHARE: Final = 0.5
 _PERMITS_AT_REST: Final = 8
-_STAMPEDE_WAKEUPS: Final = 32
-_STAMPEDE_SWITCH_SECONDS: Final = 0.003
-"""While so many bodies wake up between two looks, the switch interval is this long. Each of them
-needs the GIL once to reach its hook.
+_STAMPEDE_SLEEPERS: Final = 100
+_STAMPEDE_WAKEUPS: Final = 6
+_STAMPEDE_SWITCH_SECONDS: Final = 0.02
+"""If many bodies sleep and several have woken up since the last look, the switch interval is this
+long until the next look. Each body needs the GIL once to reach its hook. A thousand of them do that
+in 0.1 s if they sleep until it is their turn, and in 1 s if they keep waking up to ask.
 """
 _HOLDS_LOCKS: Final = frozenset(
     {"asyncio", "contextlib", "flowactor", "importlib", "logging", "threading", "trio"}
@@ -270,8 +272,9 @@ class _Pacer:
         """Block the body's thread until it has a permit again."""
         self._hooked.pop(body, None)
         self._wakeups += 1
-        is_stampede = self._wakeups >= _STAMPEDE_WAKEUPS and self._running.locked()
-        if is_stampede and (usual := sys.getswitchinterval()) < _STAMPEDE_SWITCH_SECONDS / 2:
+        is_stampede = self._wakeups >= _STAMPEDE_WAKEUPS and len(self._hooked) >= _STAMPEDE_SLEEPERS
+        usual = sys.getswitchinterval()
+        if is_stampede and self._running.locked() and usual < _STAMPEDE_SWITCH_SECONDS / 2:
             self._usual_switch_seconds = usual
             sys.setswitchinterval(_STAMPEDE_SWITCH_SECONDS)
         body.running_since, body.resumed = None, SimpleQueue()
@@ -339,6 +342,7 @@ class _Pacer:
 
     def _stir(self) -> None:
         if not self._running.locked() and self._running.acquire(blocking=False):
+            self._wakeups = 0
             try:
                 Thread(target=self._run, name="flowactor pacer", daemon=True).start()
             except RuntimeError:  # the system has no more threads, so a body's thread takes over
@@ -385,8 +389,8 @@ class _Pacer:
             self._checked_hooks_at = now
             self._hook([body for body in list(self._hooked) if body.used_ns()], is_running=True)
         self._hand_out()
-        wakeups, self._wakeups = self._wakeups, 0
-        if wakeups < _STAMPEDE_WAKEUPS and self._usual_switch_seconds:
+        self._wakeups = 0
+        if self._usual_switch_seconds:
             seconds, self._usual_switch_seconds = self._usual_switch_seconds, 0.0
             sys.setswitchinterval(min(seconds, sys.getswitchinterval()))
 
