@@ -587,8 +587,8 @@ CONNECTIONS_MIN: Final = 2
 """Connections of Django to one database that the steps of a process may always hold."""
 CONNECTIONS_RESERVED_SHARE: Final = 0.2
 """The share of a database's connections that steps leave to others, however many of them wait."""
-CONNECTIONS_STALL_SECONDS: Final = 3.0
-"""If no step has closed a connection for this long, the steps may be waiting for each other."""
+CONNECTIONS_LONG_SECONDS: Final = 3.0
+"""A step that has held its connection for this long may be waiting for other steps."""
 
 OVERLOAD_SECONDS: Final = 2.0
 """A node is overloaded once steps have been waiting this long for CPU time or for connections."""

@@ -6,8 +6,8 @@ that is about to connect waits here until there is room. Steps that never connec
 The steps of a process take at most half of the connections that are still available, and leave a
 fifth of the server's limit alone. Both numbers come from the server, so the rule holds for any
 number of nodes, workers and web servers. With Django's pool, steps leave one connection to the rest
-of the program. If no step has closed its connection for a while, they may be waiting for steps that
-have not connected yet, so they get everything but that fifth, or the whole pool.
+of the program. A connection that has been held for a few seconds counts as another client's,
+because its step may be waiting for steps that have not connected yet.
 
 Django has no hook before it connects, so ``connect`` and ``close`` of its base class are wrapped.
 Nothing here imports Django.
@@ -20,16 +20,20 @@ import asyncio
 import math
 import os
 import sys
+from _queue import Empty, SimpleQueue  # gevent replaces the class in ``queue``
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import wraps
-from threading import Event, Lock
+from itertools import islice
+from threading import Lock
 from typing import Any, Final, NamedTuple
-from weakref import WeakKeyDictionary, WeakValueDictionary
+from weakref import WeakValueDictionary, ref
+
+from attrs import define, field
 
 from flowactor.concurrency.gil.system import monotonic
-from flowactor.limits import CONNECTIONS_MIN, CONNECTIONS_RESERVED_SHARE, CONNECTIONS_STALL_SECONDS
+from flowactor.limits import CONNECTIONS_LONG_SECONDS, CONNECTIONS_MIN, CONNECTIONS_RESERVED_SHARE
 from flowactor.steps.jobs import Job
 from flowactor.workflow import Cancelled
 from flowactor.workflow.steps.calls import current_step
@@ -37,6 +41,8 @@ from flowactor.workflow.steps.calls import current_step
 _POLL_SECONDS: Final = 0.5
 _READING_SECONDS: Final = 1.0
 """The server is asked again after this long, or as soon as steps need more connections."""
+_PROBE_SECONDS: Final = 2.0
+"""If no step has connected for this long while others wait, one of them connects just to ask."""
 _USUAL_LIMIT: Final = 100
 """Assumed for a server that cannot be asked."""
 _USAGE_QUERIES: Final = {
@@ -64,23 +70,43 @@ class Usage(NamedTuple):
     own: int
 
 
-def allowed_connections(usage: Usage, *, is_stalled: bool) -> int:
+def allowed_connections(usage: Usage, long_held: int) -> int:
     """Return how many connections the steps of this process may hold until the next reading.
+    ``long_held`` of them count as those of other clients.
 
     Other processes may have the same reading, so the number rises by only a quarter of the
     distance, and by at most half of itself.
     """
     free = usage.limit * (1 - CONNECTIONS_RESERVED_SHARE) - max(usage.used, usage.own)
-    distance = free if is_stalled else (free - usage.own) / 2
+    distance = (free - max(0, usage.own - long_held)) / 2
     change = math.ceil(min(usage.own / 2, distance / 4)) if distance >= 1 else math.floor(distance)
     return max(CONNECTIONS_MIN, usage.own + change)
 
 
-class _Waiter(NamedTuple):
-    connection: Any
-    job: Job
+@define(eq=False)
+class _Claim:
+    """A step wants a connection, or has one.
+
+    Attributes:
+        connection: a weak reference to Django's object, since a thread may end without closing it.
+        since: when the step began to wait, and then when it was admitted.
+        may_cancel: False for the cleanup of an attempt that was over before it asked.
+        is_probe: it was admitted without room, only to get a new reading.
+        news: wakes the step's thread.
+    """
+
+    connection: "ref[Any]"
+    job: "ref[Job]"
+    step: str
     since: float
-    admitted: Event
+    may_cancel: bool
+    is_admitted: bool = False
+    is_probe: bool = False
+    news: "SimpleQueue[None]" = field(factory=SimpleQueue)
+
+    @property
+    def is_cancelled(self) -> bool:
+        return self.may_cancel and ((job := self.job()) is None or job.is_given_up)
 
 
 class _Budget:
@@ -88,91 +114,138 @@ class _Budget:
 
     Attributes:
         pool_size: the size of Django's pool, or 0 without one.
-        holders: Django's object for each connection, and the id of the job that opened it.
+        holders: by the id of Django's object for the connection.
         waiters: by step. The steps take turns, so a fan-out does not delay the outbox.
     """
 
     def __init__(self) -> None:
         self.pool_size = 0
-        self.holders: Final = WeakKeyDictionary[Any, int]()
-        self.waiters: Final[dict[str, deque[_Waiter]]] = {}
+        self.holders: Final[dict[int, _Claim]] = {}
+        self.waiters: Final[dict[str, deque[_Claim]]] = {}
         self._usage = Usage(_USUAL_LIMIT, 0, 0)
-        self._read_at = self._changed_at = -math.inf
+        self._read_at = -math.inf
+        self._polling: Final = Lock()
         self._lock: Final = Lock()
 
-    def acquire(self, connection: Any, job: Job) -> None:
-        """Wait until the step may connect.
+    def connect(self, connection: Any, job: Job, connect: Callable[[Any], None]) -> None:
+        """Wait until the step may connect, and connect.
 
         Raises:
             Cancelled: the attempt has ended meanwhile.
         """
-        # A second connection never waits, or steps could each hold one that the other needs.
-        has_one, now = any(id(job) in each.jobs() for each in list(_BUDGETS.values())), monotonic()
-        with self._lock:
-            if not self.waiters:
-                self._changed_at = now
-                if not self.holders and now - self._read_at > _READING_SECONDS:
-                    self._usage = Usage(_USUAL_LIMIT, 0, 0)
-            if has_one or (not self.waiters and len(self.holders) < self._allowed()):
-                self.holders[connection] = id(job)
+        key = id(connection)
+        weak = ref(connection, lambda _: self.holders.pop(key, None))
+        claim = _Claim(weak, ref(job), job.call.name, monotonic(), not job.is_given_up)
+        while True:
+            try:
+                self._wait(key, claim, job)
+                connect(connection)
+            except BaseException:
+                self.release(connection)
+                raise
+            self._read_if_due(connection, is_due=claim.is_probe)
+            if not claim.is_probe or len(self.holders) <= self._allowed():
                 return
-            waiter = _Waiter(connection, job, now, Event())
-            self.waiters.setdefault(job.call.name, deque()).append(waiter)
-        while not waiter.admitted.is_set() and not job.is_given_up:
+            connection.close()
+
+    def _wait(self, key: int, claim: _Claim, job: Job) -> None:
+        # A second connection never waits, or steps could each hold one that the other needs.
+        holders = (x for each in list(_BUDGETS.values()) for x in list(each.holders.values()))
+        if any(each.job() is job for each in holders):
+            self.holders[key] = claim
+            return
+        if self.waiters:
             job.set_waiting(True)
-            if not waiter.admitted.wait(_POLL_SECONDS):
-                self._admit()  # steps may be stalled, or a thread has ended without closing
+        with self._lock:
+            if not (self.holders or self.waiters) and self._reading_age() > _READING_SECONDS:
+                self._usage = Usage(_USUAL_LIMIT, 0, 0)
+            claim.is_admitted = False
+            queue = self.waiters.setdefault(claim.step, deque())
+            (queue.appendleft if claim.is_probe else queue.append)(claim)
+            self._admit()
+        while not (claim.is_admitted or claim.is_cancelled):
+            job.set_waiting(True)
+            if self._polling.acquire(blocking=False):
+                self._poll(claim)
+            else:
+                claim.news.get()
         job.set_waiting(False)
-        if job.is_given_up:
-            self.release(connection)
+        if self.waiters and not self._polling.locked():
+            with self._lock:
+                for queue in islice(self.waiters.values(), 1):
+                    queue[-1].news.put(None)
+        if not claim.is_admitted:
             raise Cancelled("the attempt ended while it waited for a database connection")
 
-    def jobs(self) -> list[int]:
-        """The ids of the jobs that hold a connection."""
-        with self._lock:
-            return list(self.holders.values())
+    def _poll(self, claim: _Claim) -> None:
+        """One waiter looks after all others, since hundreds of timers would crowd the GIL. Attempts
+        are cancelled, connections age, and other clients disconnect.
+        """
+        try:
+            with suppress(Empty):
+                claim.news.get(timeout=_POLL_SECONDS)
+                return
+            with self._lock:
+                for step, queue in list(self.waiters.items()):
+                    for each in [each for each in queue if each.is_cancelled]:
+                        queue.remove(each)
+                        each.news.put(None)
+                    if not queue:
+                        del self.waiters[step]
+                self._admit()
+                if self.waiters and not self.pool_size and self._reading_age() > _PROBE_SECONDS:
+                    self._read_at = monotonic()
+                    self._admit_next(is_probe=True)
+        finally:
+            self._polling.release()
+
+    def _reading_age(self) -> float:
+        return monotonic() - self._read_at
 
     def release(self, connection: Any) -> None:
         """The connection is closed, or could not be opened."""
         with self._lock:
-            if self.holders.pop(connection, None) is not None:
-                self._changed_at = monotonic()
-        self._admit()
+            self.holders.pop(id(connection), None)
+            self._admit()
 
-    def connected(self, connection: Any) -> None:
-        """Ask the server for its usage over this new connection, if a reading is due."""
+    def _read_if_due(self, connection: Any, *, is_due: bool) -> None:
+        """Ask the server for its usage over this new connection."""
         with self._lock:
-            held, now = len(self.holders), monotonic()
-            own = sum(each.connection is not None for each in self.holders)
-            may_rise = held >= self._allowed() and self._allowed() > self._usage.own
-            is_due = may_rise or now - self._read_at > _READING_SECONDS or self._is_stalled()
-            if self.pool_size or held < CONNECTIONS_MIN or not is_due:
+            holders, now, allowed = list(self.holders.values()), monotonic(), self._allowed()
+            may_rise = len(holders) >= allowed > self._usage.own
+            is_due = is_due or may_rise or now - self._read_at > _READING_SECONDS
+            if self.pool_size or len(holders) < CONNECTIONS_MIN or not is_due:
                 return
+            own = sum(getattr(x.connection(), "connection", None) is not None for x in holders)
             self._read_at = now
         usage = Usage(*_read_usage(connection), own)
-        if self._read_at == now:  # otherwise a later reading counts
-            self._usage = usage
-        self._admit()
-
-    def _is_stalled(self) -> bool:
-        return bool(self.waiters) and monotonic() - self._changed_at > CONNECTIONS_STALL_SECONDS
+        with self._lock:
+            if self._read_at == now:  # otherwise a later reading counts
+                self._usage = usage
+            self._admit()
 
     def _allowed(self) -> int:
+        holders, long_ago = list(self.holders.values()), monotonic() - CONNECTIONS_LONG_SECONDS
+        long_held = sum(each.since < long_ago for each in holders)
         if self.pool_size:
-            return self.pool_size if self._is_stalled() else max(1, self.pool_size - 1)
-        return allowed_connections(self._usage, is_stalled=self._is_stalled())
+            return self.pool_size if long_held == len(holders) else max(1, self.pool_size - 1)
+        return allowed_connections(self._usage, long_held)
 
     def _admit(self) -> None:
-        with self._lock:
-            while self.waiters and len(self.holders) < self._allowed():
-                name = next(iter(self.waiters))
-                queue = self.waiters.pop(name)
-                waiter = queue.popleft()
-                if queue:
-                    self.waiters[name] = queue
-                if not waiter.job.is_given_up:
-                    self.holders[waiter.connection] = id(waiter.job)
-                    waiter.admitted.set()
+        while self.waiters and len(self.holders) < self._allowed():
+            self._admit_next(is_probe=False)
+
+    def _admit_next(self, *, is_probe: bool) -> None:
+        step = next(iter(self.waiters))
+        queue = self.waiters.pop(step)
+        claim = queue.popleft()
+        if queue:
+            self.waiters[step] = queue
+        if not claim.is_cancelled:
+            claim.since, claim.is_probe = monotonic(), is_probe
+            self.holders[id(claim.connection())] = claim
+            claim.is_admitted = True
+        claim.news.put(None)
 
 
 def _read_usage(connection: Any) -> tuple[int, int]:
@@ -223,9 +296,7 @@ def connection_waits() -> list[float]:
     """For each step that waits for a connection, how many seconds it has waited. For any thread."""
     queues = [queue for each in list(_BUDGETS.values()) for queue in list(each.waiters.values())]
     now = monotonic()
-    return [
-        now - each.since for queue in queues for each in list(queue) if not each.job.is_given_up
-    ]
+    return [now - each.since for queue in queues for each in list(queue) if not each.is_cancelled]
 
 
 def _waiting(connect: Callable[[Any], None]) -> Callable[[Any], None]:
@@ -238,13 +309,7 @@ def _waiting(connect: Callable[[Any], None]) -> Callable[[Any], None]:
             return
         budget = _BUDGETS.get(connection.alias) or _BUDGETS.setdefault(connection.alias, _Budget())
         budget.pool_size = getattr(getattr(connection, "pool", None), "max_size", 0)
-        budget.acquire(connection, job)
-        try:
-            connect(connection)
-        except BaseException:
-            budget.release(connection)
-            raise
-        budget.connected(connection)
+        budget.connect(connection, job, connect)
 
     return connect_in_turn
 
@@ -255,7 +320,7 @@ def _releasing(close: Callable[[Any], None]) -> Callable[[Any], None]:
         try:
             close(connection)
         finally:
-            if budget := _BUDGETS.get(connection.alias):
+            if (budget := _BUDGETS.get(connection.alias)) and id(connection) in budget.holders:
                 budget.release(connection)
 
     return close_and_release

@@ -6,12 +6,12 @@ from flowactor.limits import CONNECTIONS_MIN
 from flowactor.steps.connection_budget import Usage, allowed_connections
 
 
-def grow(processes, others, *, is_stalled=False):
+def grow(processes, others, *, are_long=False):
     """The connections of processes that all read the same usage, and then take what it allows."""
     own, history = CONNECTIONS_MIN, []
-    for _ in range(30):
+    for _ in range(50):
         usage = Usage(100, others + processes * own, own)
-        own = allowed_connections(usage, is_stalled=is_stalled)
+        own = allowed_connections(usage, own if are_long else 0)
         history.append(own)
     return own, others + processes * max(history)
 
@@ -28,6 +28,6 @@ def test_many_processes_together_stay_below_the_limit(processes):
     assert grow(processes, 10)[1] <= 90
 
 
-def test_stalled_steps_get_all_that_is_available():
+def test_long_steps_get_all_that_is_available():
     """They may be waiting for steps that have not connected yet."""
-    assert grow(1, 10, is_stalled=True) == (70, 80)
+    assert grow(1, 10, are_long=True) == (69, 79)

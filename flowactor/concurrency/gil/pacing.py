@@ -74,10 +74,19 @@ _STAMPEDE_SWITCH_SECONDS: Final = 0.02
 long until the next look. Each body needs the GIL once to reach its hook. A thousand of them do that
 in 0.1 s if they sleep until it is their turn, and in 1 s if they keep waking up to ask.
 """
-_HOLDS_LOCKS: Final = frozenset(
-    {"asyncio", "contextlib", "flowactor", "importlib", "logging", "threading", "trio"}
+_BLOCKED_SHARE: Final = 0.05
+"""While the GIL is easy to get, a body that uses less of a core than this counts as blocked."""
+_FREE_LINES: Final = 30
+_CALM_SECONDS: Final = 0.01
+"""For this long after a look at which the GIL was easy to get, a body that wakes up may run a few
+lines without a permit. That is enough for a loop that polls, or that reads from a stream.
+"""
+_NEW_EVERY: Final = 8
+"""At least every so many permits, one goes to a new body. The others may be waiting for it."""
+_ENGINE_PACKAGES: Final = frozenset({"flowactor", "trio"})
+_LOCKING_MODULES: Final = frozenset(
+    {"asyncio", "concurrent", "importlib", "logging", "queue", "threading"}
 )
-"""A body never pauses in these packages, because it may hold a lock that the engine needs."""
 
 
 class Look(NamedTuple):
@@ -143,7 +152,8 @@ class PacedBody:
         """None from the grant of a permit until the thread has noticed it."""
         self.lost_permit = _Reason.BLOCKED
         self.has_ended = False
-        self._cpu_clock = self._cpu_ns = self._slice_cpu_ns = 0
+        self._cpu_clock = self._cpu_ns = self._slice_cpu_ns = self._lines = 0
+        self._line_at, self._pid = 0.0, os.getpid()
 
     def enter(self, thread: Enrolled) -> None:
         """The body begins in this thread."""
@@ -177,17 +187,39 @@ class PacedBody:
 
     def wait_for_permit(self, frame: FrameType) -> None:
         """The line hook of a body without a permit."""
-        if self.thread is not None and _may_pause(frame):
+        now, before = monotonic(), self._line_at
+        self._line_at, self._lines = now, self._lines + 1 if now - before < _GIL_WAIT_SECONDS else 0
+        is_free = self._lines < _FREE_LINES and now < PACER.calm_until
+        if self.thread is None or (is_free and self.lost_permit is _Reason.BLOCKED):
+            return
+        if self.has_ended or self._pid != os.getpid():  # a fork's first handlers run before ours
             self.thread.remove_gate()
-            if not self.has_ended:
-                PACER.pause(self)
-                self._begin_slice()
-                GIL_WATCH.stir()
+        elif _may_pause(frame):
+            self._resume(self.thread, may_wait=True)
+        elif self._lines >= _FREE_LINES and PACER.has_spare_permit():
+            self._resume(self.thread, may_wait=False)
+
+    def _resume(self, thread: Enrolled, *, may_wait: bool) -> None:
+        thread.remove_gate()
+        PACER.resume(self, may_wait=may_wait)
+        self._begin_slice()
+        GIL_WATCH.stir()
 
 
-def _may_pause(frame: FrameType) -> bool:
-    name: str = frame.f_globals.get("__name__") or ""
-    return name.partition(".")[0] not in _HOLDS_LOCKS or name.startswith("flowactor.codec.")
+def _may_pause(innermost: FrameType) -> bool:
+    """False if the thread may hold a lock that the engine needs. The standard library and generated
+    code are judged by their caller.
+    """
+    frame: FrameType | None = innermost
+    while frame is not None:
+        name: str = frame.f_globals.get("__name__") or ""
+        package = name.partition(".")[0]
+        if package in _LOCKING_MODULES:
+            return False
+        if package not in sys.stdlib_module_names and not package.startswith("namedtuple_"):
+            return package not in _ENGINE_PACKAGES or name.startswith("flowactor.codec.")
+        frame = frame.f_back
+    return False
 
 
 def _next_pausable(innermost: FrameType) -> FrameType:
@@ -240,6 +272,7 @@ class _Pacer:
 
     Attributes:
         limit: the current number of permits.
+        calm_until: see ``_CALM_SECONDS``.
         engines: the event loops that go before all bodies.
     """
 
@@ -255,8 +288,9 @@ class _Pacer:
         self._hooked: dict[PacedBody, None] = {}
         # Bodies that have begun go first, because they may hold connections and locks.
         self._queues = self._woken, self._interrupted, self._new = _Queue(), _Queue(), _Queue()
-        self._used_ns = self._wakeups = 0
-        self._checked_hooks_at = self._caught_up_at = self._usual_switch_seconds = 0.0
+        self._used_ns = self._wakeups = self._grants = 0
+        self.calm_until = self._checked_hooks_at = self._caught_up_at = 0.0
+        self._usual_switch_seconds = 0.0
         self._running = Lock()
 
     def backlog(self) -> tuple[int, float]:
@@ -268,16 +302,24 @@ class _Pacer:
         """Launch the body's thread once it has a permit."""
         self._ask(body, self._new)
 
-    def pause(self, body: PacedBody) -> None:
-        """Block the body's thread until it has a permit again."""
+    def has_spare_permit(self) -> bool:
+        """True if a body would get a permit without waiting."""
+        return not any(self._queues) and self._has_room()
+
+    def resume(self, body: PacedBody, *, may_wait: bool) -> None:
+        """Block the body's thread until it has a permit again, or else grant one at once."""
         self._hooked.pop(body, None)
+        body.running_since, body.resumed = None, SimpleQueue()
+        if not may_wait:
+            self._grant(body)
+            self._stir()
+            return
         self._wakeups += 1
         is_stampede = self._wakeups >= _STAMPEDE_WAKEUPS and len(self._hooked) >= _STAMPEDE_SLEEPERS
         usual = sys.getswitchinterval()
         if is_stampede and self._running.locked() and usual < _STAMPEDE_SWITCH_SECONDS / 2:
             self._usual_switch_seconds = usual
             sys.setswitchinterval(_STAMPEDE_SWITCH_SECONDS)
-        body.running_since, body.resumed = None, SimpleQueue()
         is_interrupted = body.lost_permit is _Reason.INTERRUPTED
         self._ask(body, self._interrupted if is_interrupted else self._woken)
         body.resumed.get()
@@ -294,15 +336,14 @@ class _Pacer:
             self._hand_out()
 
     def _ask(self, body: PacedBody, queue: _Queue) -> None:
-        if any(self._queues) or not self._has_room() or not self._grant(body):
+        if not (self.has_spare_permit() and self._grant(body)):
             body.set_waiting(True)
             if not any(self._queues):
                 self._caught_up_at = monotonic()
             if not queue:
                 queue.served_at = monotonic()
             (queue.appendleft if body.lost_permit is _Reason.YIELDED else queue.append)(body)
-        if self._has_work():
-            self._stir()
+        self._stir()
 
     def _grant(self, body: PacedBody) -> bool:
         """Return False if the body must wait until another one has freed a thread."""
@@ -324,6 +365,9 @@ class _Pacer:
         while self._has_room() and (queues := list(filter(None, self._queues))):
             now = monotonic()
             queue = min(queues, key=lambda each: min(each.served_at, now - _OVERDUE_SECONDS))
+            self._grants += 1
+            if self._new and not self._grants % _NEW_EVERY:
+                queue = self._new
             try:
                 body = queue.popleft()
             except IndexError:  # another thread was faster
@@ -341,7 +385,7 @@ class _Pacer:
         return len(self._holders) > PERMITS_MIN or any(self._queues) or self._is_yielding
 
     def _stir(self) -> None:
-        if not self._running.locked() and self._running.acquire(blocking=False):
+        if not self._running.locked() and self._has_work() and self._running.acquire(False):
             self._wakeups = 0
             try:
                 Thread(target=self._run, name="flowactor pacer", daemon=True).start()
@@ -370,15 +414,18 @@ class _Pacer:
         cpu_time, began = process_time(), monotonic()
         sleep(_LOOK_SECONDS)
         now, cpu_seconds = monotonic(), max(process_time() - cpu_time, 1e-6)
-        held = len(self._holders)
-        idle, due = self._look_at_holders(now)
+        held, wait = len(self._holders), now - began - _LOOK_SECONDS
+        is_calm = wait <= _GIL_WAIT_SECONDS
+        idle, due = self._look_at_holders(now, _LOOK_SECONDS * _BLOCKED_SHARE if is_calm else 0)
         wanted = held - len(idle) + sum(map(len, self._queues))
-        wait, used_seconds = now - began - _LOOK_SECONDS, self._used_ns / NANOSECONDS
+        used_seconds = self._used_ns / NANOSECONDS
         look = Look(wait, cpu_seconds / (now - began), used_seconds / cpu_seconds, held, wanted)
         if not self._is_yielding:
             self.limit = next_limit(self.limit, look)
         self._used_ns, due = 0, due[: max(0, wanted - self.limit)]
         self._is_yielding = bool(wanted) and any(x.is_behind(now) for x in list(self.engines))
+        if is_calm or self._is_yielding:
+            self.calm_until = 0.0 if self._is_yielding else now + _CALM_SECONDS
         if self._is_yielding:
             self._take_permits(idle, _Reason.BLOCKED)
             self._take_permits([x for x in list(self._holders) if x.running_since], _Reason.YIELDED)
@@ -394,14 +441,18 @@ class _Pacer:
             seconds, self._usual_switch_seconds = self._usual_switch_seconds, 0.0
             sys.setswitchinterval(min(seconds, sys.getswitchinterval()))
 
-    def _look_at_holders(self, now: float) -> tuple[list[PacedBody], list[PacedBody]]:
-        """Return the holders that are blocked, and those whose time slice is over."""
+    def _look_at_holders(
+        self, now: float, idle_seconds: float
+    ) -> tuple[list[PacedBody], list[PacedBody]]:
+        """Return the holders that have used no more CPU time than ``idle_seconds``, and those whose
+        time slice is over.
+        """
         idle, due = list[PacedBody](), list[PacedBody]()
         for body in list(self._holders):
-            if body.running_since is not None:
+            if (since := body.running_since) is not None:
                 used_ns = body.used_ns()
                 self._used_ns += used_ns
-                if not used_ns:
+                if used_ns <= idle_seconds * NANOSECONDS and since < now - _LOOK_SECONDS / 2:
                     idle.append(body)
                 elif body.is_slice_over(now):
                     due.append(body)

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from functools import cache
 from types import CodeType, FrameType
-from typing import Final
+from typing import Any, Final
 
 from flowactor.concurrency.cpu_limit import throttling_statistics
 from flowactor.concurrency.gil.starvation import Usage
@@ -53,6 +53,13 @@ def throttled_periods(statistics: bytes) -> int:
     return int(found[1]) if found else 0
 
 
+def _reset_after_fork(lock: Any) -> None:
+    """Taking the lock before a fork instead could deadlock: the fork may then wait for a paused
+    thread, and the pacer for this lock.
+    """
+    os.register_at_fork(after_in_child=lock._at_fork_reinit)  # noqa: SLF001  # as ``logging`` does
+
+
 if sys.version_info >= (3, 12):
     _TOOLS: Final = (4, 3)
     """The ids that Python has not reserved for debuggers, coverage, profilers and optimisers."""
@@ -68,11 +75,7 @@ if sys.version_info >= (3, 12):
     _CODES: Final[dict[CodeType, bool]] = {}
     """The code that has events, and whether some of them are disabled."""
     _CHANGING: Final = threading.RLock()
-    os.register_at_fork(
-        before=_CHANGING.acquire,
-        after_in_parent=_CHANGING.release,
-        after_in_child=_CHANGING.release,
-    )
+    _reset_after_fork(_CHANGING)
     _streak = (0, 0)
     """The id of the frame of the last event without a hook, and its events in a row."""
 
@@ -145,9 +148,7 @@ else:
     """Held while a trace function changes, since audit hooks let Python switch threads meanwhile.
     The thread must not end then, and a second change would raise ``RuntimeError`` in user code.
     """
-    os.register_at_fork(
-        before=_IN_USE.acquire, after_in_parent=_IN_USE.release, after_in_child=_IN_USE.release
-    )
+    _reset_after_fork(_IN_USE)
     _LOCAL: Final = threading.local()
     _thread_state: Final = ctypes.PYFUNCTYPE(ctypes.c_void_p)(
         ("PyThreadState_Get", ctypes.pythonapi)
@@ -164,11 +165,13 @@ else:
 
         def __init__(self) -> None:
             self._thread, self._states, self._in_use = threading.get_ident(), _STATES, _IN_USE
+            self._pid, self._current_pid = os.getpid(), os.getpid
             _STATES[self._thread] = _thread_state()
 
         def __del__(self) -> None:
-            # At the end of the program, a daemon thread may have stopped with the lock.
-            is_locked = self._in_use.acquire(timeout=5)
+            # At the end of the program, a daemon thread may have stopped with the lock. A forked
+            # child deletes its parent's threads before it resets the lock.
+            is_locked = self._pid == self._current_pid() and self._in_use.acquire(timeout=5)
             self._states.pop(self._thread, None)
             if is_locked:
                 self._in_use.release()

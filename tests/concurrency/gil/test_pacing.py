@@ -1,5 +1,6 @@
 """The permits of plain steps, without a node."""
 
+import subprocess
 import sys
 import threading
 import time
@@ -8,7 +9,7 @@ import pytest
 import trio
 
 from flowactor.concurrency.gil import PACER, EngineLoop, Enrolled, PacedBody
-from flowactor.concurrency.gil.pacing import Look, next_limit
+from flowactor.concurrency.gil.pacing import Look, _may_pause, next_limit
 from flowactor.limits import PERMITS_MAX, PERMITS_MIN
 
 pytestmark = pytest.mark.processes
@@ -145,3 +146,49 @@ async def test_bodies_pause_during_a_long_pass_of_the_engine():
         assert done.wait(30)
     engine.close()
     assert waiting == count
+
+
+def test_bodies_that_poll_do_not_keep_new_bodies_from_starting():
+    """Each waits for all the others in a loop of very short sleeps."""
+    started = []
+
+    def body():
+        started.append(True)
+        while len(started) < 4 * PERMITS_MAX:
+            time.sleep(0.002)
+
+    with Bodies() as bodies:
+        for _ in range(4 * PERMITS_MAX):
+            bodies.start(body)
+    assert len(started) == 4 * PERMITS_MAX
+
+
+@pytest.mark.parametrize(
+    ("modules", "may_pause"),
+    [
+        (["shop", "copy"], True),
+        (["flowactor.steps.threads", "shop", "socket"], True),
+        (["shop", "flowactor.codec.payloads", "enum"], True),
+        (["shop", "logging", "json.encoder"], False),
+        (["shop", "concurrent.futures.thread", "weakref"], False),
+        (["shop", "flowactor.steps.reports", "contextlib", "namedtuple_Usage"], False),
+    ],
+)
+def test_a_body_never_pauses_where_it_may_hold_a_lock_of_the_engine(modules, may_pause):
+    """The stack has a frame of each module, outermost first."""
+    call = lambda: _may_pause(sys._getframe(1))  # noqa: E731
+    for name in reversed(modules):
+        call = eval("lambda: inner()", {"__name__": name, "inner": call})
+    assert call() is may_pause
+
+
+def test_a_fork_does_not_keep_the_pacer_from_attaching_hooks():
+    """Other handlers of a fork may wait for a paused body, which only the pacer can resume."""
+    program = """if True:
+        import os, sys, threading
+        os.register_at_fork(before=lambda: (thread.start(), thread.join()))
+        from flowactor.concurrency.gil.system import LineHook
+        thread = threading.Thread(target=lambda: LineHook(id).attach(sys._getframe()))
+        os.fork() or os._exit(0)
+    """
+    subprocess.run([sys.executable, "-c", program], timeout=30, check=True)

@@ -1,6 +1,7 @@
 """A fan-out leaves connections for the site. PostgreSQL has its default limit of 100."""
 
 import threading
+import time
 
 import pytest
 from asgiref.sync import sync_to_async
@@ -49,7 +50,18 @@ def meet() -> tuple[int, int]:
     return fa.step_info().attempt, used
 
 
-STEPS = {"plain": plain, "async": in_asyncio, "quick": quick, "meet": meet}
+@fa.step
+def clean_up() -> tuple[int, int]:
+    try:
+        while True:
+            QUICK.append("began")
+            fa.heartbeat()
+            time.sleep(0.01)
+    finally:
+        QUICK.append(query("select 'cleaned up'"))
+
+
+STEPS = {"clean_up": clean_up, "plain": plain, "async": in_asyncio, "quick": quick, "meet": meet}
 
 
 @fa.workflow
@@ -81,7 +93,7 @@ def test_steps_wait_for_a_connection(start_node, step, has_hook):
 
 def test_steps_that_wait_for_each_other_get_more_connections(start_node, monkeypatch):
     """Sixty of them each hold a connection, which is more than half of those that are available."""
-    monkeypatch.setattr(connection_budget, "CONNECTIONS_STALL_SECONDS", 0.2)
+    monkeypatch.setattr(connection_budget, "CONNECTIONS_LONG_SECONDS", 0.2)
     MEETINGS[:] = [threading.Barrier(60)]
     with start_node() as node:
         assert {attempt for attempt, _ in node.client.execute(fan_out, "meet", 60)} == {1}
@@ -89,7 +101,7 @@ def test_steps_that_wait_for_each_other_get_more_connections(start_node, monkeyp
 
 def test_steps_leave_a_connection_of_the_pool_to_the_site(start_node, configure, monkeypatch):
     """The others wait longer than the pool would let them, and ``status`` says what they lack."""
-    monkeypatch.setattr(connection_budget, "CONNECTIONS_STALL_SECONDS", 60)
+    monkeypatch.setattr(connection_budget, "CONNECTIONS_LONG_SECONDS", 60)
     monkeypatch.setattr(backlog, "OVERLOAD_SECONDS", 0.5)
     pool = {"min_size": 3, "timeout": 0.4}
     configure("postgres", POOL | {"OPTIONS": {"pool": pool}})
@@ -106,7 +118,7 @@ def test_steps_leave_a_connection_of_the_pool_to_the_site(start_node, configure,
 
 def test_a_cancelled_step_stops_waiting(start_node, configure, monkeypatch):
     """It never connects, and the next step gets the connection."""
-    monkeypatch.setattr(connection_budget, "CONNECTIONS_STALL_SECONDS", 60)
+    monkeypatch.setattr(connection_budget, "CONNECTIONS_LONG_SECONDS", 60)
     configure("postgres", POOL | {"OPTIONS": {"pool": {"min_size": 2}}})
     MEETINGS[:], QUICK[:] = [threading.Barrier(2)], []
     with start_node() as node:
@@ -129,3 +141,30 @@ def test_the_limit_of_a_role_counts(start_node, configure):
     configure("postgres", {"USER": "small"})
     with start_node() as node:
         assert {attempt for attempt, _ in node.client.execute(fan_out, "plain", 24)} == {1}
+
+
+def test_the_cleanup_of_a_cancelled_step_gets_a_connection(start_node):
+    """It waits behind a fan-out like any other query."""
+    QUICK.clear()
+    with start_node() as node:
+        cancelled = node.client.start(fan_out, "clean_up", 1)
+        until(lambda: QUICK)
+        crowd = node.client.start(fan_out, "plain", 150)
+        until(connection_budget.connection_waits)
+        cancelled.cancel()
+        until(lambda: "cleaned up" in QUICK)
+        crowd.result()
+
+
+def test_steps_notice_that_other_clients_have_disconnected(start_node, monkeypatch):
+    """While the server is nearly full only two steps connect, and none of them ends."""
+    monkeypatch.setattr(connection_budget, "_PROBE_SECONDS", 0.2)
+    MEETINGS[:], database = [threading.Barrier(5)], connections["postgres"]
+    site = [database.get_new_connection(database.get_connection_params()) for _ in range(85)]
+    with start_node() as node:
+        run = node.client.start(fan_out, "meet", 5)
+        until(lambda: max(connection_budget.connection_waits(), default=0) > 1.5)
+        assert MEETINGS[0].n_waiting == 2
+        for each in site:
+            each.close()
+        assert {attempt for attempt, _ in run.result(60)} == {1}
