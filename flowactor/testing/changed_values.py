@@ -1,18 +1,14 @@
 """Judges the differences between stored values and new classes, for ``check_deployment``."""
 
-import dataclasses
 import inspect
 from collections.abc import Callable, Iterator
 from functools import partial
 from types import CodeType
 from typing import Any
 
-import attrs
-
 from flowactor.codec.changes.descriptions import description_of, stored_types
-from flowactor.codec.changes.differences import Differences
+from flowactor.codec.changes.differences import Differences, default_factory_of
 from flowactor.codec.payloads import api as payloads
-from flowactor.codec.payloads.types import is_model
 from flowactor.errors import UnencodableValue
 from flowactor.identity import RunId
 from flowactor.limits import LEVEL
@@ -27,7 +23,7 @@ def has_unstable_default(cls: Any, name: str) -> bool | None:
     """True if the default factory of a field returns different values, or uses the clock or random
     numbers. None if it cannot be tried, for example because it needs the other fields.
     """
-    factory = _factory_of(cls, name)
+    factory = default_factory_of(cls, name)
     if factory is None:
         return False
     values: list[Any] = []
@@ -51,18 +47,6 @@ def unstable_default(cls: type, name: str, *, is_certain: bool) -> str:
         " value is read. Give the field a constant default, such as None, and set it where the"
         " object is created"
     )
-
-
-def _factory_of(cls: Any, name: str) -> Callable[[], Any] | None:
-    factory: Any = None
-    if is_model(cls):
-        factory = (cls.model_fields | cls.__private_attributes__)[name].default_factory
-    elif attrs.has(cls):
-        factory = getattr(attrs.fields_dict(cls)[name].default, "factory", None)
-    elif dataclasses.is_dataclass(cls):
-        field = next(each for each in dataclasses.fields(cls) if each.name == name)
-        factory = getattr(field.default, "default_factory", field.default_factory)  # or Pydantic's
-    return factory if callable(factory) else None
 
 
 def _in_run(function: Callable[[], Any]) -> Any:

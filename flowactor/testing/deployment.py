@@ -189,12 +189,14 @@ class _Notes:
         replayed: the fields that runs and schedules lack. Each replay fills them in again.
         filled: the fields that actors lack. They are filled in until they are written.
         losses: the fields that runs drop.
+        unnamed: by function, the warning about arguments that were stored without their names.
     """
 
     doubts: dict[str, str] = field(factory=dict)
     replayed: dict[tuple[type, str], str] = field(factory=dict)
     filled: dict[tuple[type, str], str] = field(factory=dict)
     losses: dict[str, str] = field(factory=dict)
+    unnamed: dict[str, str] = field(factory=dict)
 
     @contextmanager
     def reading(self, where: str, *, is_replayed: bool = True) -> Iterator[Differences]:
@@ -204,6 +206,13 @@ class _Notes:
         filled = self.replayed if is_replayed else self.filled
         self.doubts |= {text: where for text in doubts if text not in self.doubts}
         filled |= {each: where for each in found.filled if each not in filled}
+        for arguments, names in found.unnamed.items():
+            self.unnamed.setdefault(
+                arguments,
+                f"{where}: the {arguments} were stored without their names, so they are passed by"
+                f" position to ({', '.join(names)}). Make sure that these are still the first"
+                " parameters, in their original order",
+            )
 
     def judged(self) -> tuple[list[str], list[str]]:
         """The unstable defaults that would make replays differ, and all warnings."""
@@ -214,7 +223,7 @@ class _Notes:
                 (unstable if verdict and (cls, name) in self.replayed else warnings).append(text)
         for text, where in self.losses.items():
             warnings.append(f"{where} would be parked if it continued as new with it: {text}")
-        return unstable, warnings
+        return unstable, [*warnings, *self.unnamed.values()]
 
 
 async def _check(

@@ -81,6 +81,12 @@ async def start(context: RequestContext, request: Request, body: StartRun | Star
     checked = await with_digest(context.group, context.code, checked)
     answer = await context.change(request, checked)
     if isinstance(answer, Rejected) and answer.code == "AlreadyExists":
+        if isinstance(sent := body.arguments, bytes) and sent != checked.arguments:
+            # Defaults that this node has filled in must not count as a difference.
+            again = partial(
+                validation.checked_payload, sent, definition.run, is_operator=True, fills=False
+            )
+            checked = evolve(checked, arguments=await context.validate(definition.run, again, sent))
         same = await run_with_same_input(context.group, context.code, definition.run, checked)
         return same or answer
     if request.wait_ms > 0 and isinstance(answer, Started) and size_of(body) < LARGE_BYTES_MIN:

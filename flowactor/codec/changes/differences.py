@@ -6,16 +6,19 @@ value can be copied or moved before that, so a reader that has dropped a field m
 changed value with an object of that class.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+import dataclasses
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from typing import Any
 
+import attrs
 from attrs import define, field
 
 from flowactor.codec.changes.descriptions import stored_types
 from flowactor.codec.changes.envelope import split_description
 from flowactor.codec.payloads.context import ACTIVE, CALL
 from flowactor.codec.payloads.context_envelope import without_context
-from flowactor.codec.payloads.types import type_name
+from flowactor.codec.payloads.types import is_model, type_name
 
 
 @define
@@ -27,11 +30,15 @@ class Differences:
         losses: by class name, why such a value must not be written back. Values from before level 8
             are not listed: their classes may have lost a field long ago.
         filled: the classes and fields for which nothing was stored, in order.
+        may_have_filled: Pydantic has validated a dict, and may have called default factories.
+        unnamed: by function, the parameters that have received arguments by position only.
     """
 
     has_dropped: bool = False
     losses: dict[str, str] = field(factory=dict)
     filled: dict[tuple[type, str], None] = field(factory=dict)
+    may_have_filled: bool = False
+    unnamed: dict[str, Sequence[str]] = field(factory=dict)
 
 
 @contextmanager
@@ -47,12 +54,33 @@ def noting_differences() -> Iterator[Differences]:
             before.has_dropped |= found.has_dropped
             before.losses |= found.losses
             before.filled |= found.filled
+            before.may_have_filled |= found.may_have_filled
+            before.unnamed |= found.unnamed
 
 
 def note_filled(cls: type, names: Iterable[str]) -> None:
     """An object was stored without these fields."""
     if (found := CALL.differences) is not None:
         found.filled.update(dict.fromkeys((cls, name) for name in names))
+
+
+def default_factory_of(cls: Any, name: str) -> Callable[[], Any] | None:
+    """The default factory of a field, if it has one."""
+    factory: Any = None
+    if is_model(cls):
+        factory = (cls.model_fields | cls.__private_attributes__)[name].default_factory
+    elif attrs.has(cls):
+        factory = getattr(attrs.fields_dict(cls)[name].default, "factory", None)
+    elif dataclasses.is_dataclass(cls):
+        own = next(each for each in dataclasses.fields(cls) if each.name == name)
+        factory = getattr(own.default, "default_factory", own.default_factory)  # or Pydantic's
+    return factory if callable(factory) else None
+
+
+def note_unnamed(where: str, names: Sequence[str]) -> None:
+    """Arguments that were stored without their names are passed to these parameters."""
+    if (found := CALL.differences) is not None:
+        found.unnamed[where] = names
 
 
 def note_dropped(cls: type, names: Sequence[str], *, is_protected: bool) -> None:

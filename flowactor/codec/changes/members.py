@@ -69,6 +69,7 @@ def member_for(cls: Any, token: Token, members: Mapping[str, Token], stored: Nam
 
     Raises:
         TypeMismatch: the member no longer exists, or it is unclear which one it has become.
+        ValueError: the token does not identify a member, so the value has to be read as it is.
     """
     match = match_names(stored, names_of(cls, cls.__members__))
     if not (issubclass(cls, enum.Flag) and isinstance(token, int)):
@@ -97,6 +98,8 @@ def _successor(cls: Any, token: Token, members: Mapping[str, Token], match: Matc
         return found[0]
     if found:  # aliases have parted
         if kept := [name for name in current if tokens.get(name) == token]:
+            if len({cls[name] for name in kept}) > 1:  # such as ``Decimal("1.5")`` and ``"1.5"``
+                raise ValueError(token)
             return cls[kept[0]]
         raise TypeMismatch(
             f"{cls.__qualname__} was stored as {' or '.join(names)}, which were one member and are"

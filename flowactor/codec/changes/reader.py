@@ -456,7 +456,7 @@ class _Part:
                 return self.plain
             self._reading.refuse(error.text)
             raise
-        except ValueError:  # it never was a member
+        except ValueError:  # it never was a member, or only its value tells which one it is
             return self.plain
         return member if hint is cls else member.value
 

@@ -24,7 +24,7 @@ from flowactor.codec.changes.descriptions import (
     is_unchanged,
     stored_types,
 )
-from flowactor.codec.changes.differences import loss_in
+from flowactor.codec.changes.differences import loss_in, note_unnamed
 from flowactor.codec.changes.envelope import (
     HEAD,
     only_value,
@@ -422,6 +422,8 @@ def decode_arguments(
             context_of(data)  # whoever reads the context later can rely on this check
             data = without_context(data)
         data, tail = split_description(data)
+    if CALL.differences is not None and parameters is not None and len(hints) > 1:
+        _note_if_unnamed(data, tail, hints, where)
     if not tail:
         return _by_position(data, b"", hints, required, where, strict)
     try:
@@ -437,6 +439,13 @@ def decode_arguments(
         if tail or is_input or ADVICE in str(error):
             raise _unreadable(error, "cbor" * strict) from error.__cause__
         raise  # a message with plain values that no longer fit is refused, as if it were new
+
+
+def _note_if_unnamed(data: bytes, tail: bytes, hints: Mapping[str, Any], where: str) -> None:
+    with suppress(InvalidInput):  # decoding reports it
+        is_named = tail and _split_parameters(tail, where)[1] is not None
+        if not is_named and type(plain := _read(data, where)) is list and plain:
+            note_unnamed(where, [*hints][: len(plain)])
 
 
 def _split_parameters(tail: bytes, where: str) -> tuple[bytes, Names | None]:

@@ -15,7 +15,7 @@ from typing import Any, Final
 from attrs import frozen
 
 from flowactor.codec.payloads.context import CALL
-from flowactor.codec.payloads.guard import schema_nodes
+from flowactor.codec.payloads.guard import may_vary, schema_nodes
 from flowactor.codec.payloads.input_work import FAILED_ATTEMPT, MODEL_FIELDS, Work, size_of
 
 _LARGE_ITEMS: Final = 10_000
@@ -32,6 +32,8 @@ _NOT_SCHEMAS: Final = frozenset(
 
 def validate(cls: Any, value: Any, work: Work | None) -> Any:
     """Like ``cls.model_validate``. ``work`` is None for a recorded value, which has no limits."""
+    if CALL.differences is not None and _traits_of(cls).has_factories:
+        CALL.differences.may_have_filled = True
     if work is None:
         return _by_any_name(cls.model_validate, value)
     size, traits = size_of(value), _traits_of(cls)
@@ -68,6 +70,7 @@ class _Traits:
 
     has_own_code: bool
     has_recursive_union: bool
+    has_factories: bool
     fields: int
 
 
@@ -78,9 +81,12 @@ def _traits_of(cls: Any) -> _Traits:
     in_unions = (
         inner for node in nodes if node["type"] == "union" for inner in schema_nodes(node, set())
     )
+    factories = [node.get("default_factory") for node in nodes]
+    factories += [each.default_factory for each in cls.__private_attributes__.values()]
     return _Traits(
         has_own_code=is_overridden or any(node.get("custom_init") for node in nodes),
         has_recursive_union=any(inner["type"] == "definition-ref" for inner in in_unions),
+        has_factories=any(may_vary(each) for each in factories),
         fields=len(cls.model_fields),
     )
 

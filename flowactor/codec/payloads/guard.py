@@ -304,6 +304,11 @@ def _default_factory(cls: Any, given: Collection[str]) -> str | None:
     return None
 
 
+def may_vary(factory: Any) -> bool:
+    """True for a default factory that may return different values, unlike ``list``."""
+    return factory is not None and not _is_builtin_type(factory)
+
+
 def _is_builtin_type(factory: Any) -> bool:
     return type(factory) is type and factory.__module__ in ("builtins", "collections")
 

@@ -71,7 +71,7 @@ class Signature:
         itself keep their parameters. ``is_input`` is false for a handler.
         """
         named = copy.copy(self)
-        if not self.function.__module__.startswith("flowactor."):
+        if not (self.function.__module__ or "").startswith("flowactor."):
             named.parameters = Parameters(
                 self.function, self.names, self.defaults, is_input=is_input
             )

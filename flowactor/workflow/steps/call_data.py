@@ -16,7 +16,7 @@ import inspect
 import math
 import pickle
 from collections import deque
-from collections.abc import Iterable, KeysView, Mapping, ValuesView
+from collections.abc import ItemsView, Iterable, KeysView, Mapping, ValuesView
 from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -104,13 +104,15 @@ class _Walk:
             return found
         if issubclass(cls, list | tuple | deque | ValuesView):
             return _joined([self.digest(len(value), depth), *self._each(value, depth)])
-        if issubclass(cls, set | frozenset | KeysView):
+        if issubclass(cls, set | frozenset | KeysView | ItemsView):
             is_whole = len(value) <= self._room  # its first items differ between processes
             items = sorted(self._each(value, depth)) if is_whole else []
             return _joined([self.digest(len(value), depth), *items])
         if issubclass(cls, partial | FunctionType | MethodType):
             return self._of_function(value, depth)
         fields = value if issubclass(cls, dict) else _fields_of(value)
+        if fields is None and issubclass(cls, BaseException):
+            return self.digest((cls, value.args), depth)
         if fields is None and _has_equality(cls):
             with suppress(Exception):
                 return _Pickled(self._room * _PART_BYTES).digest(value)

@@ -482,3 +482,8 @@ class Thing:
         migrate(old, value, new)
     new = new.replace("@data", '@fa.changed(renamed={"cents": "balance"})\n@data')
     assert migrate(old, value, new).balance == 5000
+
+
+def test_a_member_whose_value_looks_like_another_stays_itself(migrate):
+    source = "Thing = enum.Enum('Thing', {'A': Decimal('1.5'), 'B': '1.5'})"
+    assert migrate(source, "Thing.B", source.replace("})", ", 'C': 'c'})")).name == "B"

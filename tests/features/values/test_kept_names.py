@@ -340,3 +340,84 @@ async def test_keys_whose_strings_have_changed_are_reported(tmp_path, autojump_c
         await c.client(1).get_actor("Shop", "a").update("add")
         new = load(source.replace('"RED BLUE"', '{"RED": "r", "BLUE": "b"}'))
         assert "Color.RED had the value 'red'" in str(await check_deployment(new.app, c.client(1)))
+
+
+TICKETS = """
+{head}
+    seat: int
+    id: uuid.UUID = {field}(default_factory=uuid.uuid4)
+
+@fa.workflow
+class Booking:
+    async def run(self, ticket: Ticket) -> None:
+        self.ids = [ticket.id]
+        await fa.sleep(3600)
+
+    @fa.signal
+    def add(self, tickets: list[Ticket]) -> None:
+        self.ids += [each.id for each in tickets]
+
+    @fa.query
+    def read(self) -> list[uuid.UUID]:
+        return self.ids
+
+app = fa.App([Booking])
+"""
+
+
+@pytest.mark.parametrize(
+    ("head", "field"),
+    [
+        ("@dataclasses.dataclass\nclass Ticket:", "dataclasses.field"),
+        ("class Ticket(pydantic.BaseModel):", "pydantic.Field"),
+    ],
+    ids=["dataclass", "model"],
+)
+async def test_a_default_that_a_caller_omits_is_filled_in_once(
+    tmp_path, autojump_clock, load, head, field
+):
+    """The caller sends a dict, or has an older class. Its repeated start is still recognized."""
+    source = TICKETS.format(head=head, field=field)
+    old = load(source.replace("id: uuid.UUID", "# "))
+    older = fa.call(old.Booking.run, old.Ticket(seat=1))
+    async with cluster(tmp_path, load(source).app, 1) as c:
+        seen = {}
+        for name, call in {"dict": fa.call("Booking", {"seat": 1}), "older": older}.items():
+            run = await c.client(1).start(call, id=name)
+            assert (await c.client(1).start(call, id=name)).run_id == run.run_id
+            with pytest.raises(fa.AlreadyExists):
+                await c.client(1).start("Booking", {"seat": 2}, id=name)
+            await run.signal("add", [{"seat": 2}, {"seat": 3}])
+            seen[name] = await run.query("read")
+            assert len(set(seen[name])) == 3
+        client = await deploy(c, load(source))
+        assert {name: await client.get_handle(name).query("read") for name in seen} == seen
+
+
+BY_STRING = """
+@fa.workflow
+async def parent() -> None:
+    await fa.start_child("refund", 1000, 300, id="child", delay=100, on_parent_close="abandon")
+
+app = fa.App([refund, parent])
+"""
+
+
+async def test_the_check_warns_about_arguments_without_names(tmp_path, autojump_clock, load):
+    """Workflow code that names a child with a string does not know its parameters."""
+    source = REFUNDS + BY_STRING
+    async with cluster(tmp_path, load(source).app, 1) as c:
+        await c.client(1).start("refund", 1000, 300, delay=100)
+        new = load(source.replace("fee: int = 0", "bonus: int = 0, fee: int = 0"))
+        assert not (await check_deployment(new.app, c.client(1))).warnings
+        await c.client(1).execute("parent")
+        (warning,) = (await check_deployment(new.app, c.client(1))).warnings
+        assert warning.startswith("child: the arguments of refund")
+        assert "by position to (cents, bonus)" in warning
+
+
+def test_a_workflow_needs_no_module():
+    """A function that ``exec`` has defined has none."""
+    names = {}
+    exec("async def double(n: int) -> int: return 2 * n", names)
+    assert fa.call(fa.workflow(names["double"]), 2).name == "double"

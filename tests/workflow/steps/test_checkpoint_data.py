@@ -217,3 +217,9 @@ def test_older_workers_get_notes_that_they_can_read():
     assert positions.for_level(checkpoint, 6) == b"\x01"
     heartbeat = positions.with_note(b"\x01", positions.Position(3, {"ask": 2}))
     assert positions.for_level(heartbeat, 7) == heartbeat
+
+
+@pytest.mark.parametrize("make", [lambda n: {"a": n}.items(), lambda n: ValueError(f"row {n}")])
+def test_the_items_of_a_dict_and_exceptions_are_data(make):
+    first, same, other = (data_digest(print, (make(n),)) for n in (1, 1, 2))
+    assert first == same != other
