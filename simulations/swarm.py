@@ -12,13 +12,14 @@ early, and reports the seeds so far.
 
 import argparse
 import json
+import logging
 import multiprocessing
 import signal
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import count, takewhile
 from random import Random
@@ -307,9 +308,24 @@ def draw_strike(seed: int) -> Strike | None:
     return Strike(kind, int(2 ** chance.uniform(0, 8)), round(chance.uniform(0.1, 6), 3))
 
 
+@contextmanager
+def _without_retry_warnings() -> Iterator[None]:
+    """Retries reuse calls on purpose, and their warnings would bury the report of a campaign."""
+
+    def is_news(line: logging.LogRecord) -> bool:
+        return not str(line.msg).startswith("the retry ")
+
+    with ExitStack() as stack:
+        for logger in map(logging.getLogger, ("flowactor", "flowactor.run")):
+            logger.addFilter(is_news)
+            stack.callback(logger.removeFilter, is_news)
+        yield
+
+
 def play_one(depth: Depth, scenario: Scenario) -> Outcome:
     """Simulate a drawn scenario, or one shrunk from it."""
-    return simulate(scenario, depth, strike=draw_strike(scenario.seed))
+    with _without_retry_warnings():
+        return simulate(scenario, depth, strike=draw_strike(scenario.seed))
 
 
 def run(depth: Depth, seed: int) -> Outcome:

@@ -27,6 +27,7 @@ from flowactor.machine.replies import Done, Started
 from flowactor.machine.requests import (
     CancelRun,
     DeleteRun,
+    ForkRun,
     PauseRun,
     ResumeRun,
     RetryRun,
@@ -321,7 +322,8 @@ class WorkflowHandle(Generic[R]):
         you pass a different ``id``. ``version=0`` keeps this run's version.
 
         Without ``before``, the fork does not repeat finished work. If it makes a call that this run
-        completed later, and no saga has compensated that call, it gets the earlier result.
+        completed later, and no saga has compensated that call, it gets the earlier result. The
+        failed children that it waits for are retried first, so they keep their finished steps too.
 
         Raises:
             AlreadyExists: the id has an open run, or now belongs to another run.
@@ -331,15 +333,31 @@ class WorkflowHandle(Generic[R]):
             DeterminismViolation: the code does not match the history that the fork would keep.
         """
         step, view = step_name(before), self.describe()
-        check_forkable(view)
-        origin, answers = read_origin(self._sender, self.id, view.run_id)
-        name, run_id = view.workflow_id if id is None else id, self._sender.entropy.token_hex(16)
-        is_retry = not step and not (name == view.workflow_id and view.repair.replaced_by)
-        joins = self._sender.run(check_retry, view, origin) if is_retry else {}
-        ids = (name, RunId(run_id))
-        body = fork_request(origin, step, *ids, version, view.filing, answers, joins)
-        started = expect(self._sender.change(body), Started)
+        name = view.workflow_id if id is None else id
+        *children, own = self._plan_forks(view, step, name, version)
+        for child in children:
+            self._sender.change(child)
+        started = expect(self._sender.change(own), Started)
         return WorkflowHandle(self._sender, name, started.run_id, self._result_type)
+
+    def _plan_forks(self, view: RunView, step: str, name: str, version: int) -> list[ForkRun]:
+        """The forks of the children that must be retried first, and then the run's own fork. All
+        are planned before any is sent, so a plan that is refused changes nothing.
+        """
+        check_forkable(view)
+        origin, answers = read_origin(self._sender, view.workflow_id, view.run_id)
+        is_retry = not step and not (name == view.workflow_id and view.repair.replaced_by)
+        joins, failed = self._sender.run(check_retry, view, origin) if is_retry else ({}, [])
+        forks: list[ForkRun] = []
+        for child in failed:
+            try:
+                forks += self._plan_forks(child, "", child.workflow_id, 0)
+            except InvalidInput as error:
+                problem = f"the child {child.workflow_id!r} of {view.workflow_id!r}"
+                raise InvalidInput(f"{problem} cannot be retried: {error}") from None
+            joins[child.workflow_id] = forks[-1].run_id
+        ids = (name, RunId(self._sender.entropy.token_hex(16)))
+        return [*forks, fork_request(origin, step, *ids, version, view.filing, answers, joins)]
 
     def resume(self) -> bool:
         """Continue a paused run, or a parked one after the cause has been fixed. Returns False if

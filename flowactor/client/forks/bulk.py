@@ -92,7 +92,8 @@ class BulkForks:
         children = {send.target: None for send in restarted_children(origin)}
         later = children_after(origin, "")
         await self._fork_children([x for x in children if x not in later], (*above, workflow_id))
-        return plan(await self._relatives.joins(origin))
+        joins, _ = await self._relatives.children(origin)
+        return plan(joins)
 
     async def _is_continued(self, run: RunView) -> bool:
         """True if another fork has done the run's work, is doing it, or is itself retried."""

@@ -96,6 +96,11 @@ class Work:
         """True if the history proves that this child has existed."""
         return child.key in self._replies or child.key in self._answers
 
+    def runs_of(self, child: Send) -> set[str]:
+        """The ids of the runs that the history knows as this child."""
+        reply = self._replies.get(child.key)
+        return {each.run_id for each in (child, child.earlier, reply) if each}
+
     def unfinished_children(self) -> list[Send]:
         """The starts of the children that have not completed, as far as the run knows."""
         return [

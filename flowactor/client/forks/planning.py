@@ -137,7 +137,7 @@ def fork_request(
     joins: Mapping[str, RunId] = MappingProxyType({}),
 ) -> ForkRun:
     """The request for a fork with these ids. ``version`` 0 is the origin's version. ``answers``
-    are the stored answers of the origin's updates. For ``joins`` see ``Relatives.joins``.
+    are the stored answers of the origin's updates. For ``joins`` see ``Relatives.children``.
 
     Raises:
         InvalidInput, NotFound: the run cannot be forked, or not at that point.
@@ -210,6 +210,16 @@ def restarted_children(origin: ExportedHistory) -> list[Send]:
     waits.inbox_at(point, history, origin)
     later = {send.key for send in _children_in(history[point.position :])}
     return [send for send in children if send.key in later or send.key in waits.sends]
+
+
+def resumable_children(origin: ExportedHistory) -> set[StepKey]:
+    """The starts of the children that a retry may retry too: those before its fork point. There
+    are none if the run has finished a later call, because that may have undone their work.
+    """
+    work, position = Work(origin), fork_point(origin.activations(), origin.status, "").position
+    if any(each.key in work.outcomes for each in work.effects if each.position >= position):
+        return set()
+    return {each.key for each in work.effects if each.position < position}
 
 
 # -- choosing the fork point -----------------------------------------------------------------------
@@ -455,8 +465,10 @@ def _report(
     """Tell the caller of a retry what becomes of the calls that finished after its fork point."""
     if reused := [call.key for call in earlier if call.outcome is not None]:
         _warn(
-            "the retry of %r does not repeat %s, which finished after its fork point. A call with"
-            " the same arguments gets the earlier result. To repeat them, pass before=",
+            "the retry of %r reuses the results of %s, which finished after its fork point. A call"
+            " with other arguments, such as a new timestamp, runs again, and the run logs a"
+            " warning. If a reused call must run again, such as the clean-up in a finally block,"
+            " use before=",
             *(workflow_id, names_of(reused)),
         )
     known = set(reused)

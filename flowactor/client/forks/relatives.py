@@ -4,15 +4,16 @@ A run knows only one fork with another id, so a family of forks must stay a sing
 newest run can be retried. A fork that ended without finishing anything does not count.
 """
 
+from collections.abc import Collection
 from typing import Final
 
 from flowactor.client.calls.histories import read_history
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.finished_work import Work, names_of
-from flowactor.client.forks.planning import era_of, restarted_children
+from flowactor.client.forks.planning import era_of, restarted_children, resumable_children
 from flowactor.errors import InvalidInput, NotFound
-from flowactor.identity import RunId
+from flowactor.identity import RunId, StepKey
 from flowactor.machine.commands import Send
 from flowactor.machine.messages.kinds import ParentClose, StartChild
 from flowactor.machine.replies import RunStatus
@@ -81,14 +82,20 @@ class Relatives:
 
     # -- children ---------------------------------------------------------------------------------
 
-    async def joins(self, origin: ExportedHistory) -> dict[str, RunId]:
-        """The runs that continue the work of the unfinished children of a retry, by workflow id.
-        The other children start from the beginning.
+    async def children(
+        self, origin: ExportedHistory, resumable: Collection[StepKey] = ()
+    ) -> tuple[dict[str, RunId], list[RunView]]:
+        """Decide what becomes of the unfinished children of a retry.
+
+        Returns:
+            The runs that already continue their work, by workflow id, and the ``resumable``
+            children that the caller must retry first. The others start from the beginning.
 
         Raises:
-            InvalidInput: such a child has finished work.
+            InvalidInput: one of those others has finished work.
         """
         joins: dict[str, RunId] = {}
+        failed: dict[str, RunView] = {}
         work = Work(origin)
         for send in restarted_children(origin):
             assert isinstance(send.message, StartChild), "only a start has a child"
@@ -102,11 +109,15 @@ class Relatives:
                     joins[send.target] = child.run_id
                     continue
             if finished := await self._finished_in(send, work, {origin.run_id}):
+                is_own = child is not None and child.run_id in work.runs_of(send)
+                if child and is_own and not child.status.is_open and send.key in resumable:
+                    failed[send.target] = child
+                    continue
                 raise InvalidInput(
                     f"the retry would start the child {send.target!r} from the beginning, and so"
                     f" repeat {finished}. Retry the child first, once it has ended. {_OVERRIDE}"
                 )
-        return joins
+        return joins, list(failed.values())
 
     async def _finished_in(self, start: Send, parent: Work, seen: set[RunId]) -> str:
         """Describe the work that a child or its forks have finished. Empty if there is none."""
@@ -142,17 +153,17 @@ class Relatives:
 
 async def check_retry(
     sender: RequestSender, run: RunView, origin: ExportedHistory
-) -> dict[str, RunId]:
-    """Check the relatives of a run before a fork without ``before``, and return its ``joins``.
+) -> tuple[dict[str, RunId], list[RunView]]:
+    """Check the relatives of a run before a fork without ``before``. See ``Relatives.children``.
 
     Raises:
         InvalidInput: the retry would repeat their work.
     """
     if origin.status in ("open", RunStatus.COMPLETED.value):  # this fork is not a retry
-        return {}
+        return {}, []
     relatives = Relatives(sender)
     await relatives.check_forks(run)
-    return await relatives.joins(origin)
+    return await relatives.children(origin, resumable_children(origin))
 
 
 def _fork_of(run: RunView) -> tuple[str, str] | None:

@@ -32,7 +32,7 @@ class EarlierCalls:
     Args:
         calls: from the fork's first events.
         level: the level of the run.
-        warn: writes to the run's log. Each step is mentioned at most twice.
+        warn: writes to the run's log. Each step is mentioned at most three times.
     """
 
     def __init__(self, calls: Iterable[EarlierCall], level: int, warn: Callable[..., Any]) -> None:
@@ -40,10 +40,14 @@ class EarlierCalls:
         self._warn: Final = warn
         self._warned: Final[set[_Name]] = set()
         self._reused: Final[set[_Name]] = set()
+        self._finished: Final[set[StepKey]] = set()
+        self._repeated: Final[set[_Name]] = set()
         self._unread: Final[dict[_Name, list[EarlierCall]]] = {}
         self._by_meaning: Final[dict[_Name, dict[bytes, deque[EarlierCall]]]] = {}
         for call in sorted(calls, key=lambda each: not each.is_reused):
             self._unread.setdefault((call.key[1], bool(call.target)), []).append(call)
+            if call.is_reused:
+                self._finished.add(call.key)
 
     def claim(
         self, key: StepKey, target: str | None, arguments: bytes, signature: Signature | None
@@ -66,6 +70,7 @@ class EarlierCalls:
         for call in equal:
             if target in (None, call.target):
                 equal.remove(call)
+                self._finished.discard(call.key)
                 if call.outcome is not None and name not in self._reused:
                     self._reused.add(name)
                     self._warn(
@@ -73,9 +78,14 @@ class EarlierCalls:
                         describe_key(key),
                     )
                 return call
-        if name not in self._warned:
+        if key in self._finished and name not in self._repeated:  # the likeliest repetition
+            self._repeated.add(name)
+            self._warn_about(key, key)
+        elif name not in self._warned:
             self._warned.add(name)
-            self._warn_about(key, (call for each in calls.values() for call in each))
+            left = (call.key for each in calls.values() for call in each if call.is_reused)
+            if finished := next(left, None):
+                self._warn_about(key, finished)
         return None
 
     def _meaning(self, arguments: bytes, signature: Signature | None) -> bytes:
@@ -88,14 +98,13 @@ class EarlierCalls:
                 arguments = payloads.encode_exact(value, None, "arguments", level=self._level)
         return comparable(arguments)
 
-    def _warn_about(self, key: StepKey, left: Iterable[EarlierCall]) -> None:
-        if finished := next((call for call in left if call.is_reused), None):
-            self._warn(
-                "the retry runs %s as a new call, because its arguments or its target differ from"
-                " those of %s, which had finished. If only a value such as the current time"
-                " differs, that work is done twice",
-                *(describe_key(key), describe_key(finished.key)),
-            )
+    def _warn_about(self, key: StepKey, finished: StepKey) -> None:
+        self._warn(
+            "the retry runs %s as a new call, because its arguments or its target differ from"
+            " those of %s, which had finished. If only a value such as the current time"
+            " differs, that work is done twice",
+            *(describe_key(key), describe_key(finished)),
+        )
 
 
 def as_recorded(call: EarlierCall | None) -> EarlierCall | None:

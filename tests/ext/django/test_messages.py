@@ -53,6 +53,26 @@ def test_messages_follow_the_transaction(alias):
             node.run()
 
 
+def test_a_start_in_a_transaction_after_a_cancellation_needs_a_policy(alias):
+    """Without a policy, the relay reports the row instead of dropping it."""
+    with local_node(APP) as node:
+
+        def commit(write, *arguments, **options):
+            with transaction.atomic(alias):
+                write(*arguments, **options)
+            node.run()
+
+        run = node.client.get_handle("order")
+        commit(start, fa.call(Order.run), id="order")
+        commit(send, fa.Message.cancel("order"))
+        assert run.wait().status is fa.RunStatus.CANCELLED
+        with pytest.raises(fa.AlreadyExists, match="belongs to a run that was cancelled"):
+            commit(start, fa.call(Order.run), id="order")
+        commit(start, fa.call(Order.run), id="order", if_closed="replace")
+        commit(send, note("end"))
+        assert run.result() == ["end"]
+
+
 @pytest.mark.usefixtures("databases")
 def test_async_code_needs_asend():
     """Like Django's own queries, ``send`` refuses to block an event loop."""

@@ -6,7 +6,7 @@ import pytest
 import sqlalchemy as sql
 
 import flowactor as fa
-from tests.ext.sqlalchemy.shop import wait_until
+from tests.ext.sqlalchemy.shop import Shop, wait_until
 
 pytestmark = pytest.mark.processes
 CANCEL = fa.Message.cancel("ann")
@@ -68,8 +68,9 @@ class Customer:
 
 
 @pytest.fixture
-def ann(small_shop):
-    return Customer(small_shop)
+def ann(url, tmp_path):
+    with Shop(tmp_path, url, is_async=False) as shop:
+        yield Customer(shop)
 
 
 def test_a_start_after_a_cancellation_stays_visible(ann):

@@ -51,7 +51,17 @@ async def with_fallback() -> None:
         await work("b")
 
 
-APP = fa.App([payroll, with_fallback, Line, Parent])
+@fa.workflow
+async def nested(names: list[str], undoes: bool = False) -> None:
+    try:
+        await fa.execute_child(Parent.run, names, id="middle")
+    except fa.WorkflowFailed:
+        if undoes:
+            await work("undo")
+        raise
+
+
+APP = fa.App([payroll, with_fallback, nested, Line, Parent])
 
 
 @pytest.fixture
@@ -104,6 +114,8 @@ async def test_other_arguments_make_another_call_and_a_warning(node, autojump_cl
         await trio.sleep(1)
         await (await run.fork()).result()
         assert counts("ab") == [1, 2]
+        assert "A call with other arguments, such as a new timestamp, runs again" in caplog.text
+        assert "runs pay#1 as a new call" in caplog.text
         assert "differ from those of pay#1, which had finished" in caplog.text
 
 
@@ -202,6 +214,44 @@ async def test_a_child_that_fails_again_is_not_restarted(node, autojump_clock):
         await client.get_handle("b").fork()
         assert (await (await run.fork()).wait()).status is fa.RunStatus.FAILED
         assert counts(["b0", "b"]) == [1, 2]
+
+
+async def test_a_retry_continues_the_children_that_have_failed(node, autojump_clock):
+    """Grandchildren and cancelled siblings keep their finished steps too, in every retry."""
+    async with node() as client:
+        run = await failed(client, "b", nested, list("abc"))
+        await trio.sleep(10)
+        BROKEN.add("b")
+        run = await run.fork()
+        assert (await run.wait()).status is fa.RunStatus.FAILED
+        BROKEN.clear()
+        await trio.sleep(10)
+        await (await run.fork()).result()
+        assert counts(["a0", "a", "b0", "b", "c0"]) == [1, 1, 1, 3, 1]
+
+
+@LONG
+async def test_a_child_is_not_continued_if_its_parent_may_have_undone_it(node, autojump_clock):
+    """The refusal changes nothing, and its advice works."""
+    async with node() as client:
+        run = await failed(client, "b", nested, ["b"], True)
+        with pytest.raises(fa.InvalidInput, match=r"repeat work in 'b'.*Retry the child first"):
+            await run.fork()
+        assert len((await client.list()).runs) == 3
+        await client.get_handle("middle").fork()
+        await (await run.fork()).result()
+        assert counts(["b0", "b"]) == [1, 2]
+
+
+@LONG
+async def test_another_run_with_the_id_of_a_child_is_not_retried(node, autojump_clock):
+    """It may have another input."""
+    async with node() as client:
+        run = await failed(client, "b", Parent.run, ["b"])
+        await failed(client, "y", Line.run, list("xy"), id="b", if_closed="replace")
+        with pytest.raises(fa.InvalidInput, match="child 'b' from the beginning"):
+            await run.fork()
+        assert counts("y") == [1]
 
 
 @LONG

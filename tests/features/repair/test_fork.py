@@ -128,8 +128,6 @@ async def test_children_that_did_not_complete_start_again(nodes, autojump_clock,
     """Only on request if they have finished steps. A parent waits for the forks of children."""
     async with nodes(groups=2) as c:
         run = await failed(c.client(1), "b", Parent.run, list("abc"))
-        with pytest.raises(fa.InvalidInput, match=r"child 'b' from the beginning.*repeat work in"):
-            await run.fork()
         for name in "bc" * child_first:
             await c.client(1).get_handle(name).wait()
             await c.client(1).get_handle(name).fork()
