@@ -202,7 +202,7 @@ async def ask_status(cluster: Cluster, number: int, seconds: list[float], terms:
                             seconds.append(time.monotonic() - began)
                     for group in groups:
                         terms.setdefault(group.group, set()).add(group.term)
-                    await asyncio.sleep(0.2)
+                    await asyncio.sleep(0.4)
 
 
 async def measure(cluster: Cluster, load: Load, count: int, patience: float) -> list[str]:

@@ -96,3 +96,13 @@ async def test_a_long_answer_does_not_hold_up_the_node(member):
     in_time, length = found
     assert in_time, "the event loop waited for the reader"
     assert length > FAR_MORE_THAN_A_PIPE_HOLDS
+
+
+@pytest.mark.long
+def test_the_benchmark_of_bursts_prints_its_table():
+    """It measures a real node, and finds no repeated step in its ledger."""
+    command = [sys.executable, ROOT / "benchmarks" / "bench_load.py", "asyncio"]
+    command += ["--nodes", "1", "--scales", "1"]
+    printed = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    name, _, seconds, _, repeated, *_ = printed.splitlines()[-1].split("|")[1:]
+    assert (name, float(seconds) > 0, int(repeated)) == (" asyncio ", True, 0)

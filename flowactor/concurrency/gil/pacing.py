@@ -57,9 +57,9 @@ bodies end within one slice.
 _OVERDUE_SECONDS: Final = 0.1
 """A queue that has not been served for this long goes first, so that no queue starves."""
 _GIL_WAIT_SECONDS: Final = 0.001
-_GIL_WAIT_SECONDS_MAX: Final = 0.008
+_GIL_WAIT_SECONDS_MAX: Final = 0.015
 """A request needs the GIL some dozens of times, and must be answered within a second."""
-_STEPS_SHARE: Final = 0.7
+_STEPS_SHARE: Final = 0.65
 """Bodies may claim this share of the CPU time from other busy threads of the program."""
 _LONG_PASS_SECONDS: Final = 0.01
 """From then on, all bodies pause until the engine has finished its pass. It releases the GIL for
@@ -95,7 +95,7 @@ class Look(NamedTuple):
     Attributes:
         gil_wait_seconds: how long it had to wait for the GIL.
         cpu_share: the CPU time of the process, as a share of the time that has passed.
-        steps_share: the share of that CPU time that bodies have used.
+        steps_share: the bodies' recent share of the CPU time that the engine has not used.
         held, wanted: how many bodies have a permit, and how many have or need one.
     """
 
@@ -253,12 +253,26 @@ class EngineLoop(trio.abc.Instrument):
         """See ``trio.abc.Instrument``."""
         self._pass_began = monotonic()
 
-    def is_behind(self, now: float) -> bool:
-        """True in a long pass, unless the loop is blocked: it might be waiting for a body."""
-        if now - self._pass_began < _LONG_PASS_SECONDS:
-            return False
+    def is_in_long_pass(self, now: float) -> bool:
+        """True if the loop has not looked at its sockets for a while."""
+        return now - self._pass_began > _LONG_PASS_SECONDS
+
+    def used_seconds(self) -> float:
+        """Return the CPU time that the loop has used since the last call."""
         before, self._cpu_ns = self._cpu_ns, cpu_ns_of(self._cpu_clock)
-        return self._cpu_ns != before
+        return (self._cpu_ns - before) / NANOSECONDS
+
+
+class _RecentShare:
+    """The ratio of two sums in which older terms fade."""
+
+    value = 1.0
+    _part = _whole = 0.0
+
+    def add(self, part: float, whole: float) -> None:
+        self._part = 0.9 * self._part + min(part, max(0, whole))
+        self._whole = 0.9 * self._whole + max(0, whole)
+        self.value = self._part / self._whole if self._whole else 1.0
 
 
 class _Queue(deque[PacedBody]):
@@ -284,6 +298,7 @@ class _Pacer:
         self.limit = _PERMITS_AT_REST
         self.engines: dict[EngineLoop, None] = {}
         self._is_yielding = False
+        self._share = _RecentShare()
         self._holders: dict[PacedBody, None] = {}
         self._hooked: dict[PacedBody, None] = {}
         # Bodies that have begun go first, because they may hold connections and locks.
@@ -413,30 +428,31 @@ class _Pacer:
     def _sleep_and_look(self) -> None:
         cpu_time, began = process_time(), monotonic()
         sleep(_LOOK_SECONDS)
-        now, cpu_seconds = monotonic(), max(process_time() - cpu_time, 1e-6)
+        now, cpu_seconds = monotonic(), process_time() - cpu_time
         held, wait = len(self._holders), now - began - _LOOK_SECONDS
         is_calm = wait <= _GIL_WAIT_SECONDS
         idle, due = self._look_at_holders(now, _LOOK_SECONDS * _BLOCKED_SHARE if is_calm else 0)
         wanted = held - len(idle) + sum(map(len, self._queues))
-        used_seconds = self._used_ns / NANOSECONDS
-        look = Look(wait, cpu_seconds / (now - began), used_seconds / cpu_seconds, held, wanted)
+        engines = [(each.used_seconds(), each.is_in_long_pass(now)) for each in list(self.engines)]
         if not self._is_yielding:
+            self._share.add(self._used_ns / NANOSECONDS, cpu_seconds - sum(x for x, _ in engines))
+            look = Look(wait, cpu_seconds / (now - began), self._share.value, held, wanted)
             self.limit = next_limit(self.limit, look)
-        self._used_ns, due = 0, due[: max(0, wanted - self.limit)]
-        self._is_yielding = bool(wanted) and any(x.is_behind(now) for x in list(self.engines))
+        # An engine that uses no CPU time may be waiting for a body.
+        is_behind = any(used and is_long for used, is_long in engines)
+        self._is_yielding = is_behind and wanted > 0 and self._share.value > _STEPS_SHARE
         if is_calm or self._is_yielding:
             self.calm_until = 0.0 if self._is_yielding else now + _CALM_SECONDS
+        if self._has_work():
+            self._take_permits(idle, _Reason.BLOCKED)
+            self._take_permits(due[: max(0, wanted - self.limit)], _Reason.INTERRUPTED)
         if self._is_yielding:
-            self._take_permits(idle, _Reason.BLOCKED)
             self._take_permits([x for x in list(self._holders) if x.running_since], _Reason.YIELDED)
-        elif self._has_work():
-            self._take_permits(idle, _Reason.BLOCKED)
-            self._take_permits(due, _Reason.INTERRUPTED)
         if wait > _GIL_WAIT_SECONDS_MAX and now - self._checked_hooks_at > _OVERDUE_SECONDS:
             self._checked_hooks_at = now
             self._hook([body for body in list(self._hooked) if body.used_ns()], is_running=True)
         self._hand_out()
-        self._wakeups = 0
+        self._used_ns = self._wakeups = 0
         if self._usual_switch_seconds:
             seconds, self._usual_switch_seconds = self._usual_switch_seconds, 0.0
             sys.setswitchinterval(min(seconds, sys.getswitchinterval()))

@@ -38,7 +38,7 @@ def test_bodies_that_leave_the_gil_free_get_all_permits():
 def test_bodies_get_a_share_beside_other_busy_threads():
     """With the minimum, eight threads of a web server would leave them a fifth of the time."""
     low, high = settled_limit(lambda n: Look((n + 8) * 0.0005, 1, n / (n + 8), n, 1000))
-    assert 6 <= low <= high <= 10
+    assert 10 <= low <= high <= 16
 
 
 def test_unused_permits_are_withdrawn():
