@@ -21,17 +21,14 @@ class Crowd:
     def __init__(self, size=1):
         self.barrier = threading.Barrier(size)
         self.calls = Counter()
-        self.computing = set()
-        self.most_computing = 0
+        self.most_paused = 0
         self.is_released = False
 
-    def compute(self, number, seconds):
-        self.computing.add(number)
-        self.most_computing = max(self.most_computing, len(self.computing))
+    def compute(self, seconds):
         until = time.thread_time() + seconds
         while time.thread_time() < until:
             sum(range(200))
-        self.computing.discard(number)
+        self.most_paused = max(self.most_paused, PACER.backlog()[0])
 
 
 CROWD = Crowd()
@@ -51,7 +48,7 @@ def crowd_of():
 def meet_and_compute(number: int, seconds: float) -> int:
     CROWD.calls[number] += 1
     CROWD.barrier.wait(60)
-    CROWD.compute(number, seconds)
+    CROWD.compute(seconds)
     return fa.step_info().attempt
 
 
@@ -86,7 +83,7 @@ async def test_steps_that_wake_together_compute_a_few_at_a_time(node_of, crowd_o
     async with node_of(app, embedded=False) as node:
         assert await node.client.execute(fan_out, "meet", 500, 0.003) == [1] * 500
     assert set(crowd.calls.values()) == {1}
-    assert crowd.most_computing <= 3 * PERMITS_MAX  # some are paused in the middle
+    assert crowd.most_paused > 2 * PERMITS_MAX
 
 
 async def test_steps_that_wait_for_each_other_in_a_busy_loop_all_start(node_of, crowd_of):

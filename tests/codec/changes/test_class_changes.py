@@ -485,5 +485,6 @@ class Thing:
 
 
 def test_a_member_whose_value_looks_like_another_stays_itself(migrate):
+    """A string and a decimal with the same digits are different values."""
     source = "Thing = enum.Enum('Thing', {'A': Decimal('1.5'), 'B': '1.5'})"
     assert migrate(source, "Thing.B", source.replace("})", ", 'C': 'c'})")).name == "B"

@@ -1,7 +1,6 @@
 """A fan-out leaves connections for the site. PostgreSQL has its default limit of 100."""
 
 import threading
-import time
 
 import pytest
 from asgiref.sync import sync_to_async
@@ -56,7 +55,7 @@ def clean_up() -> tuple[int, int]:
         while True:
             QUICK.append("began")
             fa.heartbeat()
-            time.sleep(0.01)
+            threading.Event().wait(0.01)
     finally:
         QUICK.append(query("select 'cleaned up'"))
 

@@ -221,5 +221,6 @@ def test_older_workers_get_notes_that_they_can_read():
 
 @pytest.mark.parametrize("make", [lambda n: {"a": n}.items(), lambda n: ValueError(f"row {n}")])
 def test_the_items_of_a_dict_and_exceptions_are_data(make):
+    """Their digest depends on their contents, and not on their identity."""
     first, same, other = (data_digest(print, (make(n),)) for n in (1, 1, 2))
     assert first == same != other
