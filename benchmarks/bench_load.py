@@ -194,11 +194,11 @@ async def ask_status(cluster: Cluster, number: int, seconds: list[float], terms:
         with suppress(fa.Unavailable):
             async with fa.connect(cluster.addresses[number]) as client:
                 while number not in cluster.stopped:
-                    began = time.monotonic()
+                    began, process = time.monotonic(), cluster.nodes[number]
                     try:
                         groups = (await client.status()).groups
                     finally:
-                        if number not in cluster.stopped:
+                        if process.poll() is None:  # otherwise the time includes its restart
                             seconds.append(time.monotonic() - began)
                     for group in groups:
                         terms.setdefault(group.group, set()).add(group.term)

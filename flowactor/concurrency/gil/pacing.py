@@ -60,12 +60,15 @@ _GIL_WAIT_SECONDS: Final = 0.001
 _GIL_WAIT_SECONDS_MAX: Final = 0.015
 """A request needs the GIL some dozens of times, and must be answered within a second."""
 _STEPS_SHARE: Final = 0.65
-"""Bodies may claim this share of the CPU time from other busy threads of the program."""
+"""Bodies may claim this share of the CPU time from other busy threads of the program. Up to it, the
+longer of the two waits above is acceptable.
+"""
 _LONG_PASS_SECONDS: Final = 0.01
 """From then on, all bodies pause until the engine has finished its pass. It releases the GIL for
 every row that it reads, so even two computing bodies make such a pass ten times as long.
 """
 _IDLE_SHARE: Final = 0.5
+"""While the process uses less of a core, the number of permits doubles at each look."""
 _PERMITS_AT_REST: Final = 8
 _STAMPEDE_SLEEPERS: Final = 100
 _STAMPEDE_WAKEUPS: Final = 6
@@ -82,7 +85,7 @@ _CALM_SECONDS: Final = 0.01
 lines without a permit. That is enough for a loop that polls, or that reads from a stream.
 """
 _NEW_EVERY: Final = 8
-"""At least every so many permits, one goes to a new body. The others may be waiting for it."""
+"""One in this many permits goes to a new body, because the others may be waiting for it."""
 _ENGINE_PACKAGES: Final = frozenset({"flowactor", "trio"})
 _LOCKING_MODULES: Final = frozenset(
     {"asyncio", "concurrent", "importlib", "logging", "queue", "threading"}

@@ -1,6 +1,7 @@
 """A fan-out leaves connections for the site. PostgreSQL has its default limit of 100."""
 
 import threading
+import time
 
 import pytest
 from asgiref.sync import sync_to_async
@@ -11,6 +12,8 @@ from flowactor.ext.django.hook import OwnConnections
 from flowactor.steps import backlog, connection_budget
 from tests.ext.django.conftest import until
 from tests.ext.django.setups import POOL
+
+pytestmark = pytest.mark.processes
 
 USED = "select count(*) from pg_stat_activity where datid is not null"
 MEETINGS, QUICK = [], []
@@ -55,7 +58,7 @@ def clean_up() -> tuple[int, int]:
         while True:
             QUICK.append("began")
             fa.heartbeat()
-            threading.Event().wait(0.01)
+            time.sleep(0.01)
     finally:
         QUICK.append(query("select 'cleaned up'"))
 
