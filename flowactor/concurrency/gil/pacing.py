@@ -48,6 +48,8 @@ from flowactor.limits import NANOSECONDS, PERMITS_MAX, PERMITS_MIN
 
 _LOOK_SECONDS: Final = 0.003
 """Several switch intervals, so a thread that waits for the GIL uses CPU time between two looks."""
+_RARE_LOOK_SECONDS: Final = 0.025
+"""While every body has a permit. Each look takes the GIL away from the engine for a moment."""
 _IDLE_LOOKS_MAX: Final = 30
 _SLICE_CPU_NS: Final = NANOSECONDS // 20
 _SLICE_SECONDS: Final = 0.5
@@ -107,17 +109,19 @@ class Look(NamedTuple):
     steps_share: float
     held: int
     wanted: int
+    has_many_sleepers: bool = False
 
 
 def next_limit(limit: int, look: Look) -> int:
-    """Return the number of permits after a look. It never stays far above the demand, because all
-    bodies with a permit may begin to compute at once.
+    """Return the number of permits after a look. While many bodies sleep, it never stays far above
+    the demand, because all that get a permit when they wake may begin to compute at once.
     """
     bearable = _GIL_WAIT_SECONDS if look.steps_share > _STEPS_SHARE else _GIL_WAIT_SECONDS_MAX
     if look.gil_wait_seconds > bearable:
         return max(PERMITS_MIN, min(limit, look.held) * 3 // 4)
     raised = 2 * limit if look.cpu_share < _IDLE_SHARE else limit + 1
-    return min(raised, max(_PERMITS_AT_REST, 2 * look.wanted), PERMITS_MAX)
+    useful = max(_PERMITS_AT_REST, 2 * look.wanted) if look.has_many_sleepers else PERMITS_MAX
+    return min(raised, useful, PERMITS_MAX)
 
 
 class _Reason(enum.Enum):
@@ -298,7 +302,7 @@ class _Pacer:
 
     def reset(self) -> None:
         """Forget all bodies, since a forked child has none of their threads."""
-        self.limit = _PERMITS_AT_REST
+        self.limit = PERMITS_MAX
         self.engines: dict[EngineLoop, None] = {}
         self._is_yielding = False
         self._share = _RecentShare()
@@ -430,16 +434,21 @@ class _Pacer:
 
     def _sleep_and_look(self) -> None:
         cpu_time, began = process_time(), monotonic()
-        sleep(_LOOK_SECONDS)
+        seconds = _LOOK_SECONDS if self._hooked or any(self._queues) else _RARE_LOOK_SECONDS
+        sleep(seconds)
         now, cpu_seconds = monotonic(), process_time() - cpu_time
-        held, wait = len(self._holders), now - began - _LOOK_SECONDS
+        held, wait = len(self._holders), now - began - seconds
         is_calm = wait <= _GIL_WAIT_SECONDS
         idle, due = self._look_at_holders(now, _LOOK_SECONDS * _BLOCKED_SHARE if is_calm else 0)
         wanted = held - len(idle) + sum(map(len, self._queues))
         engines = [(each.used_seconds(), each.is_in_long_pass(now)) for each in list(self.engines)]
         if not self._is_yielding:
             self._share.add(self._used_ns / NANOSECONDS, cpu_seconds - sum(x for x, _ in engines))
-            look = Look(wait, cpu_seconds / (now - began), self._share.value, held, wanted)
+            cpu_share, has_many = (
+                cpu_seconds / (now - began),
+                len(self._hooked) >= _STAMPEDE_SLEEPERS,
+            )
+            look = Look(wait, cpu_share, self._share.value, held, wanted, has_many)
             self.limit = next_limit(self.limit, look)
         # An engine that uses no CPU time may be waiting for a body.
         is_behind = any(used and is_long for used, is_long in engines)
@@ -471,7 +480,7 @@ class _Pacer:
             if (since := body.running_since) is not None:
                 used_ns = body.used_ns()
                 self._used_ns += used_ns
-                if used_ns <= idle_seconds * NANOSECONDS and since < now - _LOOK_SECONDS / 2:
+                if used_ns <= idle_seconds * NANOSECONDS and since < now - _LOOK_SECONDS:
                     idle.append(body)
                 elif body.is_slice_over(now):
                     due.append(body)

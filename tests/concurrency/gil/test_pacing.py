@@ -43,7 +43,7 @@ def test_bodies_get_a_share_beside_other_busy_threads():
 
 def test_unused_permits_are_withdrawn():
     """Otherwise that many of the sleeping bodies could begin to compute at once."""
-    assert next_limit(PERMITS_MAX, Look(0, 0, 0, 0, 0)) == 8
+    assert next_limit(PERMITS_MAX, Look(0, 0, 0, 0, 0, has_many_sleepers=True)) == 8
 
 
 class Bodies:
