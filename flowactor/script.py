@@ -95,6 +95,11 @@ _Start = Callable[..., sync.WorkflowHandle[Any]]
 
 _STOPS_AT_RUN: Final = ContextVar("stops at run", default=False)
 
+_DRAIN_SECONDS: Final = 5.0
+"""How long a finished call waits for the steps of interrupted runs that its node has resumed. A
+step that is cut off runs again.
+"""
+
 
 class RunCalled(BaseException):
     """Ends an import at a call of ``fa.run``. The script's ``except Exception`` lets it pass."""
@@ -364,6 +369,9 @@ class _ScriptCall:
                     " finished, or give each call its own directory with data=..."
                 ) from None
             yield client
+            if client.variable(_AWAITED, list[str]).read().value:
+                with suppress(DeadlineExceeded):
+                    node.drain(_DRAIN_SECONDS)
 
 
 def _default_id(client: sync.Client, request: Call, keys: Path | None) -> str:

@@ -2,6 +2,8 @@
 
 import os
 import random
+import subprocess
+import sys
 from itertools import count
 
 import pytest
@@ -173,3 +175,35 @@ def test_interleaved_jobs_pay_each_row_once_or_warn(execute, caplog, seed):
     for name, rows in lists.items():
         assert name in warned or paid[name] == rows
         assert execute(" ".join(rows), name).split() == rows
+
+
+MAILS = """
+import os, signal, sys, time
+from pathlib import Path
+import flowactor as fa
+
+@fa.step
+def send(address: str) -> None:
+    if address == "a" and not Path("killed").exists():
+        Path("killed").touch()
+        os.kill(os.getpid(), signal.SIGKILL)
+    while address == "x" and not Path("sent").exists():
+        time.sleep(0.01)
+    with open("sent", "a") as file:
+        file.write(address)
+    time.sleep(0.5 * (address == "a"))
+
+for address in sys.argv[1]:
+    fa.run(send.run, address)
+"""
+
+
+@pytest.mark.long
+def test_a_call_lets_the_step_of_another_job_finish(tmp_path):
+    """That step has had its effect by then, so cutting it off would repeat the effect."""
+    (tmp_path / "mail.py").write_text(MAILS)
+    for addresses in ("ab", "xy", "ab"):
+        subprocess.run(
+            [sys.executable, "mail.py", addresses], cwd=tmp_path, check=False, timeout=60
+        )
+    assert (tmp_path / "sent").read_text() == "axyb"
