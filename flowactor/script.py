@@ -314,7 +314,7 @@ class _ScriptCall:
         own_id: str = "",
         foreign_ids: frozenset[str] = frozenset(),
     ) -> str:
-        """Choose the workflow id, and warn if it is that of another caller's interrupted run."""
+        """Choose the workflow id, and warn if it belongs to another caller's interrupted run."""
         awaited = _awaited_ids(client)
         name = own_id if own_id in awaited else _default_id(client, self.request, self.config.keys)
         while name in foreign_ids and name != own_id:

@@ -72,7 +72,7 @@ class Usage(NamedTuple):
 
 def allowed_connections(usage: Usage, long_held: int) -> int:
     """Return how many connections the steps of this process may hold until the next reading.
-    ``long_held`` of them count as those of other clients.
+    ``long_held`` of them are counted as if other clients held them.
 
     Other processes may have the same reading, so the number rises by only a quarter of the
     distance, and by at most half of itself.

@@ -1,4 +1,4 @@
-"""Keeps the names of arguments that wait: those of runs, signals, updates and reminders.
+"""Keeps the argument names of waiting runs, signals, updates and reminders.
 
 Arguments are stored by position, and their description lists the parameters that the function had.
 An argument then follows its name. A name that is gone counts as renamed only if new parameters
