@@ -4,6 +4,7 @@ import time
 
 import trio
 
+from flowactor.concurrency import system_clock
 from flowactor.ports import Clock
 
 
@@ -11,9 +12,12 @@ class SystemClock(Clock):
     """Reads the operating system's clocks and sleeps in Trio."""
 
     def now_ns(self) -> int:
-        return time.time_ns()
+        try:
+            return time.time_ns()
+        except IndexError:  # freezegun is just being stopped in another thread
+            return time.clock_gettime_ns(time.CLOCK_REALTIME)
 
-    monotonic_ns = staticmethod(time.monotonic_ns)  # no frame: each step reads it often
+    monotonic_ns = staticmethod(system_clock.monotonic_ns)  # no frame: each step reads it often
 
     async def sleep(self, seconds: float) -> None:
         await trio.sleep(seconds)

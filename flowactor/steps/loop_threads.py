@@ -14,6 +14,7 @@ import trio
 
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge.crossing import Crossing, PassEnd
+from flowactor.concurrency.system_clock import SteadyClock, SteadyLoop
 from flowactor.concurrency.wakeups import waker
 from flowactor.errors import Unavailable
 from flowactor.steps.block_watch import BlockWatch, WatchedAsyncio, WatchedLoop, WatchedTrio
@@ -152,7 +153,7 @@ class TrioThread(LoopThread):
     _bodies: trio.Nursery
 
     def _serve(self) -> None:
-        trio.run(self._main)
+        trio.run(self._main, clock=SteadyClock())
 
     async def _main(self) -> None:
         trio.lowlevel.add_instrument(PassEnd([self._back]))
@@ -200,7 +201,7 @@ class _Selector(DefaultSelector):
         super().__init__()
         self.back = Crossing()  # replaced by the thread that runs the loop
         self.watched: Final = WatchedAsyncio()
-        self.watched.loop = asyncio.SelectorEventLoop(self)
+        self.watched.loop = SteadyLoop(self)
 
     def select(self, timeout: float | None = None) -> list[tuple[SelectorKey, int]]:
         self.watched.passes += 1

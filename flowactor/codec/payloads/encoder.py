@@ -94,6 +94,7 @@ from flowactor.codec.payloads.types import (
     origin_of,
     tag_of,
     type_name,
+    unfrozen,
 )
 from flowactor.codec.truncation import shown
 
@@ -224,7 +225,7 @@ def _text_encoder(cls: type) -> Encode:
     name, write, _ = TEXTS[cls]
 
     def encode(value: Any) -> Any:
-        if type(value) is cls or (isinstance(value, cls) and cls is not dt.date):
+        if unfrozen(type(value)) is cls or (isinstance(value, cls) and name != "date"):
             if type(value) is not cls and _is_faithful():
                 if isinstance(value, enum.Enum):
                     note_member(value)
@@ -241,8 +242,10 @@ def _as_base(value: Any, cls: Any) -> Any:
     plain: Any
     if cls is dt.timedelta:
         plain = cls.__pos__(value)
-    elif cls is dt.datetime:
+    elif cls is unfrozen(dt.datetime):
         plain = cls.combine(cls.date(value), cls.timetz(value))
+    elif cls is unfrozen(dt.date):
+        plain = cls.fromordinal(value.toordinal())
     elif cls is dt.time:
         plain = dt.datetime.combine(dt.date.min, value).timetz()
     else:
@@ -357,6 +360,8 @@ def _encode_other(value: Any) -> Any:
     kind = type(value)
     if converter := converter_of(kind):
         return _convert(value, converter)
+    if (real := unfrozen(kind)) is not kind:
+        return _encode_any(_as_base(value, real))
     if kind in KINDS or is_model(kind):
         findable(kind)
         return to_wire(kind)(value)

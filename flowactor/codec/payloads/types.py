@@ -152,9 +152,18 @@ def _duration(text: str) -> dt.timedelta:
     return dt.timedelta(microseconds=-total if sign else total)
 
 
+def unfrozen(cls: Any) -> Any:
+    """The class that ``cls`` stands for. While freezegun is active, ``datetime`` and ``date`` name
+    its subclasses in every module, including this one.
+    """
+    return cls.__mro__[1] if getattr(cls, "__module__", "") == "freezegun.api" else cls
+
+
 TEXTS: Final[dict[type, tuple[str, Callable[[Any], str], Callable[[str], Any]]]] = {
-    dt.datetime: ("datetime", dt.datetime.isoformat, dt.datetime.fromisoformat),
-    dt.date: ("date", dt.date.isoformat, dt.date.fromisoformat),
+    **{
+        cls: (cls.__name__, cls.isoformat, cls.fromisoformat)
+        for cls in map(unfrozen, (dt.datetime, dt.date))
+    },
     dt.time: ("time", dt.time.isoformat, dt.time.fromisoformat),
     dt.timedelta: ("timedelta", _duration_text, _duration),
     decimal.Decimal: ("Decimal", str, decimal.Decimal),
@@ -204,7 +213,7 @@ def bare(hint: Any) -> Any:
         elif isinstance(hint, typing.TypeVar):
             hint = hint.__bound__ or Any
         else:
-            return hint
+            return unfrozen(hint)
 
 
 def origin_of(hint: Any) -> Any:

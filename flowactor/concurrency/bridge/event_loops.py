@@ -14,9 +14,12 @@ from trio._core._run import SystemClock
 
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge.crossing import Crossing
+from flowactor.concurrency.system_clock import SteadyClock
 from flowactor.concurrency.wakeups import waker
 
 T = TypeVar("T")
+
+_REAL_CLOCKS: Final = (SystemClock, SteadyClock)
 
 
 class Reply(Protocol[T]):
@@ -184,13 +187,13 @@ def has_mock_clock() -> bool:
     """
     if sniffio.current_async_library() != "trio":
         return False
-    return not isinstance(trio.lowlevel.current_clock(), SystemClock)
+    return has_virtual_time()
 
 
 def has_virtual_time() -> bool:
     """Like ``has_mock_clock``, but also true in asyncio code that such a Trio loop drives."""
     is_in_trio = trio.lowlevel.in_trio_run()
-    return is_in_trio and not isinstance(trio.lowlevel.current_clock(), SystemClock)
+    return is_in_trio and not isinstance(trio.lowlevel.current_clock(), _REAL_CLOCKS)
 
 
 def shielded() -> AbstractContextManager[object]:

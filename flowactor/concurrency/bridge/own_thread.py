@@ -16,6 +16,7 @@ import trio
 from flowactor.concurrency.bridge.event_loops import current_loop
 from flowactor.concurrency.bridge.green_threads import refuse_green_threads
 from flowactor.concurrency.bridge.latch import Latch
+from flowactor.concurrency.system_clock import SteadyClock
 from flowactor.limits import EXIT_SECONDS
 
 T = TypeVar("T")
@@ -89,7 +90,7 @@ class OwnThread(Generic[T]):
 
     def _run(self) -> None:
         try:
-            trio.run(self._main)
+            trio.run(self._main, clock=SteadyClock())
         except BaseException as error:  # noqa: BLE001  # ``check`` raises it
             self._error = error
         self.ended.set()

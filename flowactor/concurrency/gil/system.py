@@ -15,13 +15,14 @@ from functools import cache
 from types import CodeType, FrameType
 from typing import Any, Final
 
+from flowactor.concurrency import system_clock
 from flowactor.concurrency.cpu_limit import throttling_statistics
 from flowactor.concurrency.gil.starvation import Usage
 
 OnLine = Callable[[FrameType], None]
 
 # The watchdog measures real threads, so it never uses a simulated clock.
-monotonic: Final = time.monotonic
+monotonic: Final = system_clock.monotonic
 process_time: Final = time.process_time
 sleep: Final = time.sleep
 _LIBC: Final = ctypes.PyDLL(None)
