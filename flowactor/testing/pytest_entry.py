@@ -133,9 +133,9 @@ def simulated_world() -> Any:
 
 @pytest.fixture(scope="session")
 def flowactor_app() -> NoReturn:
-    """The app that simulated clusters run. Override this fixture."""
+    """The app that ``flowactor_client`` and simulated clusters run. Override this fixture."""
     pytest.fail(
-        "define a fixture flowactor_app that returns the flowactor.App to be simulated",
+        "define a fixture flowactor_app that returns the flowactor.App to be tested",
         pytrace=False,
     )
 
@@ -149,6 +149,25 @@ def flowactor_clock() -> Iterator[Any]:
 
     with skipping_time() as clock:
         yield clock
+
+
+@pytest.fixture
+def flowactor_client(
+    request: pytest.FixtureRequest,
+    flowactor_app: Any,
+    flowactor_clock: Any,  # noqa: ARG001  # it gives the node a temporary directory
+) -> Iterator[Any]:
+    """A client of a temporary node that runs the app of the fixture ``flowactor_app``. An async
+    test gets a ``flowactor.Client``, and any other test a ``flowactor.sync.Client``.
+    """
+    import inspect
+
+    from flowactor.node_config import NodeConfig
+    from flowactor.sync.node import Node
+
+    is_async = inspect.iscoroutinefunction(inspect.unwrap(request.function))
+    with Node(flowactor_app, NodeConfig(data="test", listen="127.0.0.1:0", bootstrap=True)) as node:
+        yield node._node.client if is_async else node.client  # noqa: SLF001  # its async half
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -18,7 +18,7 @@ import inspect
 import math
 import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import (
     Any,
     Concatenate,
@@ -147,7 +147,7 @@ class RetryPolicy:
 
 @define(eq=False)
 class _Plan:
-    """The properties that all calls of a step share. Only ``Step.replaced`` changes them.
+    """The properties that all calls of a step share. Only a test changes them.
 
     A plan made by ``Step.options`` takes its body from the ``declared`` plan, so that it follows
     replacements.
@@ -300,7 +300,6 @@ class Step(Generic[P, R]):
 
     Attributes:
         name: the name under which the step is recorded.
-        function: the undecorated function.
     """
 
     def __init__(
@@ -331,7 +330,6 @@ class Step(Generic[P, R]):
         self.name = checked_name(name or function.__name__, "step", ConfigurationError)
         if not str(getattr(function, "__module__", "")).startswith("flowactor."):
             STEP_NAMES.add(self.name)
-        self.function = function
         self.signature = Signature(function, f"arguments of step {self.name}")
         if self.signature.names[:1] == ("self",):
             raise ConfigurationError(
@@ -354,6 +352,36 @@ class Step(Generic[P, R]):
         if on is not None:
             STEPS_WITH_LABELS.add(self.name)
         functools.update_wrapper(self, function)
+        self._origin, self._declared = self, (function, process)
+        self._replacements: list[Callable[..., Any]] = []
+        vars(self)["function"] = function  # where ``mock.patch`` looks for the value to restore
+
+    @property
+    def function(self) -> Callable[P, Any]:
+        """The undecorated function. If a test patches it, runs and direct calls get the patch."""
+        function: Callable[P, Any] = vars(self._origin)["function"]
+        return function
+
+    @function.setter
+    def function(self, function: Callable[P, Any]) -> None:
+        if not callable(function):
+            raise ConfigurationError(
+                f"the function of step {self.name} is {function!r:.80}, which is not callable"
+            )
+        with suppress(ValueError):
+            self._replacements.remove(vars(self._origin)["function"])
+        vars(self._origin)["function"] = vars(self)["function"] = function
+        if function is not self._declared[0]:
+            self._replacements.append(function)
+        self._choose_body()
+
+    def _choose_body(self) -> None:
+        """Make runs execute the latest replacement, or else the declared function."""
+        plan, (declared, process) = self._plan.declared or self._plan, self._declared
+        plan.is_replaced = bool(self._replacements)
+        plan.function = self._replacements[-1] if plan.is_replaced else declared
+        plan.is_plain = not looks_async(plan.function)
+        plan.in_process = process and not plan.is_replaced
 
     @property
     def on(self) -> str | None:
@@ -421,8 +449,12 @@ class Step(Generic[P, R]):
                 # ``finally`` blocks must not execute steps as if they were called outside a
                 # workflow.
                 raise GeneratorExit
-            is_plain = (self._plan.declared or self._plan).is_plain
-            direct = self._directly(args, kwargs) if is_plain else self.function(*args, **kwargs)
+            is_plain = not looks_async(function := self.function)
+            direct: Any = self._directly(args, kwargs) if is_plain else function(*args, **kwargs)
+            if is_plain:  # Python shows this name if it is never awaited, and in failed assertions
+                direct.__qualname__ = (
+                    f"step {self.name} (await it, or call {self.name}.function(...) instead)"
+                )
             return watched_in_step(direct, self.name, sys._getframe(1), is_plain=is_plain)  # noqa: SLF001
         body: Any = _perform(self._plan, self.signature, args, kwargs)
         body.__qualname__ = f"step {self.name}"  # Python warns of coroutines by name
@@ -436,16 +468,15 @@ class Step(Generic[P, R]):
         Raises:
             ConfigurationError: ``function`` does not take the arguments of this step.
         """
-        _check_arguments(f"the replacement of step {self.name}", function, self.function)
-        plan = self._plan.declared or self._plan
-        before = plan.function, plan.is_plain, plan.in_process
-        plan.function, plan.is_plain, plan.in_process = function, not looks_async(function), False
-        was_replaced, plan.is_replaced = plan.is_replaced, True
+        _check_arguments(f"the replacement of step {self.name}", function, self._declared[0])
+        self._replacements.append(function)
+        self._choose_body()
         try:
             yield
         finally:
-            plan.function, plan.is_plain, plan.in_process = before
-            plan.is_replaced = was_replaced
+            with suppress(ValueError):
+                self._replacements.remove(function)
+            self._choose_body()
 
     async def _directly(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> R:
         with StepBody(is_plain=True):
