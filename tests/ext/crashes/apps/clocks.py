@@ -1,7 +1,4 @@
-"""Tools that move the clock, started before or after the node.
-
-The steps sleep in real time, which the tests that run this file allow with ``mark.processes``.
-"""
+"""Tools that move the clock, started before or after the node."""
 
 import asyncio
 import datetime as dt
@@ -44,7 +41,8 @@ async def in_asyncio(moment: dt.datetime) -> dt.datetime:
 
 @fa.step(loop="trio")
 async def in_trio() -> None:
-    await trio.sleep(0.01)
+    with trio.move_on_after(0.01):
+        await trio.sleep_forever()
 
 
 @fa.workflow
