@@ -445,6 +445,8 @@ ACTIVATION_BYTES_MAX: Final = 512 * 1024
 """An activation whose commands exceed either limit is recorded before the code continues. Results
 beyond this size wait for the next activation.
 """
+FILLED_BYTES_MAX: Final = 2 * 1024 * 1024
+"""The arguments in one activation whose defaults its owner fills in. They are recorded twice."""
 ACTIVATION_CHILDREN_MAX: Final = 128
 """The same for the children that it starts, a rule of level 8. Each child costs every node as much
 as ten other commands.
@@ -749,6 +751,7 @@ assert APPEND_BYTES_MAX <= INFLIGHT_BYTES_MAX <= UNCOMMITTED_BYTES_MAX
 assert 2 * ACTIVATION_BYTES_MAX + 3 * PAYLOAD_BYTES_MAX <= OPERATION_BYTES_MAX, (
     "an activation fits: its first result, the payload it was cut after, and the run's own result"
 )
+assert FILLED_BYTES_MAX <= OPERATION_BYTES_MAX - 2 * ACTIVATION_BYTES_MAX - 3 * PAYLOAD_BYTES_MAX
 assert SNAPSHOT_CHUNK_BYTES * 4 <= FRAME_BYTES_TARGET, "a chunk leaves room for other messages"
 assert SNAPSHOT_CHUNK_BYTES <= SNAPSHOT_WINDOW_BYTES_MAX <= SNAPSHOT_TICK_BYTES_MAX
 assert SNAPSHOT_PATIENCE_SECONDS > RESEND_SECONDS

@@ -21,6 +21,7 @@ from flowactor.machine.level import (
     FAITHFUL_FORKS,
     LASTING_VERSIONS,
     OWN_CHILDREN,
+    REPEATED_CLEANUP,
     REUSED_CALLS,
 )
 from flowactor.machine.messages.kinds import id_of_message
@@ -219,6 +220,22 @@ class Payday:
         return RIGHT if voucher == _last_voucher(first) else "it has issued the voucher again"
 
 
+@fa.workflow
+class Usher:
+    """Its first run fails and cleans up. A retry must clean up again."""
+
+    async def run(self) -> str:
+        if current("level").level < REPEATED_CLEANUP:
+            return RIGHT
+        first = fa.workflow_info().run_id
+        await fa.sleep(0.05)
+        try:
+            seated_in = await take_seat(first)
+        finally:
+            swept_in = await take_deposit()
+        return RIGHT if swept_in == seated_in else "it has not cleaned up after its own work"
+
+
 @fa.actor
 class Greenhouse:
     waterings: int = 0
@@ -283,6 +300,7 @@ WORKFLOWS: Final = (
     Casting,
     Encore,
     Payday,
+    Usher,
     Greenhouse,
     Gardener,
     Rewriter,
@@ -338,3 +356,5 @@ def _acts(chance: Random, *, has_right_clocks: bool) -> Iterator[Act]:
     if chance.random() < GARDENER_SHARE and has_right_clocks:
         yield Start(0, "Gardener", f"{PREFIX}gardener", client=2)
     yield Start(0.2, "Rewriter", f"{PREFIX}rewriter", client=2)
+    yield Start(0, "Usher", f"{PREFIX}usher", client=2)
+    yield Fork(chance.uniform(1, 2), f"{PREFIX}usher", client=3)

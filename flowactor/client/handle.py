@@ -3,6 +3,8 @@
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar, TypeVarTuple, overload
 
+from attrs import evolve
+
 from flowactor.client.calls import typed as typed_calls
 from flowactor.client.calls import updates
 from flowactor.client.calls.histories import read_history
@@ -343,7 +345,9 @@ class WorkflowHandle(Generic[R]):
         check_forkable(view)
         origin, answers = await read_origin(self._sender, view.workflow_id, view.run_id)
         is_retry = not step and not (name == view.workflow_id and view.repair.replaced_by)
-        joins, failed = await self._sender.run(check_retry, view, origin) if is_retry else ({}, [])
+        newest, joins, failed = (
+            await self._sender.run(check_retry, view, origin) if is_retry else (None, {}, [])
+        )
         forks: list[ForkRun] = []
         for child in failed:
             try:
@@ -353,7 +357,8 @@ class WorkflowHandle(Generic[R]):
                 raise InvalidInput(f"{problem} cannot be retried: {error}") from None
             joins[child.workflow_id] = forks[-1].run_id
         ids = (name, RunId(self._sender.entropy.token_hex(16)))
-        return [*forks, fork_request(origin, step, *ids, version, view.filing, answers, joins)]
+        own = fork_request(origin, step, *ids, version, view.filing, answers, joins)
+        return [*forks, evolve(own, continues=newest)]
 
     async def resume(self) -> bool:
         """Continue a paused run, or a parked one after the cause has been fixed. Returns False if

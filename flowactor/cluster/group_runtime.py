@@ -23,6 +23,7 @@ from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.service.dispatch import GroupService
 from flowactor.cluster.service.queries import RunQueries
 from flowactor.cluster.user_code import UserCode
+from flowactor.cluster.user_code.untyped_calls import Receivers
 from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.identity import NodeId, RunId
 from flowactor.machine.notices import Notice
@@ -82,6 +83,7 @@ class GroupRuntime:
         idle: IdleRuns,
         warm_seconds: float,
         code: UserCode,
+        receivers: Receivers,
         spans: SpanRecorder | None = None,
     ) -> None:
         group, calls = replica.group, TrackedCalls(replica.group.group, recorder)
@@ -90,11 +92,11 @@ class GroupRuntime:
         self._suspects: Final = SuspectReports(calls, app, observer)
         self.variables: Final = _start_variables(replica)
         self._spans: Final = RunSpans(group, node, incarnation, clock, spans)
-        runner = StepRunner(
-            group, observer, steps, calls, self._spans, others.request, step_client, workers
-        )
+        serve = others.request
+        runner = StepRunner(group, observer, steps, calls, self._spans, serve, step_client, workers)
         runner.cluster, runner.run_by_size = cluster, LargeSealing(replica, code).run
-        make = _actor_factory(group, app, node, incarnation, runner, calls, clock, observer, code)
+        shared = (runner, calls, clock, observer, code, receivers)
+        make = _actor_factory(group, app, node, incarnation, *shared)
         young = YoungRuns(node, app, clock, warm_seconds)
         self.run_actors: Final = self._run_actors(replica, node, make, observer, calls, idle, young)
         self.leases: Final = OwnerLeases(
@@ -124,7 +126,7 @@ class GroupRuntime:
             peers=peers,
             spans=self._spans,
             code=code,
-            serve=others.request,
+            serve=serve,
         )
         self.service: Final = GroupService(context)
         self._connect(replica.callbacks, others)
@@ -214,6 +216,7 @@ def _actor_factory(
     clock: Clock,
     observer: Observer,
     code: UserCode,
+    receivers: Receivers,
 ) -> Callable[[RunId], RunActor]:
     def make(run_id: RunId) -> RunActor:
         """Create the actor of an open run, with the definition that the run was started with."""
@@ -229,6 +232,7 @@ def _actor_factory(
             observer=observer,
             side=code,
             call=calls.caller(run_id),
+            receivers=receivers,
         )
 
     return make

@@ -132,6 +132,9 @@ class CreatePromise:
 class Send:
     """Send a message to the workflow id ``target``. With a ``run_id`` it is for that run only.
     For ``identity`` see ``call_identities``, and for ``earlier`` see ``ScheduleStep``.
+
+    The interpreter copies the arguments to ``given`` if it has no signature for them. That copy is
+    recorded only if the owner has filled in defaults; see ``cluster.user_code.untyped_calls``.
     """
 
     key: StepKey
@@ -142,11 +145,12 @@ class Send:
     site: str = field(default="", eq=False)
     identity: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
     earlier: EarlierCall | None = since(8, default=None, eq=False)  # noqa: RUF009
+    given: Payload = since(8, default=b"", eq=False)  # noqa: RUF009
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
-        return 8 if self.earlier else getattr(self.message, "level", 4)
+        return 8 if self.earlier or self.given else getattr(self.message, "level", 4)
 
 
 @record(540)
@@ -229,17 +233,21 @@ class CompleteRun:
 @record(27)
 @frozen
 class FailRun:
+    """End the run with an error. For ``cleanup`` see ``workflow.engine.cleanups``."""
+
     failure: Failure
     site: str = field(default="", eq=False)
+    cleanup: tuple[StepKey, ...] = since(8, default=(), eq=False)
 
 
 @record(28)
 @frozen
 class RunEndedCancelled:
-    """The run let its cancellation propagate, after any clean-up."""
+    """The run let its cancellation propagate, after any clean-up. See ``FailRun``."""
 
     reason: str
     site: str = field(default="", eq=False)
+    cleanup: tuple[StepKey, ...] = since(8, default=(), eq=False)
 
 
 @record(601)

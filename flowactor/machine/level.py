@@ -326,6 +326,15 @@ REUSED_CALLS: Final = 8
 runs that start at this level or a later one, a saga records which calls it has compensated.
 """
 
+CLAIMED_RETRIES: Final = 8
+"""From this level on, a retry claims the run that it continues, so only one of several starts."""
+REPEATED_CLEANUP: Final = 8
+"""A run that starts at this level or a later one records its cleanup calls when it fails."""
+COMPLETED_CALLS: Final = 8
+"""In runs that start at this level or a later one, calls without a signature get the receiver's
+parameter names and defaults.
+"""
+
 REPEATABLE_CANCELLATIONS: Final = 8
 """From this level on, a cancellation can have an id, so that it reaches only one run."""
 

@@ -48,6 +48,7 @@ from flowactor.cluster.service.dispatch import GroupService
 from flowactor.cluster.shutdown import hand_over
 from flowactor.cluster.slot_migration import SlotMigrator
 from flowactor.cluster.user_code import UserCode
+from flowactor.cluster.user_code.untyped_calls import Receivers
 from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import Promise
@@ -486,6 +487,11 @@ class Assembly:
             warm_seconds=self._world.warm_seconds,
             spans=self._observe.spans,
             code=self._code,
+            receivers=Receivers(
+                self._app,
+                lambda: [each.group.machine for each in self.runtimes.values()],
+                self._code.in_engine,
+            ),
         )
 
     # -- callbacks between the parts --------------------------------------------------------------

@@ -449,7 +449,7 @@ class Request:
         if level < QUEUE_APART and isinstance(body, SelectRuns | StartBulk) and body.criteria.queue:
             request = evolve(self, body=evolve(body, criteria=body.criteria.by_attribute()))
         if isinstance(body, ForkRun):
-            request = evolve(request, body=evolve(body, plan=body.plan.for_level(level)))
+            request = evolve(request, body=body.for_level(level))
         if level < UPDATE_TURNS and isinstance(body, BeginVariableUpdate | EndVariableUpdate):
             request = evolve(self, body=ReadVariable(body.name))
         if level < SEALED_VALUES:  # a cluster with such a node has no sealed values

@@ -6,7 +6,6 @@ error.
 import types
 import typing
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from enum import Enum
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -14,18 +13,17 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import attrs
 
 from flowactor.codec.changes.descriptions import description_of
-from flowactor.codec.changes.differences import default_factory_of, noting_differences
+from flowactor.codec.changes.differences import noting_differences
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.payloads.api import adopted_arguments, at_level
 from flowactor.codec.payloads.context import DESCRIBED_VALUES, blob_advice
 from flowactor.codec.payloads.context_envelope import (
-    context_of,
     has_context,
     split_json,
     with_context,
 )
 from flowactor.codec.payloads.forms import with_payloads
-from flowactor.codec.payloads.guard import caller_role, from_caller, may_vary
+from flowactor.codec.payloads.guard import caller_role, from_caller
 from flowactor.codec.payloads.types import TypeMismatch
 from flowactor.codec.record_layouts import without_later_fields
 from flowactor.codec.records import encode, to_plain
@@ -362,17 +360,12 @@ def checked_payload(
 
 
 def _with_defaults(data: bytes, signature: Signature, *, is_foreign: bool) -> bytes | None:
-    """Check a caller's arguments. If they lack a field with a default factory, return them with
-    that field, because a factory such as ``uuid4`` would give each replay another value.
-    """
+    """Check a caller's arguments. For the result see ``Signature.with_defaults``."""
     with noting_differences() as found:
         signature.decode(data, strict=True)
         if is_foreign and description_of((*signature.hints.values(),)).tail:
             signature.decode(data)  # a strict reader does not note what a dict lacks
-    if found.may_have_filled or any(may_vary(default_factory_of(*x)) for x in found.filled):
-        with suppress(InvalidInput):  # it no longer fits, or the default cannot be stored
-            return with_context(signature.encode(*signature.decode(data)), context_of(data))
-    return None
+    return signature.with_defaults(data, found)
 
 
 def check_from_caller(where: str, decode: Callable[[T], object], given: T) -> None:

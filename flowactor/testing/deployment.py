@@ -186,8 +186,9 @@ class _Notes:
 
     Attributes:
         doubts: see ``changes.classes.doubt``.
-        replayed: the fields that runs and schedules lack. Each replay fills them in again.
-        filled: the fields that actors lack. They are filled in until they are written.
+        replayed: the fields that runs lack. Each replay fills them in again.
+        filled: the fields that actors and schedules lack. They are filled in until they are
+            written, or once for each run of the schedule.
         losses: the fields that runs drop.
         unnamed: by function, the warning about arguments that were stored without their names.
     """
@@ -285,7 +286,7 @@ def _unreadable_schedules(app: App, views: Iterable[ScheduleView], notes: _Notes
     for view in _staying(app, views):
         call, name = view.schedule.call, f"schedule {view.name}"
         try:
-            with notes.reading(name), suppress(UnknownWorkflowType):
+            with notes.reading(name, is_replayed=False), suppress(UnknownWorkflowType):
                 app.get(call.name, call.version).run.decode(call.arguments)
         except InvalidInput as error:
             if only_value(call.arguments) != without_context(call.arguments):  # it is not hidden

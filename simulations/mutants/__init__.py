@@ -223,6 +223,8 @@ RULES: Final = (
     "fork_keeps_results",
     "fork_keeps_original_keys",
     "retry_reuses_finished_work",
+    "retry_repeats_cleanup",
+    "one_retry_per_run",
     "keys_survive_restores",
     "fork_repeats_what_follows",
     "fork_inherits_its_start",

@@ -17,9 +17,11 @@ from flowactor.machine.rows.history import HistoryRows
 from flowactor.machine.start_policy import IfTaken
 from flowactor.simulation.scenario import Scenario
 from flowactor.workflow.engine.earlier_calls import EarlierCalls
+from flowactor.workflow.engine.scheduler import Scheduler
 from simulations import forked, swarm
 from simulations.mutants.mutant import Original, mutant
-from simulations.mutants.workload import Workload
+from simulations.mutants.workload import Workload, scripted
+from simulations.scenarios import two_retries_at_once
 
 _APP: Final = fa.App(forked.WORKFLOWS, schedules=[forked.SCHEDULE])
 
@@ -53,6 +55,16 @@ def retry_repeats_later_calls(
     original: Original, calls: Any, key: Any, target: Any, arguments: bytes, signature: Any
 ) -> None:
     """A retry runs the steps and children again that finished after the failure."""
+
+
+@mutant(Scheduler.note_call, rule="retry_repeats_cleanup", workload=FORKED)
+def retry_skips_the_cleanup(original: Original, scheduler: Any, key: Any) -> None:
+    """A retry reuses the step of a ``finally`` block, so what it has created stays."""
+
+
+@mutant(Lineage.claim, rule="one_retry_per_run", workload=scripted(two_retries_at_once.STORY))
+def retries_do_not_claim(original: Original, lineage: Any, run_id: str, fork_id: str) -> None:
+    """Two retries that are checked at the same time both start."""
 
 
 @mutant(KeyedActors.has_expired, rule="key_names_one_request", workload=FORKED, seeds=60)

@@ -88,12 +88,12 @@ class BulkForks:
             fork = plan()
             await self._fork_children(_awaited_children(fork), (*above, workflow_id))
             return fork
-        await self._relatives.check_forks(view)
+        newest = await self._relatives.check_forks(view)
         children = {send.target: None for send in restarted_children(origin)}
         later = children_after(origin, "")
         await self._fork_children([x for x in children if x not in later], (*above, workflow_id))
         joins, _ = await self._relatives.children(origin)
-        return plan(joins)
+        return evolve(plan(joins), continues=newest)
 
     async def _is_continued(self, run: RunView) -> bool:
         """True if another fork has done the run's work, is doing it, or is itself retried."""

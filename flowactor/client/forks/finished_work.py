@@ -16,7 +16,7 @@ from flowactor.client.forks.compensations import Compensations
 from flowactor.client.forks.effects import Effect, effects_in, issued_in
 from flowactor.identity import RunId, StepKey, describe_key
 from flowactor.machine.call_identities import key_prefix_of
-from flowactor.machine.commands import ScheduleStep, Send
+from flowactor.machine.commands import Command, FailRun, RunEndedCancelled, ScheduleStep, Send
 from flowactor.machine.events import (
     EarlierCall,
     Forked,
@@ -26,6 +26,7 @@ from flowactor.machine.events import (
     RunEvent,
     RunStarted,
     StepCompleted,
+    StepEnded,
 )
 from flowactor.machine.history import Checkpoint
 from flowactor.machine.messages.kinds import (
@@ -49,6 +50,7 @@ class Work:
         effects: the steps and the messages, in order.
         outcomes: the outcomes of those that have completed.
         doubtful: completed calls that count as compensated only because they are in a saga's block.
+        cleanup: the completed calls that cleaned up after the run's error. A retry repeats them.
         checkpointed: the steps that have checkpoints.
         unclaimed: if the run is a fork, the earlier calls that it has not made.
     """
@@ -68,6 +70,8 @@ class Work:
         self.outcomes: Final = {k: v for k, v in outcomes.items() if k not in left_out}
         in_doubt = sagas.undone(only_doubtful=True)
         self.doubtful: Final = [e for e in every if e.key in in_doubt and e.key in outcomes]
+        end = history[-1].commands[-1] if history and history[-1].commands else None
+        self.cleanup: Final = self.outcomes.keys() & _cleanup(end, events)
         self.checkpointed: Final = {row.step for row in run.rows if isinstance(row, Checkpoint)}
         self.fork_position: Final = _fork_position(run.run_id, [one.events for one in history])
         claimed = {e.command.earlier.number for e in every if e.command.earlier is not None}
@@ -147,7 +151,7 @@ class Work:
             if each.key in self.outcomes and _is_child(each)
             if isinstance(each.command, Send)
         }
-        later = [each for each in self.effects if each.position >= position]
+        later = [x for x in self.effects if x.position >= position and x.key not in self.cleanup]
         calls = [self.as_earlier(each, joins) for each in later] + self.unclaimed
         reused = {call.key[1] for call in calls if call.is_reused}
         wanted = (
@@ -176,8 +180,24 @@ class Work:
             first_key = call.message.id or first_key or id_of_message(self._run_id, call.key)
         else:
             first_key = ""
-        arguments = payload_of(call.message)
+        arguments = call.given or payload_of(call.message)
         return EarlierCall(0, call.key, arguments, outcome, call.target, run_id, first_key)
+
+
+def _cleanup(end: Command | None, events: Sequence[RunEvent]) -> set[StepKey]:
+    """The calls that the run has recorded as cleanup. There are none if one of them has failed the
+    run, because they are then just as likely a fallback that did not finish.
+    """
+    calls = set(end.cleanup if isinstance(end, FailRun | RunEndedCancelled) else ())
+    if calls and isinstance(end, FailRun):
+        errors = [
+            e.outcome.failure for e in events if isinstance(e, ReplyReceived) and e.key in calls
+        ]
+        errors += [e.failure for e in events if isinstance(e, StepEnded) and e.step in calls]
+        last = {(x.error_type, x.message) for x in (end.failure, end.failure.cause) if x}
+        if any(error and (error.error_type, error.message) in last for error in errors):
+            return set()
+    return calls
 
 
 def _is_child(effect: Effect) -> bool:

@@ -467,11 +467,15 @@ def _report(
         _warn(
             "the retry of %r reuses the results of %s, which finished after its fork point. A call"
             " with other arguments, such as a new timestamp, runs again, and the run logs a"
-            " warning. If a reused call must run again, such as the clean-up in a finally block,"
-            " use before=",
+            " warning. If a reused call must run again, use before=",
             *(workflow_id, names_of(reused)),
         )
-    known = set(reused)
+    if again := [x.key for x in work.effects if x.key in work.cleanup and not point.keeps(x)]:
+        _warn(
+            "the retry of %r may repeat %s, which the run called to clean up after its error",
+            *(workflow_id, names_of(again)),
+        )
+    known = {*reused, *again}
     others = [each for each in work.effects if each.key in work.outcomes and each.key not in known]
     if repeated := [each.key for each in (*work.doubtful, *others) if not point.keeps(each)]:
         _warn(

@@ -15,6 +15,7 @@ from flowactor.client.forks.planning import era_of, restarted_children, resumabl
 from flowactor.errors import InvalidInput, NotFound
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.commands import Send
+from flowactor.machine.forks.plan import ForkedFrom
 from flowactor.machine.messages.kinds import ParentClose, StartChild
 from flowactor.machine.replies import RunStatus
 from flowactor.protocol.requests import DescribeRun
@@ -67,8 +68,12 @@ class Relatives:
             run = ancestor
         return []
 
-    async def check_forks(self, run: RunView) -> None:
-        """Raise ``InvalidInput`` if another run has continued the work of this one."""
+    async def check_forks(self, run: RunView) -> ForkedFrom:
+        """Return the newest run of the family, which a retry has to claim.
+
+        Raises:
+            InvalidInput: another run has continued the work of this one.
+        """
         if newer := await self.newer_branch(run):
             raise _continued(run, newer, "its origin was retried again")
         forks = await self.forks_of(run)
@@ -79,6 +84,8 @@ class Relatives:
                 raise _continued(run, forks, "it was already retried")
             if finished := await self._finished_by(fork, set(), only_own=True):
                 raise _continued(run, forks, f"its fork has finished {finished}")
+        newest = forks[-1] if forks else run
+        return ForkedFrom(newest.workflow_id, newest.run_id)
 
     # -- children ---------------------------------------------------------------------------------
 
@@ -153,17 +160,18 @@ class Relatives:
 
 async def check_retry(
     sender: RequestSender, run: RunView, origin: ExportedHistory
-) -> tuple[dict[str, RunId], list[RunView]]:
-    """Check the relatives of a run before a fork without ``before``. See ``Relatives.children``.
+) -> tuple[ForkedFrom | None, dict[str, RunId], list[RunView]]:
+    """Check the relatives of a run before a fork without ``before``. Returns the results of
+    ``Relatives.check_forks`` and ``Relatives.children``.
 
     Raises:
         InvalidInput: the retry would repeat their work.
     """
     if origin.status in ("open", RunStatus.COMPLETED.value):  # this fork is not a retry
-        return {}, []
+        return None, {}, []
     relatives = Relatives(sender)
-    await relatives.check_forks(run)
-    return await relatives.children(origin, resumable_children(origin))
+    newest = await relatives.check_forks(run)
+    return newest, *await relatives.children(origin, resumable_children(origin))
 
 
 def _fork_of(run: RunView) -> tuple[str, str] | None:

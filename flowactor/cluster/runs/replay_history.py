@@ -9,6 +9,7 @@ from attrs import evolve
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.user_code import CodeSource, InlineCode, Replay, UserCode, query_history
+from flowactor.cluster.user_code.untyped_calls import Receivers
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import Unavailable
 from flowactor.identity import ACTOR_VERSION, RunId
@@ -121,10 +122,11 @@ def source_of(
     definition: WorkflowDefinition,
     sealer: Sealer,
     call: CallUserCode = without_trio,
+    receivers: Receivers | None = None,
 ) -> CodeSource:
     """Return what an interpreter of the run needs. ``call`` calls its code."""
     info = RunInfo(run.workflow_id, run.run_id, run.workflow_type, run.version, run.started_ns)
-    return CodeSource(definition, info, call, sealer)
+    return CodeSource(definition, info, call, sealer, None, receivers)
 
 
 def query_by_replay(

@@ -57,6 +57,7 @@ from flowactor.cluster.user_code import (
     Ticket,
     UserCode,
 )
+from flowactor.cluster.user_code.untyped_calls import Receivers
 from flowactor.codec.records import as_string, encode
 from flowactor.concurrency import Mailbox, MailboxClosed
 from flowactor.errors import Overloaded, Unavailable, UnsealError
@@ -122,6 +123,7 @@ class RunActor:
         observer: called when this node's code disagrees with the committed history.
         side: runs the workflow code.
         call: calls it there.
+        receivers: knows the signatures of the calls that the code names with strings.
     """
 
     def __init__(
@@ -137,6 +139,7 @@ class RunActor:
         observer: Observer,
         side: UserCode | None = None,
         call: CallUserCode = without_trio,
+        receivers: Receivers | None = None,
     ) -> None:
         self.run_id: Final = run_id
         self.name: Final = f"run {run_id}"
@@ -153,9 +156,11 @@ class RunActor:
         run = group.machine.runs[run_id]
         self._workflow_id: Final = run.workflow_id
         self._is_keyed: Final = run.version == ACTOR_VERSION
-        source = None if definition is None else source_of(run, definition, group.sealer, call)
         self._side: Final = side or InlineCode()
-        source = source and with_state(source, group, self._side)
+        source = None
+        if definition is not None:
+            source = source_of(run, definition, group.sealer, call, receivers)
+            source = with_state(source, group, self._side)
         self._code: Final = CodeSession(run_id, source, self._side, self)
         if not run.position and self._follows(run):
             self._code.open()  # without activations, there is nothing to replay

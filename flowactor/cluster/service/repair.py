@@ -13,16 +13,17 @@ from flowactor.cluster.service.listing import check_selection
 from flowactor.cluster.service.repeated_starts import with_digest
 from flowactor.codec import records
 from flowactor.errors import DeterminismViolation
-from flowactor.identity import NodeId
+from flowactor.identity import NodeId, SessionId
 from flowactor.limits import BULK_KEPT_SECONDS, NANOSECONDS
 from flowactor.machine.commands import Send
 from flowactor.machine.level import QUEUE_APART
 from flowactor.machine.messages.kinds import StartChild
-from flowactor.machine.requests import ForkRun, ImportRun, StartRun
+from flowactor.machine.replies import Rejected
+from flowactor.machine.requests import ClaimRetry, ForkRun, ImportRun, StartRun
 from flowactor.machine.retention.attributes import Filing, Keep
 from flowactor.machine.start_policy import StartPolicy
 from flowactor.protocol import validation
-from flowactor.protocol.bulk import BULK_TYPE, StartBulk
+from flowactor.protocol.bulk import BULK_SESSION, BULK_TYPE, StartBulk
 from flowactor.protocol.import_checks import check_piece
 from flowactor.protocol.requests import Answer, Request
 from flowactor.protocol.selection import SelectRuns
@@ -39,7 +40,7 @@ async def fork_run(context: RequestContext, request: Request, body: ForkRun) -> 
     if 0 < body.plan.until_ns <= context.group.clock.now_ns():
         # The client does not know the log time. A fork whose delay is over does not need level 6.
         body = evolve(body, plan=evolve(body.plan, until_ns=0))
-    body = evolve(body, plan=body.plan.for_level(context.group.machine.level))
+    body = body.for_level(context.group.machine.level)
     request = evolve(request, body=body)
     context.check_level(body)
     if malformed := body.malformed():
@@ -62,7 +63,40 @@ async def fork_run(context: RequestContext, request: Request, body: ForkRun) -> 
     await context.code.replay(key, partial(_replay, definition, body), kept)
     start = evolve(body.start, origin=NodeId(0), policy=StartPolicy(place=body.start.place))
     start = await with_digest(context.group, context.code, evolve(start, fingerprint=b"", key=""))
-    return await context.change(request, evolve(body, start=start))
+    refusal = await _claim_elsewhere(context, request, body)
+    return refusal or await context.change(request, evolve(body, start=start))
+
+
+async def _claim_elsewhere(
+    context: RequestContext, request: Request, fork: ForkRun
+) -> Rejected | None:
+    """Send the claim of a retry if it is for a run with another workflow id. This comes after all
+    checks, because a claim binds later retries to the fork's id.
+    """
+    claim, machine = fork.claim, context.group.machine
+    if claim is None or claim.workflow_id == fork.workflow_id:
+        return None
+    await context.barrier(request)
+    if machine.find(fork.workflow_id, fork.run_id):
+        return None  # the request was sent again
+    current = machine.find(fork.workflow_id, "")
+    conflict = fork.conflict(current)
+    if conflict and current and machine.lineage.origin_of(current.run_id):
+        return conflict  # that fork may hold the claim
+    # If another run has taken the id of an interrupted retry, its claim could never be used.
+    claim = evolve(claim, releases=conflict is not None)
+    session = SessionId(f"{BULK_SESSION}claim {claim.releases} {fork.run_id}")
+    opened_ns = context.group.clock.now_ns()
+    sent = Request(0, request.timeout_ms, session, 1, 0, claim, opened_ns=opened_ns)
+    answer = await context.serve(sent)
+    return conflict or (answer if isinstance(answer, Rejected) else None)
+
+
+async def claim_retry(context: RequestContext, request: Request, body: ClaimRetry) -> Answer:
+    """Propose the claim of a retry."""
+    await context.leases.announced()
+    context.check_level(body)
+    return await context.change(request, body)
 
 
 def _replay(definition: WorkflowDefinition, fork: ForkRun, kept: Iterable[Activated]) -> None:
@@ -101,4 +135,4 @@ async def start_bulk(context: RequestContext, request: Request, body: StartBulk)
     return await context.change(request, start)
 
 
-HANDLERS: Final = (fork_run, import_run, start_bulk)
+HANDLERS: Final = (fork_run, claim_retry, import_run, start_bulk)

@@ -12,6 +12,8 @@ The path of a step, 13 of 20. Next: ``workflow.engine.interpreter``.
 from collections.abc import Generator, Iterable, Iterator
 from typing import Final, assert_never
 
+from attrs import evolve
+
 from flowactor.cluster.user_code.interface import (
     Activate,
     Activated,
@@ -31,6 +33,7 @@ from flowactor.cluster.user_code.interface import (
     StepsFound,
     Ticket,
 )
+from flowactor.cluster.user_code.untyped_calls import completed
 from flowactor.codec import records
 from flowactor.codec.sealing import HEAD, Sealer
 from flowactor.errors import (
@@ -42,7 +45,7 @@ from flowactor.errors import (
     by_code,
 )
 from flowactor.identity import StepKey
-from flowactor.machine.commands import ScheduleStep
+from flowactor.machine.commands import ScheduleStep, Send
 from flowactor.machine.entries import encode_kept
 from flowactor.machine.events import RunEvent
 from flowactor.machine.failures import Failure
@@ -277,6 +280,11 @@ class HostedRun:
     def recorded(self, advance: Advance) -> Advance:
         """Return an activation in the form in which it enters the log."""
         source = self._source
+        for command in advance.commands:
+            if type(command) is Send and command.given:
+                commands = source.call(completed, advance.commands, source.receivers)
+                advance = evolve(advance, commands=commands)
+                break
         if not source.sealer.is_on:
             return advance
         return sealed(advance, source.sealer, source.info.workflow_type)

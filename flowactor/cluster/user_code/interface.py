@@ -11,6 +11,7 @@ from typing import NamedTuple, Protocol, TypeVar, TypeVarTuple
 from attrs import Factory, frozen
 
 from flowactor._support.fast_frozen import fast_frozen
+from flowactor.cluster.user_code.untyped_calls import Receivers
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import FlowactorError, UnsealError
 from flowactor.identity import RunId, StepKey
@@ -214,6 +215,7 @@ class CodeSource:
     call: CallUserCode
     sealer: Sealer
     read_state: Callable[[bytes], StatePage] | None = None
+    receivers: Receivers | None = None
 
 
 class RunCode(Protocol):

@@ -580,6 +580,18 @@ def adopted_arguments(
         return checked, checked
 
 
+def with_parameters(data: bytes, parameters: Parameters) -> bytes:
+    """Add the names of the parameters to arguments that have none, and that they can take."""
+    value, tail = split_description(without_context(data))
+    with suppress(InvalidInput):  # the receiver reports what is wrong
+        count = len(plain) if type(plain := _read(value, "")) is list else 0
+        is_named = tail and _split_parameters(tail, "")[1] is not None
+        if 0 < count <= len(parameters.names.current) and not is_named:
+            named = _with_tail(value, parameters.new_tail_with(tail))
+            return with_context(named, context_of(data))
+    return data
+
+
 def check_collections(data: bytes, where: str) -> None:
     """Raise ``InvalidInput`` if decoding a caller's payload would take too much memory or time."""
     if reason := excess_in_payload(data):

@@ -88,9 +88,17 @@ class NotedFork:
     status: RunStatus
 
 
+@record(1941)
+@frozen
+class RetryClaim:
+    """The workflow id that the retry of a run must have; empty if any will do. Since level 8."""
+
+    workflow_id: str
+
+
 OPEN_FORKS: Final = ResidentTable[ForkedFrom | Rerun]("open_forks", order=30)
 ORIGINS: Final = StoredTable[
-    ForkedFrom | NamedChild | Rerun | KeptStarts | Starter | ResumedStep | NotedFork
+    ForkedFrom | NamedChild | Rerun | KeptStarts | Starter | ResumedStep | NotedFork | RetryClaim
 ]("origins", order=43)
 
 
@@ -148,6 +156,15 @@ class Lineage:
     def noted_fork(self, origin: RunId) -> NotedFork | None:
         """See ``note_fork``."""
         return self._origins.get_as(NotedFork, origin, "fork")
+
+    def claim(self, run_id: RunId, fork_id: str) -> None:
+        """See ``ClaimRetry``."""
+        self._origins.put(run_id, "claim", RetryClaim(fork_id))
+
+    def claim_on(self, run_id: RunId) -> str:
+        """The workflow id for which a run is claimed; empty if there is none."""
+        claim = self._origins.get_as(RetryClaim, run_id, "claim")
+        return "" if claim is None else claim.workflow_id
 
     def descends_from(self, run_id: RunId, ancestor: RunId) -> bool:
         """True if the run is ``ancestor`` itself, or was forked from it, directly or indirectly."""

@@ -5,6 +5,7 @@ group on every node.
 """
 
 from flowactor.machine.requests.cancel_once import CancelOnce
+from flowactor.machine.requests.claim_retry import ClaimRetry
 from flowactor.machine.requests.control import (
     CONTROLS,
     CancelRun,
@@ -30,6 +31,7 @@ __all__ = [
     "CONTROLS",
     "CancelOnce",
     "CancelRun",
+    "ClaimRetry",
     "ClientRequest",
     "CompareAndSetVariable",
     "DeleteRun",
@@ -54,6 +56,7 @@ ClientRequest = (
     StartRun
     | SignalRun
     | ForkRun
+    | ClaimRetry
     | ImportRun
     | UpdateRun
     | SettlePromise

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve, frozen
 
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey
 from flowactor.machine import events
 from flowactor.machine.commands import (
@@ -15,13 +15,14 @@ from flowactor.machine.commands import (
     ScheduleStep,
     Send,
 )
-from flowactor.machine.forks.plan import ForkPlan, ForkStart, KeptActivation
+from flowactor.machine.forks.plan import ForkedFrom, ForkPlan, ForkStart, KeptActivation
 from flowactor.machine.interaction.updates import UPDATE_ANSWERS, PendingUpdate
-from flowactor.machine.level import FAITHFUL_FORKS, RESUMED_STEPS
+from flowactor.machine.level import CLAIMED_RETRIES, FAITHFUL_FORKS, RESUMED_STEPS
 from flowactor.machine.messages.kinds import Rerun, SendUpdate, StartChild, id_of_message
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import Rejected, Reply, Started
 from flowactor.machine.requests import rules
+from flowactor.machine.requests.claim_retry import ClaimRetry
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.rows.tables import INTEGER_MAX
@@ -36,7 +37,11 @@ if TYPE_CHECKING:
 @record(743)
 @frozen
 class ForkRun:
-    """Start a fork. Its workflow id is new, or the id of its origin, which must have ended."""
+    """Start a fork. Its workflow id is new, or the id of its origin, which must have ended.
+
+    A retry names the newest run of its family, which it ``continues``. The fork claims that run
+    itself if both have the same workflow id. Otherwise the node has sent the claim before.
+    """
 
     needs = Role.OPERATOR
     command = "fork"
@@ -44,6 +49,7 @@ class ForkRun:
 
     start: StartRun
     plan: ForkPlan
+    continues: ForkedFrom | None = since(CLAIMED_RETRIES, default=None)  # noqa: RUF009
 
     @property
     def workflow_id(self) -> str:
@@ -56,7 +62,19 @@ class ForkRun:
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
-        return self.plan.level
+        return CLAIMED_RETRIES if self.continues else self.plan.level
+
+    @property
+    def claim(self) -> ClaimRetry | None:
+        """The claim that a retry needs."""
+        if (run := self.continues) is None:
+            return None
+        return ClaimRetry(run.workflow_id, run.run_id, self.start.workflow_type, self.workflow_id)
+
+    def for_level(self, level: int) -> "ForkRun":
+        """The request for a cluster of this level. See ``ForkPlan.for_level``."""
+        continues = self.continues if level >= CLAIMED_RETRIES else None
+        return ForkRun(self.start, self.plan.for_level(level), continues)
 
     @property
     def feature(self) -> str:
@@ -89,8 +107,11 @@ class ForkRun:
         """Open the run, and give it its history."""
         live, plan = state.live, self.plan
         current = live.find(self.workflow_id, "")
-        if earlier := self.malformed() or self.start.repeated(state) or self._conflict(current):
+        if earlier := self.malformed() or self.start.repeated(state) or self.conflict(current):
             return earlier
+        claim = own if (own := self.claim) and own.workflow_id == self.workflow_id else None
+        if claim and (refusal := claim.refusal(state)):
+            return refusal
         delay_ns = max(plan.until_ns - live.clock_ns, 0)
         request = self.start
         if delay_ns:  # its timeout begins after the delay
@@ -98,6 +119,8 @@ class ForkRun:
         run = request.open(state, current)
         if isinstance(run, Rejected):
             return run
+        if claim:
+            claim.apply(state)
         live.lineage.forked(run.run_id, plan.origin)
         if report := live.lineage.report_of(run, live.level):
             live.outbox.send(run, report)
@@ -130,7 +153,8 @@ class ForkRun:
         self.start.join_queue(state, run, start)
         return Started(run.workflow_id, run.run_id, run.version, created=True)
 
-    def _conflict(self, current: RunState | RunSummary | None) -> Rejected | None:
+    def conflict(self, current: RunState | RunSummary | None) -> Rejected | None:
+        """The refusal if the fork cannot have its id, whose run is ``current``."""
         if current is None:
             return None
         origin = (self.plan.origin.run_id, self.start.workflow_type)

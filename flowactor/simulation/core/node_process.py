@@ -23,6 +23,7 @@ from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_scheduler import OnEnd
 from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.cluster.user_code import InlineCode, UserCode
+from flowactor.cluster.user_code.untyped_calls import Receivers
 from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import Promise
 from flowactor.errors import StorageError, WorldError
@@ -413,6 +414,9 @@ class NodeProcess:
             observer=self._observe,
             side=self.code,
             call=self._calls.caller(run_id),
+            receivers=Receivers(
+                self._context.app, lambda: [self.group.machine], self.code.in_engine
+            ),
         )
 
     def _idle_runs(self) -> IdleRuns:

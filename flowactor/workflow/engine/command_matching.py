@@ -177,7 +177,7 @@ def _compared_fields(command: Command) -> tuple[Any, ...]:
                 command.target,
                 command.run_id,
                 command.wanted,
-                without_parameters(without_context(payload_of(command.message))),
+                without_parameters(without_context(command.given or payload_of(command.message))),
             )
         case ContinueAsNew():
             return (evolve(command, arguments=b""), without_context(command.arguments))

@@ -76,6 +76,7 @@ from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.causes import Cause, cause_of
+from flowactor.workflow.engine.cleanups import cleanup_among
 from flowactor.workflow.engine.context import ACTIVE, CallUserCode, call_directly, is_ctrl_c
 from flowactor.workflow.engine.earlier_calls import EarlierCalls
 from flowactor.workflow.engine.failures import encode_failure
@@ -658,13 +659,14 @@ class Interpreter:
                 )
             except InvalidInput as invalid:
                 return FailRun(encode_failure(invalid, level=self._scheduler.level), site)
+        cleanup = cleanup_among(self._scheduler.handling, error)
         if self._scheduler.root.called:
             if isinstance(error, BaseExceptionGroup):
                 error = error.split(Cancelled)[1] or Cancelled()
             if isinstance(error, Cancelled):
-                return RunEndedCancelled(self._scheduler.root.reason, site)
+                return RunEndedCancelled(self._scheduler.root.reason, site, cleanup)
         failure = encode_failure(error, level=self._scheduler.level)
-        return FailRun(failure, call_sites.of_traceback(error.__traceback__) or site)
+        return FailRun(failure, call_sites.of_traceback(error.__traceback__) or site, cleanup)
 
 
 def _rewritten(data: bytes, hint: Any, level: int) -> bytes:

@@ -9,7 +9,7 @@ from flowactor.identity import StepKey
 from flowactor.limits import ACTIVATION_BYTES_MAX, ACTIVATION_CHILDREN_MAX, MESSAGES_UNANSWERED_MAX
 from flowactor.machine.commands import Send
 from flowactor.machine.events import EarlierCall, MessageAnswered, ReplyReceived
-from flowactor.machine.level import CHILDREN_IN_PORTIONS
+from flowactor.machine.level import CHILDREN_IN_PORTIONS, COMPLETED_CALLS
 from flowactor.machine.messages.kinds import (
     Message,
     SendSignal,
@@ -115,7 +115,11 @@ class Outbox:
         calls_code = isinstance(message, StartChild | SendSignal | SendUpdate)
         identity = self._scheduler.identity_of(task, key) if calls_code else b""
         earlier = as_recorded(sent.earlier) if (sent := self._sent.get(key)) else None
-        command = Send(key, *to, message, wanted, call_sites.here(task.site), identity, earlier)
+        is_untyped = sent and sent.signature is None and self._scheduler.level >= COMPLETED_CALLS
+        given, site = payload_of(message) if is_untyped else b"", call_sites.here(task.site)
+        command = Send(key, *to, message, wanted, site, identity, earlier, given)
+        if sent:
+            self._scheduler.note_call(key)
         # The size decides where an activation ends, which must not depend on the context.
         size = len(without_context(payload_of(message))) + len(getattr(message, "reason", ""))
         if isinstance(message, StartChild) and self._scheduler.level >= CHILDREN_IN_PORTIONS:
@@ -158,4 +162,4 @@ class Outbox:
         message: Any = command.message
         values = sent.signature.decode(message.arguments)
         arguments = sent.signature.encode(*values, level=self._scheduler.level)
-        return evolve(command, message=evolve(message, arguments=arguments))
+        return evolve(command, message=evolve(message, arguments=arguments), given=b"")

@@ -42,10 +42,12 @@ from flowactor.machine.level import (
     CONDITIONS_ONE_BY_ONE,
     ENDLESS_LOOPS_FAIL,
     EVERY_AWAIT_IS_CHECKED,
+    REPEATED_CLEANUP,
 )
 from flowactor.workflow.cancellation import Cancelled, CancelStatus, ContinuedAsNew
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.causes import Cause
+from flowactor.workflow.engine.cleanups import handled_error, inherit_handled_error
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.disposal import close_permanently, silence_ignored_exits
 from flowactor.workflow.engine.earlier_calls import EarlierCalls
@@ -164,6 +166,7 @@ class Scheduler:
         "events",
         "forgotten",
         "generation",
+        "handling",
         "identity",
         "info",
         "issued",
@@ -200,6 +203,7 @@ class Scheduler:
         self.era = self.generation = 0
         self.identity = b""
         self.earlier: EarlierCalls | None = None
+        self.handling: dict[StepKey, BaseException] = {}  # see ``cleanups``
         self.cause: Cause | None = None
         self.events = self.event_bytes = 0
         self.continuation: ContinueAsNew | None = None
@@ -347,6 +351,11 @@ class Scheduler:
             or self._command_bytes >= ACTIVATION_BYTES_MAX
         )
 
+    def note_call(self, key: StepKey) -> None:
+        """Remember a step or a message if the running task is handling an error."""
+        if (error := handled_error()) is not None and self.level >= REPEATED_CLEANUP:
+            self.handling[key] = error
+
     def emit(self, command: Command, payload_bytes: int = 0) -> None:
         self.commands.append(command)
         self._command_bytes += payload_bytes + _COMMAND_BYTES
@@ -369,6 +378,8 @@ class Scheduler:
         context = contextvars.copy_context() if self.task is not None else contextvars.Context()
         if status.cancelled and self.task is not None:
             inherit_cleanup(context)
+        if self.task is not None:
+            inherit_handled_error(context)
         spawner = self.task or self
         task = Task(body, path, parent, status, context, site, spawner.values, spawner.cause)
         self._tasks[task] = None
@@ -662,6 +673,7 @@ class Scheduler:
         self._outbox = None
         self._conditions.clear()
         self.steps.clear()
+        self.handling.clear()
         for task in closed:
             task.wait = None
             task.status.release()

@@ -4,14 +4,18 @@ import copy
 import inspect
 import typing
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import suppress
 from typing import Any, Final, Optional
 from weakref import WeakKeyDictionary
 
 from flowactor._support.lazy_annotations import read_signature
+from flowactor.codec.changes.differences import Differences, default_factory_of
 from flowactor.codec.changes.parameters import Parameters
 from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.context_envelope import context_of, with_context
 from flowactor.codec.payloads.declared_classes import declare_hints_of
+from flowactor.codec.payloads.guard import may_vary
 from flowactor.codec.payloads.types import TypeMismatch
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.limits import LEVEL
@@ -172,6 +176,15 @@ class Signature:
         pairs = list(zip(self.names, values, strict=False))
         args = tuple(value for name, value in pairs if name not in self.keyword_only)
         return args, {name: value for name, value in pairs if name in self.keyword_only}
+
+    def with_defaults(self, data: bytes, found: Differences) -> bytes | None:
+        """The arguments with all their fields, if decoding them has ``found`` that they lack one
+        with a default factory. A factory such as ``uuid4`` would give each replay another value.
+        """
+        if found.may_have_filled or any(may_vary(default_factory_of(*x)) for x in found.filled):
+            with suppress(InvalidInput):  # it no longer fits, or the default cannot be stored
+                return with_context(self.encode(*self.decode(data)), context_of(data))
+        return None
 
     def encode_json(self, source: Any) -> bytes:
         """Encode arguments given as JSON: an array of arguments, or a single one.

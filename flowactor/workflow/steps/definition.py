@@ -792,6 +792,7 @@ async def _perform(
     key = task.next_key(plan.name)
     site, identity = call_sites.here(task.site), scheduler.identity_of(task, key)
     size = len(arguments)
+    scheduler.note_call(key)
     earlier = scheduler.earlier.claim(key, "", arguments, signature) if scheduler.earlier else None
     if earlier:  # its checkpoints belong to these bytes
         arguments, earlier = earlier.arguments, as_recorded(earlier)

@@ -9,6 +9,7 @@ import trio
 
 import flowactor as fa
 from flowactor.machine.level import REUSED_CALLS
+from flowactor.machine.requests import ClaimRetry
 from tests.cluster.harness import OUTSIDE, cluster
 from tests.features.repair.workflows import BROKEN, Line, Parent, counts, work
 
@@ -21,7 +22,7 @@ async def pay(name: str, stamp: int = 0) -> str:
     KEYS.setdefault(name, set()).add(fa.step_info().original_key)
     await fa.compute("debit", _debit, name)
     if name in BROKEN:
-        raise ConnectionError("the bank is down")
+        raise ConnectionError(f"the bank of {name} is down")
     OUTSIDE.bump(name)
     return name.upper()
 
@@ -61,7 +62,47 @@ async def nested(names: list[str], undoes: bool = False) -> None:
         raise
 
 
-APP = fa.App([payroll, with_fallback, nested, Line, Parent])
+@fa.workflow
+async def rendering(how: str) -> None:
+    async def render(name):
+        try:
+            await (fa.sleep(100) if name == "slow" else work(name))
+        finally:
+            with fa.CancelScope(shield=True):
+                await fa.gather(work(f"delete {name}"))
+
+    if how == "branches":
+        await fa.gather(render("a"), render("slow"))
+    elif how == "collected":
+        errors = []
+        try:
+            await render("a")
+        except ValueError as error:
+            errors.append(error)
+        await render("c")
+        if errors:
+            raise ExceptionGroup("incomplete", errors)
+    else:
+        await render("a")
+
+
+@fa.workflow
+async def by_cheque(names: list[str]) -> None:
+    errors = []
+    for name in names:
+        try:
+            await pay(name)
+        except ConnectionError as error:
+            if name == "a":
+                errors.append(error)
+            else:
+                await pay(f"cheque {name}")
+                await pay(f"letter {name}")
+    if errors:
+        raise errors[0]
+
+
+APP = fa.App([payroll, with_fallback, nested, Line, Parent, rendering, by_cheque])
 
 
 @pytest.fixture
@@ -140,10 +181,14 @@ def shop(*fields):
 
     @fa.workflow(name="buy")
     async def buy() -> None:
+        failure = None
         try:
             await checkout(order("a"))
-        finally:
-            await checkout(order("b"))
+        except KeyError as error:
+            failure = error
+        await checkout(order("b"))
+        if failure:
+            raise failure
 
     return fa.App([buy])
 
@@ -273,3 +318,66 @@ async def test_an_older_cluster_refuses_only_retries_that_would_repeat(node, aut
             await run.fork()
         await (await (await failed(client, "d", payroll, list("cd"))).fork()).result()
         assert counts(["c", "d", "debit d"]) == [1, 1, 1]
+
+
+@pytest.mark.parametrize(
+    ("how", "deleted"),
+    [
+        ("alone", [2, 0, 0]),
+        pytest.param("branches", [2, 2, 0], marks=LONG),
+        pytest.param("collected", [2, 0, 1], marks=LONG),
+    ],
+)
+async def test_a_retry_cleans_up_again(node, autojump_clock, caplog, how, deleted):
+    """That includes a cancelled branch, but not an item that was finished after the error."""
+    async with node() as client:
+        await (await (await failed(client, "a", rendering, how)).fork()).result()
+        assert counts(["delete a", "delete slow", "delete c"]) == deleted
+        assert "which the run called to clean up" in caplog.text
+
+
+@LONG
+@pytest.mark.parametrize(("names", "broken"), [("ab", "ab"), ("b", ["b", "letter b"])])
+async def test_a_fallback_is_not_cleanup(node, autojump_clock, names, broken):
+    """The run has failed with another error, or the fallback itself has failed halfway."""
+    async with node() as client:
+        run = await failed(client, broken, by_cheque, list(names))
+        BROKEN.add("b")
+        await (await run.fork()).result()
+        assert counts(["cheque b", "letter b"]) == [1, 1]
+
+
+@pytest.mark.parametrize("other", ["right", pytest.param("x", marks=LONG)])
+async def test_only_one_of_two_simultaneous_retries_starts(node, autojump_clock, other):
+    """Both pass the client's check before either has started."""
+    outcomes = []
+
+    async def retry(run, name):
+        try:
+            outcomes.append(await (await run.fork(id=name)).result())
+        except fa.InvalidInput as error:
+            outcomes.append(str(error))
+
+    async with node() as client:
+        run = await failed(client, "a", Line.run, list("ab"), id="x")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(retry, run, "left")
+            nursery.start_soon(retry, run, other)
+        assert counts("b") == [1]
+        assert sum("is already being retried as" in each for each in outcomes) == 1
+
+
+@LONG
+@pytest.mark.parametrize("is_taken", [False, True])
+async def test_a_retry_that_ended_after_its_claim_can_be_repeated(node, autojump_clock, is_taken):
+    """If another run has taken its id since, the repetition frees the run for other ids."""
+    async with node() as client:
+        run = await failed(client, "a", Line.run, list("ab"), id="x")
+        await client._sender.change(ClaimRetry("x", run.run_id, "Line", "trial"))
+        with pytest.raises(fa.InvalidInput, match="repeat it with id='trial'"):
+            await run.fork()
+        if is_taken:
+            await client.start(Line.run, ["z"], id="trial")
+            with pytest.raises(fa.AlreadyExists):
+                await run.fork(id="trial")
+        assert await (await run.fork(id=None if is_taken else "trial")).result() == list("ab")

@@ -88,7 +88,7 @@ async def test_the_failure_is_the_one_that_ended_the_run(nodes, autojump_clock):
         run = await failed(c.client(1), "b", Careful.run, timeout=20)
         await trio.sleep(30)
         assert await (await run.fork()).result() == "b"
-        assert counts(["optional", "a", "b", "clean"]) == [1, 1, 2, 1]
+        assert counts(["optional", "a", "b", "clean"]) == [1, 1, 2, 2]
 
 
 @pytest.mark.long

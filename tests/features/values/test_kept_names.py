@@ -399,14 +399,87 @@ BY_STRING = """
 async def parent() -> None:
     await fa.start_child("refund", 1000, 300, id="child", delay=100, on_parent_close="abandon")
 
-app = fa.App([refund, parent])
+@fa.workflow
+async def messenger() -> list[int]:
+    child = await fa.start_child("refund", 1000, 300, delay=100)
+    await fa.get_handle("waiting").signal("pay", 1000, 300)
+    async with fa.open_nursery() as nursery:
+        nursery.start_soon(fa.get_actor("Till", "a").update, "rest")
+        await fa.sleep(1)
+        await fa.get_actor("Till", "a").signal("note", 1000, 300)
+    return [await child.result(), await fa.get_handle("waiting").result()]
+
+app = fa.App([refund, parent, messenger, Waiting, Till])
 """
 
 
-async def test_the_check_warns_about_arguments_without_names(tmp_path, autojump_clock, load):
-    """Workflow code that names a child with a string does not know its parameters."""
+async def test_calls_that_are_named_with_strings_keep_their_names(tmp_path, autojump_clock, load):
+    """A delayed child, a paused run and a busy actor get their arguments after the deploy."""
     source = REFUNDS + BY_STRING
     async with cluster(tmp_path, load(source).app, 1) as c:
+        await (await c.client(1).start("Waiting", id="waiting")).pause()
+        sender = await c.client(1).start("messenger")
+        await trio.sleep(5)
+        new = load(source.replace("fee: int = 0", "bonus: int = 0, fee: int = 0"))
+        assert not (await check_deployment(new.app, c.client(1))).warnings
+        client = await deploy(c, new)
+        await client.get_handle("waiting").resume()
+        assert await client.get_handle(sender.id).result() == [700, 700]
+        assert await client.get_actor("Till", "a").query("read") == 700
+
+
+IN_WORKFLOW_CODE = """
+@fa.workflow
+async def agent() -> None:
+    child = await fa.start_child("Booking", {"seat": 1}, id="child")
+    await child.signal("add", [{"seat": 2}, {"seat": 3}])
+    await fa.sleep(3600)
+
+daily = fa.Schedule("daily", fa.call("Booking", {"seat": 4}), every=60)
+app = fa.App([Booking, agent], schedules=[daily])
+"""
+
+
+@pytest.mark.parametrize(
+    ("head", "field"),
+    [
+        ("@dataclasses.dataclass\nclass Ticket:", "dataclasses.field"),
+        pytest.param("class Ticket(pydantic.BaseModel):", "pydantic.Field", marks=pytest.mark.long),
+    ],
+    ids=["dataclass", "model"],
+)
+async def test_a_default_that_a_run_omits_is_filled_in_once(
+    tmp_path, autojump_clock, load, head, field
+):
+    """That includes schedules and debounces. The sender's own replay still matches."""
+    source = TICKETS.format(head=head, field=field) + IN_WORKFLOW_CODE
+
+    async def ids(client):
+        runs = await client.list(type="Booking")
+        return {
+            x.workflow_id: await client.get_handle(x.workflow_id).query("read") for x in runs.runs
+        }
+
+    async with cluster(tmp_path, load(source).app, 1) as c:
+        client = c.client(1)
+        await client.start("agent", id="agent")
+        for name in ("once", "twice", "twice"):
+            await client.debounce(fa.call("Booking", {"seat": 5}), id=name, quiet=1)
+        await trio.sleep(70)
+        seen = await ids(client)
+        assert len({each for found in seen.values() for each in found}) >= 6
+        report = await check_deployment(load(source).app, client)
+        assert report.is_safe
+        again = await ids(await deploy(c, load(source)))
+        assert {name: again[name] for name in seen} == seen
+
+
+async def test_the_check_warns_about_arguments_without_names(tmp_path, autojump_clock, load):
+    """A node that lacks the code of a child cannot add the names of its parameters."""
+    source = REFUNDS + BY_STRING
+    code = load(source)
+    apps = {1: fa.App([code.refund]), 2: fa.App([code.parent]), 3: fa.App([code.parent])}
+    async with cluster(tmp_path, apps, 3) as c:
         await c.client(1).start("refund", 1000, 300, delay=100)
         new = load(source.replace("fee: int = 0", "bonus: int = 0, fee: int = 0"))
         assert not (await check_deployment(new.app, c.client(1))).warnings

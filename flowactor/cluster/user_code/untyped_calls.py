@@ -1,0 +1,99 @@
+"""Completes the arguments of calls for which workflow code has no signature.
+
+Code that names a child or a handler with a string, or starts a stored ``Call``, does not know the
+receiver's parameters. The owner of the run adds their names before it proposes the activation, and
+fills in defaults that would differ in each replay of the receiver. A node does the same for the
+calls of clients. Replays of the sender compare ``Send.given``, so they need not know the receiver.
+
+The arguments stay as they are if this node lacks the receiver's code, or the group of a run that
+gets a signal or an update. ``flowactor check`` reports such arguments.
+"""
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any, Final
+
+from attrs import evolve
+
+from flowactor.codec.changes.descriptions import description_of
+from flowactor.codec.changes.differences import noting_differences
+from flowactor.codec.changes.envelope import without_descriptions
+from flowactor.codec.payloads.api import with_parameters
+from flowactor.errors import FlowactorError, InvalidInput
+from flowactor.identity import ACTOR_VERSION, actor_of
+from flowactor.limits import FILLED_BYTES_MAX
+from flowactor.machine import Machine
+from flowactor.machine.commands import Command, Send
+from flowactor.machine.input_digests import input_digest
+from flowactor.machine.level import COMPLETED_CALLS
+from flowactor.machine.messages.kinds import Postpone, SendSignal, StartChild
+from flowactor.workflow import App, Signature, WorkflowDefinition
+
+
+class Receivers:
+    """Finds the signatures of calls on the workflow side.
+
+    Args:
+        app: the code of this node.
+        machines: returns the execution groups of this node.
+        in_engine: see ``UserCode``.
+    """
+
+    def __init__(
+        self, app: App, machines: Callable[[], Iterable[Machine]], in_engine: Callable[[Any], Any]
+    ) -> None:
+        self._app: Final = app
+        self._machines: Final = machines
+        self._code_of: Final[Callable[[str], WorkflowDefinition | None]] = in_engine(self._find)
+
+    def _find(self, workflow_id: str) -> WorkflowDefinition | None:
+        runs = (machine.find(workflow_id, "") for machine in self._machines())
+        run = next(filter(None, runs), None)
+        return self._app.find(run.workflow_type, run.version) if run else None
+
+    def signature_of(self, send: Send) -> Signature | None:
+        """The signature of the function that receives a message, if this node knows it."""
+        message: Any = send.message
+        with suppress(FlowactorError):
+            if isinstance(message, StartChild):
+                return self._app.get(message.workflow_type, message.version).run
+            actor = self._app.find(actor_of(send.target)[0], ACTOR_VERSION)
+            if (code := actor or self._code_of(send.target)) is None:
+                return None
+            if isinstance(message, Postpone):
+                return code.run
+            named = code.signal_named if isinstance(message, SendSignal) else code.update_named
+            return named(message.name).signature
+        return None
+
+
+def completed(commands: Iterable[Command], receivers: Receivers | None) -> tuple[Command, ...]:
+    """The commands as they are recorded. This calls the classes of users."""
+    room, result = FILLED_BYTES_MAX, []
+    for command in commands:
+        if not (isinstance(command, Send) and command.given):
+            result.append(command)
+            continue
+        message: Any = command.message
+        signature, given = receivers and receivers.signature_of(command), b""
+        if signature and (filled := _filled(command.given, signature)) and len(filled) <= room:
+            room, given = room - len(filled), command.given
+            if isinstance(message, StartChild | Postpone):  # a repeated start is still recognized
+                message = evolve(message, digest=input_digest(given, COMPLETED_CALLS))
+            message = evolve(message, arguments=filled)
+        elif signature and signature.parameters:
+            named = with_parameters(command.given, signature.parameters)
+            message = evolve(message, arguments=named)
+        result.append(evolve(command, message=message, given=given))
+    return tuple(result)
+
+
+def _filled(data: bytes, signature: Signature) -> bytes | None:
+    with suppress(Exception):  # user code may raise anything, and the receiver reports it
+        with noting_differences() as found:
+            signature.decode(data)
+            if description_of((*signature.hints.values(),)).tail:
+                with suppress(InvalidInput):  # a node may have described a dict as the whole class
+                    signature.decode(without_descriptions(data))
+        return signature.with_defaults(data, found)
+    return None

@@ -1,0 +1,53 @@
+"""Tells which calls of a run were its cleanup, so that a retry can run them again.
+
+A call is cleanup if the code made it while it was handling a cancellation, or an error that the run
+then failed with. That covers ``finally``, ``except`` and the exit of ``async with``. It leaves out
+the fallback for an error that the code got over, and the work that follows a collected error.
+"""
+
+import sys
+from contextvars import Context, ContextVar
+from typing import Final
+
+from flowactor.identity import StepKey
+from flowactor.workflow.cancellation import Cancelled
+
+_INHERITED: Final[ContextVar[BaseException]] = ContextVar("flowactor_handled_error")
+
+
+def handled_error() -> BaseException | None:
+    """The error that the running task is handling, or that its spawner was handling."""
+    return sys.exception() or _INHERITED.get(None)
+
+
+def inherit_handled_error(context: Context) -> None:
+    """Pass the handled error on to the branch with this context."""
+    if (error := sys.exception()) is not None:
+        context.run(_INHERITED.set, error)
+
+
+def cleanup_among(calls: dict[StepKey, BaseException], end: BaseException) -> tuple[StepKey, ...]:
+    """Select from calls, each with the error that was being handled, for a run that ends so."""
+    fatal = _related(end).keys()
+    return tuple(
+        key
+        for key, handled in calls.items()
+        if _is_cancellation(handled) or not fatal.isdisjoint(_related(handled))
+    )
+
+
+def _is_cancellation(error: BaseException) -> bool:
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_cancellation, error.exceptions))
+    return isinstance(error, Cancelled)
+
+
+def _related(error: BaseException) -> dict[int, BaseException]:
+    """An error with its causes and its members, by identity."""
+    found, waiting = dict[int, BaseException](), [error]
+    while waiting:
+        if id(each := waiting.pop()) not in found:
+            found[id(each)] = each
+            members = each.exceptions if isinstance(each, BaseExceptionGroup) else ()
+            waiting += (x for x in (each.__cause__, each.__context__, *members) if x is not None)
+    return found
