@@ -1,8 +1,8 @@
 """Durable workflows for Python with no server and no database to run.
 
 The engine is a library inside your service: nodes form a cluster over WebSockets, agree through
-Raft and store in SQLite; a workflow is an actor class, and a run of it survives the death of any
-minority of machines. ``README.md`` is where to begin.
+Raft and store in SQLite; a workflow is an actor class, and a run of it survives the loss of as many
+machines as its cluster states. ``README.md`` is where to begin.
 """
 
 from typing import TYPE_CHECKING

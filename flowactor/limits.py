@@ -579,6 +579,11 @@ rows.
 STEPS_RUNNING_MAX: Final = 1000
 """Step bodies that run at once on one node, unless ``NodeConfig.slots`` says otherwise."""
 
+CORES_MAX: Final = 64
+"""The most processes of ``--cores``. All processes of a cluster connect to each other, so five such
+machines are near the limit of a cluster.
+"""
+
 PERMITS_MIN: Final = 2
 PERMITS_MAX: Final = 32
 """Plain steps that compete for the GIL at once. The number falls to the minimum while they compute,

@@ -69,6 +69,7 @@ from simulations.wallets import with_wallets
 from simulations.webhooks import with_webhooks
 from simulations.workflows import app
 from simulations.workloads import INVARIANTS, WORKLOADS, registers, updates, workload
+from simulations.zones import with_machines_and_zones
 
 HEALING_SECONDS = 90.0
 ORDERS_SHARE = 0.7
@@ -119,6 +120,8 @@ MARKED_SHARE = 0.3
 """Share of those that get the workload of ``simulations.marked``, unless they have another app."""
 UPDATES_SHARE = 0.5
 """Share of runs at node depth that also have bursts of concurrent ``update()`` calls."""
+ZONES_SHARE = 0.2
+"""Share of runs at node depth that lose whole machines and zones (``simulations.zones``)."""
 IDLE_SHARE = 0.2
 """Share of runs in which all work is done early, so that faults hit quiet groups."""
 IDLE_RUN_SECONDS = 20.0
@@ -191,6 +194,8 @@ def _draw_at(depth: Depth, seed: int) -> Scenario:
 
 def _draw_workloads(depth: Depth, seed: int) -> Scenario:
     scenario = draw_reshaping(seed) if depth is Depth.CORE else draw_changing(seed)
+    if depth is Depth.NODE and Random(f"has zones {seed}").random() < ZONES_SHARE:
+        scenario = with_machines_and_zones(draw(seed))
     if _is_plain(seed):
         return scenario
     if depth is Depth.NODE and Random(f"has updates {seed}").random() < UPDATES_SHARE:

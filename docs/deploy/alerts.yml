@@ -96,6 +96,13 @@ groups:
         annotations:
           summary: "One more failure stops group {{ $labels.group }}"
           description: "flowactor status shows the missing nodes. Start or replace them before you stop another node."
+      - alert: FlowactorZoneAtRisk
+        expr: max by (job) (flowactor_zones_needed) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster would not survive the loss of a zone"
+          description: "flowactor status names the zone. Add machines in the other zones."
       - alert: FlowactorUndoFails
         expr: >-
           sum by (job, step) (increase(flowactor_undo_attempts_total{outcome=~"failed|timed_out"}[15m])) > 0

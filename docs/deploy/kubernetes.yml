@@ -23,6 +23,11 @@ spec:
         fsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: flowactor}
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
@@ -51,6 +56,9 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            - name: FLOWACTOR_ZONE # Kubernetes 1.35 copies this label from the machine to the pod
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
             - {name: FLOWACTOR_TLS, value: /certs}
           ports:
             - {name: node, containerPort: 7400}

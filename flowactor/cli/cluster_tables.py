@@ -6,6 +6,7 @@ from typing import Final
 from flowactor.cli.output import Output
 from flowactor.protocol.group_health import (
     GroupHealth,
+    describe_tolerance,
     health_of_groups,
     node_state,
     undelivered,
@@ -48,6 +49,8 @@ def print_cluster(output: Output, view: ClusterView) -> None:
     output.text(f"cluster {view.cluster}, flowactor {view.version}, as node {view.node} sees it")
     noun = "run" if view.runs_open == 1 else "runs"
     output.text(f"{or_unknown(view.runs_open)} {noun} open")
+    if tolerance := describe_tolerance(view):
+        output.text(tolerance)
     if view.level_held:
         output.text(
             f"held at level {view.level}, all nodes support level {view.level_supported};"
@@ -126,8 +129,18 @@ def label_row(view: LabelView) -> Sequence[object]:
 
 
 def print_members(output: Output, view: ClusterView) -> None:
-    """Print the nodes."""
-    output.table("nodes", MEMBER_COLUMNS, map(node_row, view.nodes))
+    """Print the nodes, with their machines and zones if any node has them."""
+    columns: list[str] = list(MEMBER_COLUMNS)
+    rows = [list(node_row(each)) for each in view.nodes]
+    for name, is_used, cells in (
+        ("zone", any(x.zone for x in view.nodes), [x.zone or NOTHING for x in view.nodes]),
+        ("machine", any(x.machine for x in view.nodes), [x.machine or x.node for x in view.nodes]),
+    ):
+        if is_used:
+            columns.insert(2, name)
+            for row, cell in zip(rows, cells, strict=True):
+                row.insert(2, cell)
+    output.table("nodes", columns, rows)
 
 
 def print_groups(output: Output, view: ClusterView) -> None:

@@ -26,10 +26,13 @@ _SETTINGS: Final = "FLOWACTOR_WORKER_LOGGING"
 
 
 class NodeFormatter(logging.Formatter):
-    """A line, or with ``as_json`` an object, for each record. Both begin with time and level."""
+    """A line, or with ``as_json`` an object, for each record. Both begin with time and level.
+    In a process of ``--cores``, they also have its number, ``core``.
+    """
 
-    def __init__(self, *, as_json: bool) -> None:
+    def __init__(self, *, as_json: bool, core: int = 0) -> None:
         super().__init__()
+        self._core: Final = core
         self._as_json: Final = as_json
 
     def format(self, record: logging.LogRecord) -> str:
@@ -39,12 +42,15 @@ class NodeFormatter(logging.Formatter):
         context = {name: getattr(record, name) for name in _CONTEXT if hasattr(record, name)}
         if not self._as_json:
             text = super().format(record).rstrip()
+            head = f"{when} {level:7} [{self._core}]" if self._core else f"{when} {level:7}"
             if is_event:
-                return f"{when} {level:7} {text}"
+                return f"{head} {text}"
             first, *more = escaped_block(f"{escaped(record.name)}: {text}").split("\n")
             pairs = escaped("".join(f" {name}={value}" for name, value in context.items()))
-            return f"\n{CONTINUATION}".join([f"{when} {level:7} {first}{pairs}", *more])
-        document = {"time": when, "level": level}
+            return f"\n{CONTINUATION}".join([f"{head} {first}{pairs}", *more])
+        document: dict[str, object] = {"time": when, "level": level}
+        if self._core:
+            document["core"] = self._core
         if is_event:
             document |= {"event": type(event).__name__} | attrs.asdict(event)
         else:
@@ -65,7 +71,9 @@ def _add_context(record: logging.LogRecord) -> bool:
     return not is_repeated()
 
 
-def start_logging(level: int, *, as_json: bool, in_worker: bool = False) -> logging.Handler:
+def start_logging(
+    level: int, *, as_json: bool, in_worker: bool = False, core: int = 0
+) -> logging.Handler:
     """Send all records from ``level`` on to stderr, warnings of Python included. With ``as_json``,
     every line on stdout and stderr is a JSON object, whatever users' code prints.
 
@@ -74,7 +82,7 @@ def start_logging(level: int, *, as_json: bool, in_worker: bool = False) -> logg
     """
     is_own_process = replace_streams(_as_json if as_json else None, flushes=in_worker)
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(NodeFormatter(as_json=as_json))
+    handler.setFormatter(NodeFormatter(as_json=as_json, core=core))
     handler.addFilter(_add_context)
     if not is_own_process:
         return handler

@@ -92,8 +92,9 @@ class Cluster:
     # -- nodes ------------------------------------------------------------------------------------
 
     async def remove(self, node: int) -> bool:
-        """Remove a node permanently. A live node first hands over everything it has, then shuts
-        down. A dead node is removed at once, and is rejected if it returns.
+        """Remove a node permanently, with all processes of its machine. A live node first hands
+        over everything it has, then shuts down. A dead node is removed at once, and is rejected if
+        it returns.
         """
         return await self._change(RemoveNode(NodeId(node)))
 
@@ -165,7 +166,7 @@ class Cluster:
 
     async def configure(self, **settings: int) -> bool:
         """Change settings of the cluster (``flowactor.placement.settings.Settings``).
-        ``view().settings`` contains all of them.
+        ``view().settings`` contains all of them. ``failures=-1`` restores that setting's default.
         """
         return await self._change(ChangeSettings(tuple(settings.items())))
 

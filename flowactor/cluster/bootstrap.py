@@ -60,6 +60,7 @@ class NodeIdentity:
         founders: the founders of the cluster; empty on a node that joined later.
         addresses: ``HOST:PORT`` of all known nodes, including this one.
         disks: the ids of their data directories; empty until the cluster is founded.
+        cores: if its machine has several processes, the position of each.
     """
 
     cluster: ClusterId
@@ -68,6 +69,7 @@ class NodeIdentity:
     addresses: Mapping[NodeId, str]
     founders: tuple[NodeId, ...] = ()
     disks: Mapping[NodeId, str] = Factory(dict)
+    cores: Mapping[NodeId, int] = Factory(dict)
 
 
 def new_cluster_identity(own_address: str, peers: tuple[str, ...], disk: str) -> NodeIdentity:
@@ -111,6 +113,7 @@ def identity_facts(membership: NodeIdentity) -> dict[str, str]:
         "disk": membership.disk,
         "founders": json.dumps(membership.founders),
         "nodes": json.dumps(nodes),
+        "cores": json.dumps(sorted(membership.cores.items())),
     }
 
 
@@ -125,6 +128,7 @@ def stored_identity(identity: Identity, where: str) -> NodeIdentity:
         nodes = [(NodeId(node), str(a), str(d)) for node, a, d in json.loads(facts["nodes"])]
         founders = tuple(NodeId(node) for node in json.loads(facts["founders"]))
         disk = facts["disk"]
+        cores = {NodeId(node): int(index) for node, index in json.loads(facts.get("cores", "[]"))}
     except (KeyError, ValueError, TypeError) as error:
         raise StorageRefused(
             f"{where} lacks the list of nodes that its node {identity.node} knows ({error!r}): use"
@@ -137,6 +141,7 @@ def stored_identity(identity: Identity, where: str) -> NodeIdentity:
         {node: address for node, address, _ in nodes},
         founders,
         {node: disk for node, _, disk in nodes if disk},
+        cores,
     )
 
 

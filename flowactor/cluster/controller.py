@@ -36,7 +36,7 @@ from flowactor.placement.reconciler import (
     steps_for_management_leader,
     steps_for_node,
 )
-from flowactor.placement.state import MANAGEMENT_GROUP, Topology
+from flowactor.placement.state import CORE_LABEL, MACHINE_LABEL, MANAGEMENT_GROUP, Topology
 from flowactor.placement.state import GroupMembers as Members
 from flowactor.placement.terms import MoveId
 from flowactor.ports import Clock
@@ -69,6 +69,7 @@ class NodeController:
 
     Args:
         node: this node, with its ``disk`` and ``address``.
+        labels: what it announces about itself, such as its zone.
         founders: returns (id, data directory, address) of all founders; empty on other nodes, and
             before the founders have met.
         management: the replica of the management group.
@@ -87,6 +88,7 @@ class NodeController:
         disk: str,
         address: str,
         incarnation: str,
+        labels: Mapping[str, str],
         founders: Callable[[], tuple[tuple[NodeId, str, str], ...]],
         management: ManagementGroup,
         replicas: Replicas,
@@ -101,6 +103,7 @@ class NodeController:
         self._disk: Final = disk
         self._address: Final = address
         self._incarnation: Final = incarnation
+        self._labels: Final = labels
         self._founders: Final = founders
         self._management: Final = management
         self._replicas: Final = replicas
@@ -226,7 +229,9 @@ class NodeController:
         if known is None or known.disk != self._disk or known.state.is_gone:
             return
         may_rise = topology.common_level > topology.feature_level
-        level, labels = to_announce(topology, self._level)
+        level, hold = to_announce(topology, self._level)
+        admitted = (label for label in known.labels if label[0] in {CORE_LABEL, MACHINE_LABEL})
+        labels = tuple(sorted((*hold, *admitted, *self._labels.items())))
         announced = (known.incarnation, known.feature_level, known.labels)
         is_news = announced != (self._incarnation, level, labels)
         if is_news or (self._management.is_leader and may_rise):

@@ -338,6 +338,11 @@ parameter names and defaults.
 REPEATABLE_CANCELLATIONS: Final = 8
 """From this level on, a cancellation can have an id, so that it reaches only one run."""
 
+MACHINES: Final = 8
+"""From this level of the cluster on, a node can have several processes, groups are placed by
+machines, zones and the setting ``failures``, and voters are swapped in one step.
+"""
+
 EXPIRING_UPDATE_IDS: Final = 8
 """An update that a keyed actor answers at this level or a later one is forgotten after
 ``ACTOR_ANSWER_SECONDS``. Older answers stay until later messages push them out.

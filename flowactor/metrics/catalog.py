@@ -75,6 +75,8 @@ _ALL: Final = (
     _gauge("flowactor_group_has_leader", "1 if this node knows a leader.", "group"),
     _gauge("flowactor_group_is_leader", "1 if this node leads the group.", "group"),
     _gauge("flowactor_group_spare_voters", "Voters that may fail before it stops.", "group"),
+    _gauge("flowactor_failures_tolerated", "Machines that the cluster can lose, or has lost."),
+    _gauge("flowactor_zones_needed", "Zones whose loss would stop a group, if there are several."),
     _gauge("flowactor_log_lag_entries", "Entries that a follower lacks.", "group", "peer"),
     _gauge("flowactor_apply_lag_entries", "Committed entries not applied here yet.", "group"),
     _counter("flowactor_snapshots_total", "Transferred states.", "event"),

@@ -15,6 +15,8 @@ from flowactor.observability.histogram import Histogram
 
 OTHER: Final = "other"
 """The label value of everything beyond ``METRIC_SERIES_MAX``."""
+CORE_LABEL: Final = "flowactor_core"
+"""Tells the processes of ``--cores`` apart. The prefix avoids the labels of users' metrics."""
 
 Labels = tuple[str, ...]
 Sample = Mapping[Labels, float]
@@ -100,6 +102,31 @@ def histogram_lines(metric: Metric, histograms: Mapping[Labels, Histogram]) -> I
             yield f"{metric.name}_bucket{_braces(names, (*labels, bound))} {count}"
         yield f"{metric.name}_sum{_braces(metric.labels, labels)} {_number(total)}"
         yield f"{metric.name}_count{_braces(metric.labels, labels)} {count}"
+
+
+def merged_pages(pages: Mapping[int, str]) -> str:
+    """Join the pages of the processes of a machine, by their numbers, into one.
+
+    Each series gets a label, rather than being added up: the counters of a process start again
+    when it restarts, and Prometheus has to see that.
+    """
+    heads: dict[str, dict[str, str]] = {}
+    samples: dict[str, list[str]] = {}
+    for number, page in sorted(pages.items()):
+        family = ""
+        for line in filter(None, page.split("\n")):
+            if line.startswith("#"):
+                _, kind, family, *_ = line.split(" ", 3)
+                heads.setdefault(family, {}).setdefault(kind, line)
+                continue
+            label = f'{CORE_LABEL}="{number}"'
+            if "{" in line:
+                labeled = line.replace("{", f"{{{label},", 1)
+            else:
+                labeled = line.replace(" ", f"{{{label}}} ", 1)
+            samples.setdefault(family, []).append(labeled)
+    lines = (line for name in heads for line in (*heads[name].values(), *samples.get(name, ())))
+    return "".join(f"{line}\n" for line in lines)
 
 
 def _braces(names: Iterable[str], values: Labels) -> str:

@@ -19,12 +19,14 @@ Counting the open runs for each scrape would stop the engine for 10 ms with 100,
 import sys
 from collections import Counter as Multiset
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from functools import cache
 from importlib.metadata import version
 from itertools import islice, product
 from pathlib import Path
 from typing import Final
 
+import trio
 from attrs import frozen
 
 from flowactor.client.backups.age import unprotected_since_ns
@@ -38,7 +40,8 @@ from flowactor.cluster.user_code import UserCode
 from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.concurrency.bridge import Home
 from flowactor.concurrency.gil import GIL_WATCH
-from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, GroupId, NodeId
+from flowactor.errors import FlowactorError
+from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, GroupId, NodeId, SessionId
 from flowactor.limits import METRIC_SERIES_MAX, NANOSECONDS
 from flowactor.machine import Machine
 from flowactor.machine.interaction.promises import OPEN_PROMISES
@@ -66,9 +69,14 @@ from flowactor.observability.events import (
     SnapshotSent,
 )
 from flowactor.observability.histogram import Histogram
+from flowactor.placement.state import NodeRecord
+from flowactor.placement.terms import Tolerance
+from flowactor.placement.tolerance import tolerance_of
 from flowactor.ports import Clock
 from flowactor.protocol.findings import Cause, Finding
 from flowactor.protocol.group_health import GroupHealth
+from flowactor.protocol.inspection import MetricsPage, ReadMetrics
+from flowactor.protocol.requests import Request
 from flowactor.protocol.worker_views import WorkersView
 from flowactor.steps import StepExecutor
 from flowactor.steps.backlog import RESOURCES, overload_of
@@ -78,6 +86,7 @@ from flowactor.workflow.steps.definition import STEP_NAMES
 Readings = Mapping[str, Sample]
 """Values by the name of their metric."""
 
+_RESPONDS: Final = "flowactor_engine_responds"
 _OF_USERS: Final = {AttemptFailed, RunFailed}
 """Errors of users' code have metrics of their own."""
 _PROBLEMS: Final = {
@@ -110,6 +119,7 @@ class NodeMetrics:
     Attributes:
         is_stopping: the node waits for its last steps, so it is not ready.
         is_elsewhere: the node is shared, and this process does not run it.
+        has_cores: the node is one of the processes of ``--cores``.
         admission: counts the changes that wait or were refused.
         workers: has the connected workers, and the steps that wait for them.
     """
@@ -128,7 +138,7 @@ class NodeMetrics:
             self._problems.add(kind.__name__, amount=0)
         for name in _SNAPSHOTS.values():
             self._snapshots.add(name, amount=0)
-        self.is_stopping = self.is_elsewhere = False
+        self.is_stopping = self.is_elsewhere = self.has_cores = False
         self.admission: Admission | None = None
         self.workers: WorkerPool | None = None
         self._expiry: Sample = {}
@@ -183,6 +193,19 @@ class NodeMetrics:
         if parts is None:
             return {}
         return await parts.home.call(self._read, parts)
+
+    async def other_pages(self, seconds: float) -> dict[int, str]:
+        """Return the metrics of the other processes of this machine, by their numbers from 1. For
+        any event loop.
+        """
+        parts = self._parts
+        return {} if parts is None else await parts.home.call(_other_pages, parts, seconds)
+
+    async def own_page(self) -> str:
+        """Return the metrics of this process. For the event loop of the node."""
+        taken = {} if self._parts is None else await self._read(self._parts)
+        readings: Readings = {**taken, _RESPONDS: {(): 1}}
+        return await trio.to_thread.run_sync(self.text, readings)
 
     def text(self, readings: Readings) -> str:
         """All metrics, in Prometheus' format, and those that the program has registered with the
@@ -259,6 +282,10 @@ class NodeMetrics:
             },
             **{name: {(): value} for name, value in single.items()},
         }
+        tolerance = tolerance_of(parts.replicas.management.machine.topology)
+        readings["flowactor_failures_tolerated"] = {(): tolerance.failures}
+        if len(tolerance.zones) > 1:
+            readings["flowactor_zones_needed"] = {(): len(tolerance.needed_zones)}
         overloads = readings["flowactor_overload_steps"] = {(each,): 0 for each in RESOURCES}
         if overload := overload_of(slots):
             overloads[overload[0],] = overload[1]
@@ -271,11 +298,32 @@ class NodeMetrics:
                 readings.setdefault(name, {})[labels] = value
         for name, labels, value in (
             *_run_readings(identity.node, replicas),
-            *_problem_readings(identity.node, replicas, parts.links),
+            *_problem_readings(identity.node, replicas, parts.links, tolerance),
             *(() if self.workers is None else _label_readings(self.workers.view(identity.node))),
         ):
             readings.setdefault(name, {})[labels] = value
         return {**readings, **zero_series(replicas)}
+
+
+async def _other_pages(parts: _Parts, seconds: float) -> dict[int, str]:
+    own = parts.identity.node
+    others = [
+        x for x in parts.replicas.management.machine.topology.processes_of(own) if x.id != own
+    ]
+    silent = "\n".join(number_lines(CATALOG[_RESPONDS], {(): 0}))
+    pages = {each.core + 1: silent for each in others}
+
+    async def ask(process: NodeRecord) -> None:
+        request = Request(0, int(seconds * 1000), SessionId(""), 0, 0, ReadMetrics())
+        with suppress(FlowactorError):
+            if isinstance(answer := await parts.links.relay(process.id, request), MetricsPage):
+                pages[process.core + 1] = answer.text
+
+    with trio.move_on_after(seconds):
+        async with trio.open_nursery() as nursery:
+            for process in others:
+                nursery.start_soon(ask, process)
+    return pages
 
 
 def _label_readings(view: WorkersView) -> Iterator[tuple[str, tuple[str, ...], float]]:
@@ -291,14 +339,14 @@ def _label_readings(view: WorkersView) -> Iterator[tuple[str, tuple[str, ...], f
 
 
 def _problem_readings(
-    node: NodeId, replicas: list[Replica], links: PeerConnections
+    node: NodeId, replicas: list[Replica], links: PeerConnections, tolerance: Tolerance
 ) -> Iterator[tuple[str, tuple[str, ...], float]]:
     """The problems that ``status`` lists, for the groups that this node leads. A later reading
     replaces an earlier one.
     """
     found: list[Finding] = []
     for group in (replica.group for replica in replicas if replica.group.is_leader):
-        if peers := links.members():
+        if tolerance.expects_replicas and (peers := links.members()):
             voters = group.progress().configuration.voters
             up = {node, *(peer for peer in peers if links.connected(peer) and links.is_alive(peer))}
             health = GroupHealth(group.group, voters, silent=tuple(sorted(set(voters) - up)))

@@ -15,6 +15,7 @@ from flowactor.client import Client
 from flowactor.client.views.health import node_health, stop_safety
 from flowactor.client.views.json_shapes import Json
 from flowactor.errors import FlowactorError
+from flowactor.metrics.exposition import merged_pages
 from flowactor.metrics.node_metrics import NodeMetrics, Readings
 from flowactor.protocol.node_checks import NodeCheck
 
@@ -54,6 +55,11 @@ def routes(node: MeasuredNode) -> tuple[Route, ...]:
         with anyio.move_on_after(_READING_SECONDS):
             readings = {**await node.metrics.read(), "flowactor_engine_responds": {(): 1}}
         text = await run_in_threadpool(node.metrics.text, readings)
+        if node.metrics.has_cores:
+            pages = {}
+            with anyio.move_on_after(2 * _READING_SECONDS):
+                pages = await node.metrics.other_pages(_READING_SECONDS)
+            text = await run_in_threadpool(merged_pages, {1: text, **pages})
         return PlainTextResponse(text, media_type=_METRICS_TYPE)
 
     async def health(_: Request) -> Response:

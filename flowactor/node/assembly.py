@@ -58,7 +58,8 @@ from flowactor.errors import DeadlineExceeded
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import LOOK_SECONDS
 from flowactor.metrics import NodeMetrics
-from flowactor.node.identity import identify_node
+from flowactor.node.directories import refuse_several_cores
+from flowactor.node.identity import identify_node, own_labels
 from flowactor.node.key_checks import EncryptionMarker, PeerKeys
 from flowactor.node.membership import Membership
 from flowactor.node.sealing import watch_sealing
@@ -70,6 +71,7 @@ from flowactor.ports import Connection, Disk, Transport
 from flowactor.raft import Receiving
 from flowactor.security import TokenFile
 from flowactor.steps import StepExecutor, open_steps
+from flowactor.steps.shared_slots import SharedSlots
 from flowactor.storage import DirectoryDisk
 from flowactor.web import bind_dashboard, bind_metrics
 from flowactor.workflow import App, Resources
@@ -163,6 +165,8 @@ class Assembly:
         with ExitStack() as closing:
             closing.callback(disk.close)
             data = config.data if isinstance(disk, DirectoryDisk) else None
+            if data is not None and config.core is None:
+                refuse_several_cores(data)
             marker = EncryptionMarker(data, self.sealer)
             marker.check()
             dashboard = bind_dashboard(self._app, config, observe, closing)
@@ -257,9 +261,13 @@ class Assembly:
         config, clock, observe = self._config, self._world.clock, self._observe
         if not config.gil_watch:
             closing.enter_context(GIL_WATCH.switched_off())
+        slots: int | SharedSlots = config.slots
+        if config.core is not None and config.core.table is not None:
+            slots = SharedSlots(config.slots, config.core.table, config.core.index)
+            nursery.start_soon(slots.watch, name="shared slots")
         steps = open_steps(
             nursery,
-            config.slots,
+            slots,
             self._app.loop,
             clock,
             observe,
@@ -325,6 +333,7 @@ class Assembly:
             audits_all=self._config.audit is not None,
         )
         self.metrics.admission, self.metrics.workers = router.admission, self.workers
+        self.metrics.has_cores = self._config.core is not None
         self.metrics.attach(identity, replicas, links, acceptor, self.steps, self._code, home)
         nursery.start_soon(self.workers.run, name="workers")
         nursery.start_soon(acceptor.watch_tokens, name="tokens")
@@ -384,6 +393,7 @@ class Assembly:
             disk=identity.disk,
             address=identity.addresses[identity.node],
             incarnation=self._incarnation,
+            labels=own_labels(self._config),
             founders=self.membership.founders,
             management=replicas.management,
             replicas=replicas,
@@ -440,6 +450,7 @@ class Assembly:
                 workers=self.workers,
                 slots=self.steps.slots,
                 sealer=self.sealer,
+                metrics=self.metrics.own_page,
                 closing=closing,
             ),
             backups=BackupService(membership.identity.cluster, self.node_id, replicas, links),

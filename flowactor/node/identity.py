@@ -1,7 +1,12 @@
 """Identifies a node: from its data directory or, at first, by creating or joining a cluster."""
 
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+
+import trio
 from attrs import evolve
 
+from flowactor.client import Client
 from flowactor.client.connection.connect import connector
 from flowactor.client.connection.options import checked_options
 from flowactor.cluster.bootstrap import (
@@ -13,18 +18,26 @@ from flowactor.cluster.bootstrap import (
     stored_identity,
 )
 from flowactor.concurrency import single_error
-from flowactor.errors import ConfigurationError, Refused
+from flowactor.errors import ConfigurationError, DeadlineExceeded, Refused, Unavailable
 from flowactor.identity import ClusterId
-from flowactor.limits import CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS
+from flowactor.limits import CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS, RESEND_SECONDS
+from flowactor.machine.level import MACHINES
 from flowactor.node.key_checks import check_new_node
 from flowactor.node_config import NodeConfig, World
-from flowactor.observability.events import JoinIgnored, Observer
+from flowactor.observability.events import JoinDelayed, JoinIgnored, Observer
 from flowactor.placement.operations import AdmitNode
 from flowactor.placement.replies import Admitted
+from flowactor.placement.state import (
+    CORE_LABEL,
+    MACHINE_LABEL,
+    RETIRED_LABEL,
+    ZONE_LABEL,
+    NodeState,
+)
 from flowactor.ports import Disk
 from flowactor.security.keys import KeyRing
 from flowactor.storage import forget_disk_id, keep_disk_id, open_identity, read_identity, remember
-from flowactor.transport.addresses import reachable
+from flowactor.transport.addresses import reachable, shifted
 from flowactor.transport.hello import Hello
 
 
@@ -52,8 +65,10 @@ async def identify_node(
         if config.join and not {*config.join} & {*identity.addresses.values()}:
             observer(JoinIgnored(identity.node, identity.cluster, config.join))
         return _at_address(disk, identity, own)
-    if config.join:
-        identity = await _join(disk, config, world, reachable(own), ring)
+    if config.core is not None and config.core.index:
+        identity = await _join_machine(disk, config, world, reachable(own), ring, observer)
+    elif config.join:
+        identity = await _join(disk, config, world, reachable(own), ring, {})
     elif config.bootstrap or config.peers:
         identity = new_cluster_identity(own, config.peers, world.entropy.token_hex(8))
     else:
@@ -68,13 +83,23 @@ async def identify_node(
     return identity
 
 
+def own_labels(config: NodeConfig) -> dict[str, str]:
+    """Return the labels that a node may change with each start."""
+    is_retired = config.core is not None and config.core.is_retired
+    labels = {ZONE_LABEL: config.zone, RETIRED_LABEL: "1" if is_retired else ""}
+    return {name: value for name, value in labels.items() if value}
+
+
 def _at_address(disk: Disk, identity: NodeIdentity, own: str) -> NodeIdentity:
-    """Check that the node still has its stored address. Only a single node may change it."""
+    """Check that the node still has its stored address. Only a single machine may change it."""
     known = identity.addresses[identity.node]
     if known == own:
         return identity
-    if len(identity.addresses) == 1:
-        moved = evolve(identity, addresses={identity.node: own})
+    cores = identity.cores or {identity.node: 0}
+    if identity.addresses.keys() <= cores.keys():
+        first = shifted(own, -cores[identity.node])
+        addresses = {node: shifted(first, cores[node]) for node in identity.addresses}
+        moved = evolve(identity, addresses=addresses)
         remember(disk, identity_facts(moved))
         return moved
     raise ConfigurationError(
@@ -83,8 +108,40 @@ def _at_address(disk: Disk, identity: NodeIdentity, own: str) -> NodeIdentity:
     )
 
 
+async def _join_machine(
+    disk: Disk, config: NodeConfig, world: World, own: str, ring: KeyRing | None, observer: Observer
+) -> NodeIdentity:
+    """Join as a further process of the seed node, however long that takes. The machine serves
+    meanwhile, so the others can be started or upgraded.
+    """
+    assert config.core is not None
+    index, reported = config.core.index, ""
+    while True:
+        try:
+            async with _seed(config, world, ring) as client:
+                view = await client.cluster.view()
+            state = next(node.state for node in view.nodes if node.node == view.node)
+            if state != NodeState.MEMBER.value:
+                reason = f"node {view.node} is {state or 'waiting for the other nodes'}"
+            elif view.level < MACHINES:
+                reason = "not all nodes have started with this version, or the level is held"
+            else:
+                labels = {CORE_LABEL: str(index), MACHINE_LABEL: str(view.node)}
+                return await _join(disk, config, world, own, ring, labels)
+        except (Unavailable, DeadlineExceeded):
+            reason = "the cluster does not answer"
+        if reason != reported:
+            observer(JoinDelayed(index + 1, reported := reason))
+        await trio.sleep(RESEND_SECONDS)
+
+
 async def _join(
-    disk: Disk, config: NodeConfig, world: World, own: str, ring: KeyRing | None
+    disk: Disk,
+    config: NodeConfig,
+    world: World,
+    own: str,
+    ring: KeyRing | None,
+    labels: Mapping[str, str],
 ) -> NodeIdentity:
     """Join a cluster. An earlier start may have been admitted but killed before it got the answer,
     so its disk id is tried first. If that is refused, join as a new node.
@@ -92,20 +149,19 @@ async def _join(
     fresh = world.entropy.token_hex(8)
     disk_id = keep_disk_id(disk, fresh)
     try:
-        return await _ask_seeds(config, world, own, disk_id, ring)
+        request = AdmitNode(disk_id, own, world.level, tuple(sorted(labels.items())))
+        return await _ask_seeds(config, world, request, ring)
     except Refused as error:
         if error.outcome_unknown:
             raise
         forget_disk_id(disk)
         if disk_id == fresh:
             raise
-    return await _join(disk, config, world, own, ring)
+    return await _join(disk, config, world, own, ring, labels)
 
 
-async def _ask_seeds(
-    config: NodeConfig, world: World, own: str, disk_id: str, ring: KeyRing | None
-) -> NodeIdentity:
-    """Ask a seed node to admit this node. The disk id belongs to this directory permanently."""
+@asynccontextmanager
+async def _seed(config: NodeConfig, world: World, ring: KeyRing | None) -> AsyncIterator[Client]:
     seeds = ",".join(config.join)
     options = checked_options(seeds, CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS, None, "")
     hellos: list[Hello] = []
@@ -113,9 +169,18 @@ async def _ask_seeds(
     with single_error():
         async with connected() as client:
             check_new_node(ring, hellos[0])
-            admitted = await client.manage(AdmitNode(disk_id, own, world.level))
-            assert isinstance(admitted, Admitted)
-            view = await client.cluster.view()
+            yield client
+
+
+async def _ask_seeds(
+    config: NodeConfig, world: World, request: AdmitNode, ring: KeyRing | None
+) -> NodeIdentity:
+    """Ask a seed node to admit this node. The disk id belongs to this directory permanently."""
+    own, disk_id = request.address, request.disk
+    async with _seed(config, world, ring) as client:
+        admitted = await client.manage(request)
+        assert isinstance(admitted, Admitted)
+        view = await client.cluster.view()
     # The view may come from another seed, which has not applied the admission of this node yet.
     addresses = {node.node: node.address for node in view.nodes} | {admitted.node: own}
     disks = {node.node: node.disk for node in view.nodes if node.disk}

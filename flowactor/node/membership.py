@@ -193,8 +193,13 @@ class Membership:
         nodes = [node for node in topology.nodes_in_order() if not node.state.is_gone]
         addresses = {node.id: node.address for node in nodes}
         disks = {node.id: node.disk for node in nodes}
+        cores = {node.id: node.core for node in nodes if node.machine == own.machine}
+        # A machine knows its own addresses better, because it may have just changed them.
+        addresses |= {node: at for node, at in self.identity.addresses.items() if node in cores}
         self._peer_keys.on_topology(topology)
-        learned = evolve(self.identity, addresses=addresses, disks=disks)
+        learned = evolve(
+            self.identity, addresses=addresses, disks=disks, cores=cores if len(cores) > 1 else {}
+        )
         if learned != self.identity:
             self._bootstrap.add_disks(disks)
             self._links.set_members(addresses)

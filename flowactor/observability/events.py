@@ -63,6 +63,14 @@ class JoinIgnored:
 
 
 @frozen
+class JoinDelayed:
+    """A further process of ``--cores`` cannot join its cluster yet, and keeps trying."""
+
+    process: int
+    reason: str
+
+
+@frozen
 class Recovered:
     """A group came back from disk: applied state, and log entries above it to apply again."""
 
@@ -369,6 +377,7 @@ ObservedEvent = (
     NodeStarted
     | NodeStopped
     | JoinIgnored
+    | JoinDelayed
     | HashSeedNotFixed
     | SetOrderNotGuaranteed
     | Recovered

@@ -8,8 +8,9 @@ The reconciler returns the steps that bring the running cluster to that state.
 - ``state``, ``settings``: the replicated state, and what an operator may set.
 - ``operations``, ``replies``, ``notices``: the contents of a log entry, its answers, and what an
   apply reports to its node.
-- ``nodes``, ``groups``, ``slots``: the rules for each; ``planner``: which nodes belong to which
-  groups.
+- ``nodes``, ``groups``, ``slots``: the rules for each; ``layout``: which nodes belong to which
+  groups; ``planner``: the same below level 8, and with sizes that an operator has chosen.
+- ``tolerance``: how many machines and which zones the cluster can lose.
 - ``voter_selection``: the voters of group 0, and the next step from one membership to another.
 - ``reconciler``: the next steps of a node, and of the leader of a group.
 - ``tables``: the rows, for the store and for SQL queries.

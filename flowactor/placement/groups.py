@@ -11,6 +11,7 @@ from flowactor.limits import NAME_BYTES_MAX, SLOTS, TEXT_BYTES_MAX
 from flowactor.machine.level import MOVES_AFTER_A_SPLIT
 from flowactor.machine.replies import Done, Rejected
 from flowactor.placement import planner
+from flowactor.placement.layout import Layout
 from flowactor.placement.operations import (
     AbortMove,
     AddMember,
@@ -47,6 +48,7 @@ from flowactor.placement.state import (
     NodeState,
     Topology,
 )
+from flowactor.placement.tolerance import plans_by_machines
 
 METADATA_MAX: Final = 1000
 PLAN_STEPS_MAX: Final = 1_000_000
@@ -166,8 +168,11 @@ def planner_input(topology: Topology) -> planner.PlannerInput:
     )
 
 
-def follow_plan(topology: Topology) -> None:
-    """Apply the planner's actions until it returns none."""
+def follow_plan(topology: Topology, *, trim: bool = False) -> None:
+    """Bring the planned members up to date. For ``trim``, see ``Layout.lay_out``."""
+    if plans_by_machines(topology):
+        _follow_layout(topology, trim=trim)
+        return
     for _ in range(PLAN_STEPS_MAX):
         actions = planner.plan(planner_input(topology))
         if not actions:
@@ -175,6 +180,26 @@ def follow_plan(topology: Topology) -> None:
         for action in actions:
             _perform(topology, action)
     raise AssertionError("the planner does not terminate")
+
+
+def _follow_layout(topology: Topology, *, trim: bool) -> None:
+    _end_drained(topology)
+    layout = Layout(topology)
+    layout.lay_out(trim=trim)
+    for key in layout.drained:
+        _drain(topology, topology.groups[key])
+    for key, members in layout.members.items():
+        if tuple(sorted(members)) != topology.groups[key].members:
+            set_members(topology, topology.groups[key], members)
+    for members in layout.created:
+        _create_group(topology, members)
+    _end_drained(topology)
+
+
+def _end_drained(topology: Topology) -> None:
+    if not all(group.is_active for group in topology.groups.values()):
+        for action in planner.end_drained(planner_input(topology)):
+            _perform(topology, action)
 
 
 def _perform(topology: Topology, action: planner.Action) -> None:
@@ -296,10 +321,26 @@ def _create_by_operator(topology: Topology, members: tuple[NodeId, ...]) -> Crea
     for node in members:
         if problem := _cannot_serve(topology, node):
             return problem
+    if problem := _on_one_machine(topology, members):
+        return problem
     return Created(_create_group(topology, members, kept=True, placed=True))
 
 
-def _split(topology: Topology, group: GroupRecord) -> Created | Rejected:
+def _on_one_machine(topology: Topology, members: Iterable[NodeId]) -> Rejected | None:
+    seen: dict[NodeId, NodeId] = {}
+    for node in sorted(members):
+        if (other := seen.setdefault(topology.nodes[node].machine, node)) != node:
+            message = (
+                f"nodes {other} and {node} are processes of one machine, and would fail together:"
+                " choose nodes of different machines"
+            )
+            return Rejected("InvalidInput", message)
+    return None
+
+
+def _least_busy_nodes(topology: Topology) -> set[NodeId]:
+    if plans_by_machines(topology):
+        return set(Layout(topology).new_group())
     view = planner_input(topology)
     chosen: set[NodeId] = set()
     while len(chosen) < topology.settings.group_size_target:
@@ -307,6 +348,14 @@ def _split(topology: Topology, group: GroupRecord) -> Created | Rejected:
         if node is None:
             break
         chosen.add(node)
+    return chosen
+
+
+def _split(topology: Topology, group: GroupRecord) -> Created | Rejected:
+    chosen = _least_busy_nodes(topology)
+    if not chosen and plans_by_machines(topology):
+        message = "too few machines are alive for another group: start the silent ones first"
+        return Rejected("InvalidInput", message)
     if not chosen:
         message = f"no node is alive to take a part of group {group.id}: add one first"
         return Rejected("InvalidInput", message)
@@ -336,6 +385,8 @@ def _change_members(
         if newcomer not in group.members and (problem := _cannot_serve(topology, newcomer)):
             return problem
         members.add(newcomer)
+        if problem := _on_one_machine(topology, members):
+            return problem
     if not 1 <= len(members) <= topology.settings.group_size_max:
         message = (
             f"a group has 1 to {topology.settings.group_size_max} nodes: "

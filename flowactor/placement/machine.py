@@ -69,6 +69,7 @@ from flowactor.placement.state import (
 )
 from flowactor.placement.tables import read_clock_ns, read_topology, rows_of
 from flowactor.placement.terms import MoveId
+from flowactor.placement.tolerance import plans_by_machines
 from flowactor.ports import RowReader, RowWrite
 
 K = TypeVar("K", bound=int)
@@ -192,13 +193,19 @@ class ManagementMachine:
             case PinNode():
                 return pin(self.topology, body)
             case ChangeSettings(changes):
-                changed = change_settings(self.topology.settings, changes)
-                if isinstance(changed, str):
-                    return Rejected("InvalidInput", changed)
-                before, self.topology.settings = self.topology.settings, changed
-                return Done(changed=changed != before)
+                return self._change_settings(changes)
             case _:
                 return change_group(self.topology, body, self._clock_ns)
+
+    def _change_settings(self, changes: tuple[tuple[str, int], ...]) -> ManagementReply:
+        topology = self.topology
+        changed = change_settings(topology.settings, changes, topology.feature_level)
+        if isinstance(changed, str):
+            return Rejected("InvalidInput", changed)
+        before, topology.settings = topology.settings, changed
+        if plans_by_machines(topology) and dict(changes).keys() & {"failures", "group_size_target"}:
+            follow_plan(topology, trim=True)
+        return Done(changed=changed != before)
 
     def _follow_up(self) -> None:
         """Apply all changes that follow from the state itself."""

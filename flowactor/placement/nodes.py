@@ -7,6 +7,7 @@ from attrs import evolve
 from flowactor.codec.old_wording import worded
 from flowactor.identity import NodeId
 from flowactor.limits import NAME_BYTES_MAX, NANOSECONDS
+from flowactor.machine.level import MACHINES
 from flowactor.machine.replies import Done, Rejected
 from flowactor.placement.groups import set_members
 from flowactor.placement.operations import (
@@ -18,8 +19,17 @@ from flowactor.placement.operations import (
 )
 from flowactor.placement.quorum_safety import QuorumAtRisk, quorum_at_risk
 from flowactor.placement.replies import Admitted
-from flowactor.placement.state import MANAGEMENT_GROUP, Liveness, NodeRecord, NodeState, Topology
+from flowactor.placement.settings import AUTOMATIC
+from flowactor.placement.state import (
+    MANAGEMENT_GROUP,
+    RETIRED_LABEL,
+    Liveness,
+    NodeRecord,
+    NodeState,
+    Topology,
+)
 from flowactor.placement.terms import Pin
+from flowactor.placement.tolerance import planned_failures, plans_by_machines, wanted_failures
 from flowactor.placement.voter_selection import choose_voters
 
 NODE_ID_MAX: Final = 2**31
@@ -51,7 +61,8 @@ def admit(topology: Topology, body: AdmitNode) -> Admitted | Rejected:
                 f"node another one, or stop node {existing.id} and try again"
             )
             return Rejected("Refused", message)
-        if at_risk := quorum_at_risk(topology, existing.id):
+        replaced = [existing] if existing.core else topology.processes_of(existing.id)
+        if at_risk := _first_at_risk(topology, replaced):
             loss = at_risk.explain(topology.feature_level)
             message = (
                 f"{body.address} is the address of node {existing.id}, which is silent; if it were "
@@ -60,7 +71,8 @@ def admit(topology: Topology, body: AdmitNode) -> Admitted | Rejected:
                 "give this node another address"
             )
             return Rejected("Refused", message)
-        _make_gone(topology, existing, NodeState.LOST)
+        for each in replaced:
+            _make_gone(topology, each, NodeState.LOST)
     node = body.node or next_node_id(topology.last_node)
     topology.last_node = max(topology.last_node, node)
     topology.nodes[node] = NodeRecord(
@@ -103,7 +115,18 @@ def _validate(topology: Topology, body: AdmitNode) -> Rejected | None:
             f" {body.feature_level}: upgrade it first"
         )
         return Rejected("Refused", message)
+    machine = NodeRecord(NodeId(0), "", "", labels=body.labels).machine
+    if machine and (machine not in topology.nodes or not _stays(topology, machine)):
+        return Rejected("Refused", f"node {machine} is not a member, so it cannot add a process")
     return None
+
+
+def _stays(topology: Topology, node: NodeId) -> bool:
+    return topology.nodes[node].state is NodeState.MEMBER
+
+
+def _first_at_risk(topology: Topology, nodes: list[NodeRecord]) -> QuorumAtRisk | None:
+    return next(filter(None, (quorum_at_risk(topology, node.id) for node in nodes)), None)
 
 
 def _node_at(topology: Topology, address: str) -> NodeRecord | None:
@@ -126,10 +149,12 @@ def announce(topology: Topology, operation: AnnounceMember) -> str:
         return f"node {operation.node} is gone, or another data directory"
     if operation.announcement != node.announcements:
         return f"{node.announcements} announcements so far, not {operation.announcement}"
-    joined = node.state is NodeState.JOINING
+    state = NodeState.MEMBER if node.state is NodeState.JOINING else node.state
+    if node.core and RETIRED_LABEL in dict(operation.labels):
+        state = NodeState.LEAVING
     topology.nodes[node.id] = evolve(
         _with_liveness(node, Liveness.ALIVE),
-        state=NodeState.MEMBER if joined else node.state,
+        state=state,
         announcements=node.announcements + 1,
         incarnation=operation.incarnation,
         address=operation.address,
@@ -137,8 +162,21 @@ def announce(topology: Topology, operation: AnnounceMember) -> str:
         labels=operation.labels,
     )
     # The level never falls: existing log entries and rows may need it.
-    topology.feature_level = max(topology.feature_level, topology.common_level)
+    before = topology.feature_level
+    topology.feature_level = max(before, topology.common_level)
+    if before < MACHINES <= topology.feature_level and node.announcements:
+        _pin_failures(topology)
     return ""
+
+
+def _pin_failures(topology: Topology) -> None:
+    """Keep an upgraded cluster from copying its groups to more machines. A new cluster is not
+    affected, because it reaches its level with the first announcement of a founder.
+    """
+    settings, planned = topology.settings, max(1, planned_failures(topology))
+    is_default = settings.failures == AUTOMATIC and not settings.has_own_sizes
+    if is_default and plans_by_machines(topology) and planned < wanted_failures(topology):
+        topology.settings = evolve(settings, failures=planned)
 
 
 # -- liveness -------------------------------------------------------------------------------------
@@ -195,7 +233,8 @@ def remove_dead_nodes(topology: Topology, clock_ns: int) -> None:
 
 
 def remove(topology: Topology, body: RemoveNode) -> Done | Rejected:
-    """Remove a node, at the request of an operator or of the node itself.
+    """Remove a node with all processes of its machine, at the request of an operator or of the node
+    itself.
 
     A live node leaves gracefully. A silent one is removed at once, unless a group needs it for a
     majority, as its data might then be lost permanently.
@@ -205,20 +244,22 @@ def remove(topology: Topology, body: RemoveNode) -> Done | Rejected:
         return Rejected("NotFound", f"there is no node {body.node}; `members list` names them")
     if node.state.is_gone:
         return Done(changed=False)
-    others = (other for other in topology.nodes.values() if other.id != node.id)
+    processes = topology.processes_of(node.id)
+    others = (other for other in topology.nodes.values() if other.machine != node.machine)
     if not any(other.state is NodeState.MEMBER for other in others):
         return Rejected("InvalidInput", f"node {node.id} is the last one: stop it instead")
-    if node.liveness is Liveness.ALIVE:
-        topology.nodes[node.id] = evolve(node, state=NodeState.LEAVING)
-        return Done(changed=node.state is not NodeState.LEAVING)
-    if at_risk := quorum_at_risk(topology, node.id):
+    if any(each.liveness is Liveness.ALIVE for each in processes):
+        topology.nodes |= {each.id: evolve(each, state=NodeState.LEAVING) for each in processes}
+        return Done(changed=any(each.state is not NodeState.LEAVING for each in processes))
+    if at_risk := _first_at_risk(topology, processes):
         loss = at_risk.explain(topology.feature_level)
         message = (
             f"node {node.id} does not answer, and if it were given up {loss}. Start it "
             f"again{_or_start_others(at_risk, node)}, then remove it"
         )
         return Rejected("InvalidInput", message)
-    _make_gone(topology, node, NodeState.REMOVED)
+    for each in processes:
+        _make_gone(topology, each, NodeState.REMOVED)
     return Done()
 
 
@@ -238,10 +279,11 @@ def _make_gone(topology: Topology, node: NodeRecord, state: NodeState) -> None:
 
 def conclude_leaving(topology: Topology) -> None:
     """Mark leaving nodes as left once no group should contain them and no report shows that one
-    still does.
+    still does. The first process of a machine leaves last.
     """
-    for node in topology.nodes_in_order():
-        if node.state is NodeState.LEAVING and not _is_in_a_group(topology, node.id):
+    for node in sorted(topology.nodes_in_order(), key=lambda node: not node.core):
+        is_free = node.state is NodeState.LEAVING and not _is_in_a_group(topology, node.id)
+        if is_free and (node.core or len(topology.processes_of(node.id)) == 1):
             _make_gone(topology, node, NodeState.LEFT)
 
 
@@ -263,9 +305,11 @@ def pin(topology: Topology, body: PinNode) -> Done | Rejected:
     node = topology.nodes.get(body.node)
     if node is None or node.state.is_gone:
         return Rejected("NotFound", f"there is no node {body.node}; `members list` names them")
-    pins = {
-        other.id: other.pin for other in topology.nodes.values() if other.state is NodeState.MEMBER
-    }
+    if node.core:
+        message = f"only the first process of a machine votes in group 0: name node {node.machine}"
+        return Rejected("InvalidInput", message)
+    firsts = (other for other in topology.nodes.values() if not other.core)
+    pins = {other.id: other.pin for other in firsts if other.state is NodeState.MEMBER}
     pins[node.id] = body.pin
     if all(value is Pin.LEARNER for value in pins.values()):
         message = (
@@ -286,7 +330,7 @@ def pin(topology: Topology, body: PinNode) -> Done | Rejected:
 
 def settle_roles(topology: Topology) -> None:
     """Choose the voters of the management group. While no node qualifies, they stay as they are."""
-    voters = choose_voters(topology.nodes.values(), topology.settings.management_voters_max)
+    voters = choose_voters(topology)
     for node in topology.nodes_in_order():
         if voters and node.voter != (node.id in voters):
             topology.nodes[node.id] = evolve(node, voter=node.id in voters)

@@ -26,6 +26,7 @@ from typing import Final
 from attrs import field, frozen
 
 from flowactor.identity import GroupId, NodeId
+from flowactor.machine.level import MACHINES
 from flowactor.machine.migration.moves import MigrationPhase
 from flowactor.machine.migration.operations import (
     ActivateSlots,
@@ -121,7 +122,7 @@ class CloseReplica:
 
 @frozen
 class ChangeMembership:
-    """Propose this configuration. It differs from the current one by one node."""
+    """Propose this configuration. See ``voter_selection.next_membership``."""
 
     group: GroupId
     membership: GroupMembers
@@ -237,7 +238,7 @@ def steps_for_group_leader(topology: Topology, local: LocalGroup) -> tuple[Group
     if group is None:
         return ()
     steps: list[GroupStep] = []
-    steps += _membership_steps(GroupMembers(group.members), local)
+    steps += _membership_steps(topology, GroupMembers(group.members), local)
     for move in topology.moves_of(group.id):
         stage = local.stages.get(move.id, MigrationPhase.NONE)
         side = _SOURCE if move.source == group.id else _TARGET
@@ -308,16 +309,28 @@ _COMPLETED: Final = {
 """The phases that a group can report as complete, by whether it is the source of the move."""
 
 
-def _membership_steps(desired: GroupMembers, local: LocalGroup) -> list[GroupStep]:
+def _membership_steps(
+    topology: Topology, desired: GroupMembers, local: LocalGroup
+) -> list[GroupStep]:
     if local.changing:
         return []
     actual = local.configuration
     # A node that leaves the cluster learns from the management group when it may stop.
     patient = local.group == MANAGEMENT_GROUP
-    step = next_membership(desired, actual, local.reachable, local.caught_up, patient=patient)
+    step = next_membership(
+        desired, actual, local.reachable, local.caught_up, patient=patient, topology=topology
+    )
     if step is None:
         return []
-    if local.node in actual.voters and local.node not in step.voters:
+    swaps = topology.feature_level >= MACHINES
+    if swaps and set(actual.voters).isdisjoint(step.voters):
+        # The leader needs a successor. Disjoint sets of voters survive together what both survive.
+        step = GroupMembers(
+            tuple(sorted(actual.voters + step.voters)),
+            tuple(node for node in actual.learners if node not in step.voters),
+        )
+    has_successor = not swaps or local.reachable.intersection(actual.voters, step.voters)
+    if local.node in actual.voters and local.node not in step.voters and has_successor:
         # Transfer leadership first, so that no member waits for an election.
         successors = set(desired.voters).intersection(
             actual.voters, local.caught_up, local.reachable
@@ -375,7 +388,7 @@ def steps_for_management_leader(
         local: the management group.
         silent: other nodes that it has not heard from for a lease, by its own clock, while it led.
     """
-    steps = _membership_steps(desired_management_configuration(topology), local)
+    steps = _membership_steps(topology, desired_management_configuration(topology), local)
     for node in topology.nodes_in_order():
         alive = node.liveness is Liveness.ALIVE
         is_outdated = node.id in silent if alive else node.id in local.reachable

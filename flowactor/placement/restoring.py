@@ -23,6 +23,7 @@ from flowactor.placement.state import (
     Topology,
 )
 from flowactor.placement.terms import Pin
+from flowactor.placement.tolerance import plans_by_machines
 
 
 def replace_members(
@@ -89,7 +90,7 @@ def _restored_group(
 ) -> GroupRecord:
     """Return the record of a group that starts again with one voter.
 
-    It is ``kept``, or the planner would merge the groups while there are few nodes. It is not
+    It is ``kept`` if the planner would merge the groups while there are few nodes. It is not
     ``placed``, or it would never get new members. No founder may act as one again.
     """
     known = topology.groups.get(group) or GroupRecord(group, (), ())
@@ -98,6 +99,6 @@ def _restored_group(
         members=tuple(sorted(present.intersection(known.members) | {source})),
         dismissed=tuple(sorted({*known.dismissed, *known.founders})),
         version=known.version + 1,
-        kept=True,
+        kept=known.kept or not plans_by_machines(topology),
         placed=False,
     )

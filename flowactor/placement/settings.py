@@ -6,10 +6,21 @@ from typing import Any, Final
 import attrs
 from attrs import frozen
 
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
+from flowactor.machine.level import MACHINES
 
 VALUE_MAX: Final = 1_000_000
 """No setting needs more. It keeps sums of settings within the integers of SQLite."""
+AUTOMATIC: Final = -1
+"""The value of ``failures`` with which it follows from the number of machines."""
+_SIZES: Final = (
+    "group_size_target",
+    "group_size_min",
+    "group_size_max",
+    "split_size",
+    "drain_threshold_thousandths",
+    "shared",
+)
 
 
 @record(400)
@@ -30,6 +41,7 @@ class Settings:
         slots_per_move: the most slots that balancing and draining freeze at once.
         replace_after_seconds: a node that was silent for this long is replaced; 0 means never.
         management_voters_max: the most voters of the management group.
+        failures: how many machines the cluster should be able to lose, or ``AUTOMATIC``.
     """
 
     group_size_target: int = 3
@@ -44,11 +56,19 @@ class Settings:
     slots_per_move: int = 32
     replace_after_seconds: int = 300
     management_voters_max: int = 5
+    failures: int = since(MACHINES, default=AUTOMATIC)
+
+    @property
+    def has_own_sizes(self) -> bool:
+        """True if an operator has chosen how large groups are."""
+        usual = Settings()
+        return any(getattr(self, name) != getattr(usual, name) for name in _SIZES)
 
     def problem(self) -> str:
         """Return why these settings cannot work together, or an empty string."""
         for field in attrs.fields(type(self)):
-            if not 0 <= getattr(self, field.name) <= VALUE_MAX:
+            value = getattr(self, field.name)
+            if value != field.default and not 0 <= value <= VALUE_MAX:
                 return f"{field.name} must be from 0 to {VALUE_MAX}"
         if not 1 <= self.group_size_min <= self.group_size_target < self.group_size_max:
             # Otherwise a group would be filled, split and filled again, forever.
@@ -60,11 +80,15 @@ class Settings:
         return ""
 
 
-def change_settings(settings: Settings, changes: Iterable[tuple[str, int]]) -> Settings | str:
+def change_settings(
+    settings: Settings, changes: Iterable[tuple[str, int]], level: int
+) -> Settings | str:
     """Return the settings with some changed by name (0 and 1 mean no and yes), or the reason why
-    not.
+    not. Sizes that an operator chooses replace an earlier choice of ``failures``.
     """
     kinds = {field.name: type(getattr(settings, field.name)) for field in attrs.fields(Settings)}
+    if level < MACHINES:
+        del kinds["failures"]
     changed: dict[str, Any] = {}
     for name, value in changes:
         if name not in kinds:
@@ -73,4 +97,6 @@ def change_settings(settings: Settings, changes: Iterable[tuple[str, int]]) -> S
             return f"{name} is 0 (no) or 1 (yes), not {value}"
         changed[name] = kinds[name](value)
     result = attrs.evolve(settings, **changed)
+    if result.has_own_sizes and "failures" not in changed and changed.keys() & _SIZES:
+        result = attrs.evolve(result, failures=AUTOMATIC)
     return result.problem() or result

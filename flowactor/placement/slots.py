@@ -27,6 +27,7 @@ from flowactor.identity import GroupId, Slot
 from flowactor.limits import NANOSECONDS
 from flowactor.placement.state import SlotMove, Topology
 from flowactor.placement.terms import MoveId, MovePhase
+from flowactor.placement.tolerance import plans_by_machines, replicas_of
 
 FAULT_TOLERANT_VOTERS: Final = 3
 OVERDUE_SECONDS: Final = 10
@@ -80,7 +81,8 @@ def abort_move(topology: Topology, move: SlotMove) -> None:
 
 def ready_groups(topology: Topology) -> frozenset[GroupId]:
     """Return the groups that may receive slots. They are active, have a leader that reports, and
-    tolerate the loss of a node, or as much as the best of them does.
+    tolerate the loss of a node, or as much as the best of them does. Unless an operator has
+    placed them, they also have all their voters, or as many as any group has.
     """
     voters = {
         group: len(report.configuration.voters)
@@ -88,7 +90,16 @@ def ready_groups(topology: Topology) -> frozenset[GroupId]:
         if group in topology.groups and topology.groups[group].is_active
     }
     needed = min(FAULT_TOLERANT_VOTERS, max(voters.values(), default=0))
-    return frozenset(group for group, count in voters.items() if count >= max(1, needed))
+    full = needed
+    if plans_by_machines(topology):
+        sizes = (len(topology.actual_members(each).voters) for each in topology.groups.values())
+        full = min(replicas_of(topology), max(sizes, default=0))
+    is_automatic = topology.settings.automatic
+    return frozenset(
+        group
+        for group, count in voters.items()
+        if count >= max(1, full if is_automatic and not topology.groups[group].placed else needed)
+    )
 
 
 def overdue_moves(topology: Topology, clock_ns: int) -> frozenset[MoveId]:

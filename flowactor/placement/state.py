@@ -8,6 +8,7 @@ restored from rows: sort before emitting.
 import enum
 from collections import Counter
 from itertools import groupby
+from typing import Final
 
 from attrs import Factory, define, frozen
 
@@ -19,6 +20,12 @@ from flowactor.placement.terms import MoveId, MovePhase, Pin
 MANAGEMENT_GROUP = GroupId(0)
 NOBODY = GroupId(0)
 """The owner of each slot before any group exists."""
+
+# The labels in which a node says where it runs.
+ZONE_LABEL: Final = "flowactor.zone"
+MACHINE_LABEL: Final = "flowactor.machine"
+CORE_LABEL: Final = "flowactor.core"
+RETIRED_LABEL: Final = "flowactor.retired"
 
 
 class NodeState(enum.Enum):
@@ -95,6 +102,28 @@ class NodeRecord:
     def is_available(self) -> bool:
         """True if the node may get replicas."""
         return self.state is NodeState.MEMBER and self.liveness is Liveness.ALIVE
+
+    @property
+    def machine(self) -> NodeId:
+        """The first process of its ``flowactor node`` command, which is usually the node itself."""
+        return NodeId(self._number(MACHINE_LABEL) or self.id)
+
+    @property
+    def core(self) -> int:
+        """Its position among the processes of its machine, from 0."""
+        return self._number(CORE_LABEL)
+
+    @property
+    def zone(self) -> str:
+        """The zone that it has named, if any."""
+        return self.label(ZONE_LABEL)
+
+    def label(self, name: str) -> str:
+        """Return the value of a label, or an empty string."""
+        return dict(self.labels).get(name, "") if self.labels else ""
+
+    def _number(self, name: str) -> int:
+        return int(value) if (value := self.label(name)).isdecimal() else 0
 
 
 @frozen
@@ -209,6 +238,17 @@ class Topology:
 
     def moves_in_order(self) -> list[SlotMove]:
         return [self.moves[move] for move in sorted(self.moves)]
+
+    def zone_of(self, node: NodeId) -> str:
+        """Return the zone of a node's machine. Its first process decides."""
+        known = self.nodes[node]
+        return self.nodes.get(known.machine, known).zone
+
+    def processes_of(self, node: NodeId) -> list[NodeRecord]:
+        """Return the present processes of a node's machine, in order. The node is one of them."""
+        machine = self.nodes[node].machine if node in self.nodes else 0
+        nodes = self.nodes_in_order()
+        return [each for each in nodes if each.machine == machine and not each.state.is_gone]
 
     def node_of_disk(self, disk: str) -> NodeRecord | None:
         """Return the node with this data directory, present or removed."""

@@ -14,7 +14,7 @@ from flowactor.errors import StorageRefused
 from flowactor.identity import GroupId, NodeId, Slot
 from flowactor.limits import SCHEMA_VERSION
 from flowactor.machine.sessions import SESSION_REPLIES, SESSIONS
-from flowactor.placement.settings import Settings
+from flowactor.placement.settings import AUTOMATIC, Settings
 from flowactor.placement.state import (
     GroupMembers,
     GroupRecord,
@@ -134,7 +134,8 @@ def rows_of(topology: Topology, clock_ns: int) -> Iterator[Row]:
         ),
     )
     for name, value in sorted(attrs.asdict(topology.settings).items()):
-        yield ("settings", (name,), (int(value),))
+        if value != AUTOMATIC:  # older versions do not know that setting
+            yield ("settings", (name,), (int(value),))
     for node in topology.nodes_in_order():
         yield ("nodes", (node.id,), _node_values(node))
     for node in topology.nodes_in_order():

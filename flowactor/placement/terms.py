@@ -3,6 +3,10 @@
 import enum
 from typing import NewType
 
+from attrs import frozen
+
+from flowactor.codec.record_layouts import record
+
 MoveId = NewType("MoveId", int)
 """Counts from 1 and is never reused. It fences all messages about a move."""
 
@@ -38,3 +42,30 @@ class MovePhase(enum.Enum):
     """The move is aborted: the source must serve the slots again."""
     DISCARD = "discard"
     """The move is aborted and the source serves the slots: the target must delete its copy."""
+
+
+@record(1780)
+@frozen
+class Tolerance:
+    """The failures that a cluster survives with its current voters.
+
+    Attributes:
+        machines: the number of machines, including those that are silent.
+        failures: how many of them can be lost, whichever they are. Silent machines count as
+            failures that have already happened.
+        wanted: the number that the cluster works toward. It is the setting ``failures``.
+        zones: the zones that the machines have named. The empty name stands for machines without a
+            zone, if others have one.
+        needed_zones: the zones whose loss would stop a group.
+    """
+
+    machines: int
+    failures: int
+    wanted: int
+    zones: tuple[str, ...] = ()
+    needed_zones: tuple[str, ...] = ()
+
+    @property
+    def expects_replicas(self) -> bool:
+        """False for a single machine, and if an operator has chosen to do without replicas."""
+        return self.machines > 1 and not (self.machines > 2 and self.wanted == 0)

@@ -1,22 +1,27 @@
 """Selects the voters of the management group, and the steps from one membership to another."""
 
+from collections import Counter
 from collections.abc import Iterable
 
 from flowactor.identity import NodeId
+from flowactor.machine.level import MACHINES
 from flowactor.placement.state import GroupMembers, Liveness, NodeRecord, NodeState, Topology
 from flowactor.placement.terms import Pin
+from flowactor.placement.tolerance import has_zones, needed_zones, replicas_of, zone_limit
 
 
-def choose_voters(nodes: Iterable[NodeRecord], voters_max: int) -> frozenset[NodeId]:
-    """Return the voters that the management group should have: an odd number, up to ``voters_max``.
+def choose_voters(topology: Topology) -> frozenset[NodeId]:
+    """Return the voters that the management group should have: the first processes of an odd number
+    of machines, up to ``management_voters_max`` or what ``failures`` needs.
 
     Nodes pinned as voters come first, then nodes that are not dead, current voters (which keeps the
     set stable), live nodes, and the lowest ids.
     """
-    members = [node for node in nodes if node.state is NodeState.MEMBER]
+    settings, nodes = topology.settings, topology.nodes.values()
+    members = [node for node in nodes if node.state is NodeState.MEMBER and not node.core]
     # The group needs a voter, even if only nodes pinned as learners are left.
     able = [node for node in members if node.pin is not Pin.LEARNER] or members
-    count = min(len(able), voters_max)
+    count = min(len(able), max(settings.management_voters_max, 2 * settings.failures + 1))
     pinned = sum(node.pin is Pin.VOTER for node in able)
     count = max(count - (count % 2 == 0), pinned, 0)
     able.sort(
@@ -28,7 +33,22 @@ def choose_voters(nodes: Iterable[NodeRecord], voters_max: int) -> frozenset[Nod
             node.id,
         )
     )
+    zones = [node.zone for node in able]
+    if topology.feature_level >= MACHINES and has_zones(zones):
+        least = max(pinned, min(count, replicas_of(topology)))
+        for size in range(count, least - 1, -2):
+            if limit := zone_limit(zones, size):
+                return _across_zones(able, size, limit)
     return frozenset(node.id for node in able[:count])
+
+
+def _across_zones(candidates: list[NodeRecord], count: int, limit: int) -> frozenset[NodeId]:
+    chosen, votes = list[NodeId](), Counter[str]()
+    for node in candidates:
+        if votes[node.zone] < limit or node.pin is Pin.VOTER:
+            votes[node.zone] += 1
+            chosen.append(node.id)
+    return frozenset(chosen[:count])
 
 
 def desired_management_configuration(topology: Topology) -> GroupMembers:
@@ -50,13 +70,14 @@ def next_membership(
     caught_up: frozenset[NodeId],
     *,
     patient: bool = False,
+    topology: Topology | None = None,
 ) -> GroupMembers | None:
     """Return the next configuration on the way to the desired one, or None if no step is possible
     now.
 
-    It differs from the actual one by one node. New nodes are added as learners, promoted once they
-    have caught up, and only then surplus voters are removed. No step leaves fewer reachable voters
-    than a majority.
+    New nodes are added as learners. Below level ``MACHINES``, they are promoted one by one once
+    they have caught up, and only then surplus voters are removed. From that level on, see
+    ``next_voters``. No step leaves fewer reachable voters than a majority.
 
     Args:
         desired: the target. Without voters, nothing is done.
@@ -64,20 +85,50 @@ def next_membership(
         reachable: nodes that the leader hears from, itself included.
         caught_up: members that have the leader's whole log, except for entries in flight.
         patient: remove a learner only when it has received everything, or is unreachable.
+        topology: the cluster, if it may be at that level.
     """
     if not desired.voters:
         return None
     for node in sorted((desired.members - actual.members) & reachable):
         return _sorted(actual.voters, (*actual.learners, node))
     waiting = sorted(set(actual.learners) & set(desired.voters) & reachable)
-    for node in waiting:
+    swaps = topology is not None and topology.feature_level >= MACHINES
+    if swaps and topology is not None:
+        voters = next_voters(topology, desired, actual, caught_up.intersection(waiting))
+        if voters != actual.voters and _has_quorum(voters, reachable):
+            demoted = set(actual.voters).intersection(desired.learners)
+            return _sorted(voters, demoted.union(actual.learners).difference(voters))
+    for node in () if swaps else waiting:
         grown = (*actual.voters, node)
         if node in caught_up and _has_quorum(grown, reachable):
             return _sorted(grown, _without(actual.learners, node))
     for node in sorted(set(actual.learners) - desired.members):
         if not patient or node in caught_up or node not in reachable:
             return _sorted(actual.voters, _without(actual.learners, node))
-    return None if waiting else _shrink(desired, actual, reachable)
+    return None if waiting or swaps else _shrink(desired, actual, reachable)
+
+
+def next_voters(
+    topology: Topology, desired: GroupMembers, actual: GroupMembers, ready: frozenset[NodeId]
+) -> tuple[NodeId, ...]:
+    """Return the desired voters that vote already or are ``ready`` to, if they are as safe as the
+    actual voters. Otherwise return the actual ones.
+
+    Raft swaps voters through a joint configuration, which survives what both sets survive. Adding
+    first and removing later would pass through a group with two voters on one machine.
+    """
+    voters = tuple(node for node in desired.voters if node in actual.voters or node in ready)
+    missing = [topology.nodes[node] for node in desired.voters if node not in voters]
+    # A node that wants to leave does not wait forever for a successor that has died.
+    is_hopeless = all(node.liveness is Liveness.DEAD for node in missing)
+    states = [topology.nodes[node].state for node in actual.voters if node in topology.nodes]
+    lost = sum(each.is_gone or (is_hopeless and each is NodeState.LEAVING) for each in states)
+    if len(voters) < min(len(actual.voters) - lost, len(desired.voters)):
+        return actual.voters
+    if missing and not lost and needed_zones(topology, voters):
+        was_safe = not needed_zones(topology, actual.voters)
+        return actual.voters if was_safe else voters
+    return voters
 
 
 def _shrink(

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from attrs import frozen
 
 from flowactor.placement.state import Liveness, NodeState
+from flowactor.placement.tolerance import usual_failures
 from flowactor.protocol.views import ClusterView, NodeView
 
 
@@ -113,8 +114,40 @@ def node_state(view: NodeView) -> str:
 
 
 def warnings(view: ClusterView) -> Iterator[str]:
-    """One line for each group that has lost its majority, or would with one more failure."""
-    return (each.warning for each in health_of_groups(view).values() if each.warning)
+    """One line for each group that has lost its majority, or would with one more failure. The
+    groups of a single machine with several processes are not meant to survive one.
+    """
+    has_cores = len(view.nodes) > 1 and view.tolerance is not None and view.tolerance.machines == 1
+    for each in health_of_groups(view).values():
+        if each.warning and not (has_cores and each.has_majority):
+            yield each.warning
+
+
+def expects_replicas(view: ClusterView) -> bool:
+    """True if a group that survives no failure is a problem."""
+    return len(view.nodes) > 1 if view.tolerance is None else view.tolerance.expects_replicas
+
+
+def describe_tolerance(view: ClusterView) -> str:
+    """Say what the cluster can lose, and how to raise that. Empty if the node is too old."""
+    known = view.tolerance
+    if known is None:
+        return ""
+    text = f"tolerates the loss of {known.failures} of its {known.machines} machines"
+    if known.machines == 1:
+        text = "tolerates no failure, because it has a single machine"
+    if known.zones and not known.needed_zones:
+        text += f", or of any one of its {len(known.zones)} zones"
+    if silent := len({each.machine or each.node for each in view.nodes if is_silent(each)}):
+        text += f"; {silent} {'is' if silent == 1 else 'are'} silent now"
+    usual = usual_failures(known.machines)
+    if known.machines <= 2 * known.wanted:
+        return f"{text}; failures={known.wanted} needs {2 * known.wanted + 1} machines"
+    if known.failures < known.wanted:
+        return f"{text}; not all groups have the voters for failures={known.wanted} yet"
+    if known.failures < usual:
+        return f"{text}; `flowactor groups settings failures={usual}` raises that"
+    return text
 
 
 def undelivered(view: ClusterView, least_seconds: float = 0) -> Iterator[str]:

@@ -7,6 +7,7 @@ from attrs import frozen
 
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId
+from flowactor.machine.level import MACHINES
 from flowactor.protocol.key_views import DescribeKeys
 from flowactor.protocol.node_checks import CheckReady, CheckSafeToStop
 from flowactor.protocol.worker_views import DescribeWorkers
@@ -98,6 +99,29 @@ class Hosts:
     hosts: tuple[HostView, ...]
 
 
+@record(1781)
+@frozen
+class ReadMetrics:
+    """The metrics of a process, for the first process of its machine."""
+
+    needs = Role.NODE
+    level = MACHINES
+
+
+@record(1782)
+@frozen
+class MetricsPage:
+    """Metrics in Prometheus' format."""
+
+    text: str
+
+
 Inspection = (
-    ReadLogs | DescribeHosts | DescribeWorkers | DescribeKeys | CheckReady | CheckSafeToStop
+    ReadLogs
+    | DescribeHosts
+    | DescribeWorkers
+    | DescribeKeys
+    | CheckReady
+    | CheckSafeToStop
+    | ReadMetrics
 )

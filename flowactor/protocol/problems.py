@@ -11,7 +11,7 @@ from attrs import evolve, frozen
 
 from flowactor.identity import NodeId
 from flowactor.protocol.findings import Cause, Finding
-from flowactor.protocol.group_health import GroupHealth, health_of_groups, named
+from flowactor.protocol.group_health import GroupHealth, expects_replicas, health_of_groups, named
 from flowactor.protocol.key_views import KeysView, NodeKeys
 from flowactor.protocol.views import ClusterView
 from flowactor.protocol.worker_views import Overload, WorkersView
@@ -41,7 +41,8 @@ class Problem:
     Attributes:
         kind: what is wrong.
         name: the number of the group or node, or the name of the schedule, queue, actor type,
-            label, key or outbox. It is empty for parked runs, and for problems of whole key files.
+            label, key, zone or outbox. It is empty for parked runs, and for problems of whole key
+            files.
         count: the number of parked runs, waiting runs, waiting steps, failed messages or refused
             rows. Otherwise it is 1.
         summary: what is wrong, as a sentence.
@@ -52,6 +53,7 @@ class Problem:
         "group_stopped",
         "group_at_risk",
         "group_unchecked",
+        "zone_at_risk",
         "parked_runs",
         "schedule_failing",
         "queue_stalled",
@@ -80,6 +82,7 @@ def problems_of(view: ClusterView) -> tuple[Problem, ...]:
     return (
         *_of_groups(view),
         *_unchecked(view),
+        *_of_zones(view),
         *of_keys,
         *found,
         *of_workers,
@@ -204,7 +207,7 @@ def _of_outboxes(view: ClusterView) -> Iterator[Problem]:
 
 
 def _of_groups(view: ClusterView) -> Iterator[Problem]:
-    """A cluster of a single node is not meant to survive a failure, so that is not a problem."""
+    """A cluster of a single machine is not meant to survive a failure, so that is not a problem."""
     for health in health_of_groups(view).values():
         name = str(health.group)
         if health.has_lost_majority:
@@ -212,8 +215,24 @@ def _of_groups(view: ClusterView) -> Iterator[Problem]:
                 _repair(health) + " If a majority is permanently lost, see `flowactor restore`."
             )
             yield Problem("group_stopped", name, 1, health.warning, advice)
-        elif health.voters and not health.is_fault_tolerant and len(view.nodes) > 1:
+        elif health.voters and not health.is_fault_tolerant and expects_replicas(view):
             yield Problem("group_at_risk", name, 1, health.warning, _repair(health))
+
+
+def _of_zones(view: ClusterView) -> Iterator[Problem]:
+    """A cluster in a single zone is not meant to survive its loss."""
+    known = view.tolerance
+    for zone in known.needed_zones if known is not None and len(known.zones) > 1 else ():
+        summary = f"the cluster would not survive the loss of zone {zone}"
+        advice = (
+            "Run machines in at least 3 zones, and with failures=2 at least 2 machines in two of"
+            " them. If you have, wait until the replicas have moved."
+        )
+        if not zone:
+            nodes = [each.node for each in view.nodes if not each.zone and not each.machine]
+            summary = f"the cluster would not survive the loss of {named(nodes)}, without a zone"
+            advice = "Start every node with --zone."
+        yield Problem("zone_at_risk", zone, 1, summary, advice)
 
 
 def _unchecked(view: ClusterView) -> Iterator[Problem]:

@@ -53,7 +53,7 @@ from flowactor.protocol.calls import (
     SettlePromiseJson,
     UpdateRunJson,
 )
-from flowactor.protocol.inspection import Hosts, Inspection, RunLogs
+from flowactor.protocol.inspection import Hosts, Inspection, MetricsPage, RunLogs
 from flowactor.protocol.key_views import KeysView
 from flowactor.protocol.node_checks import NodeCheck
 from flowactor.protocol.run_views import RunPage, RunView, SelectedRuns
@@ -635,6 +635,7 @@ Answer = (
     | RunStatistics
     | RunLogs
     | Hosts
+    | MetricsPage
     | KeysView
     | WorkersView
     | EventPage

@@ -422,8 +422,8 @@ def readable_by_peer(level: int, serve: Serve) -> Serve:
         # A payload may be arguments that this node has converted.
         if isinstance(answer, PayloadAnswer) and level < DESCRIBED_VALUES:
             return with_payloads(answer, without_descriptions)
-        if isinstance(answer, WorkersView):
-            return without_later_fields(answer, level)
+        if isinstance(answer, WorkersView | ClusterView):
+            return _readable_fields(answer, level)
         if not isinstance(answer, ReplicasView):
             return answer
         groups = tuple(without_later_fields(group, level) for group in answer.groups)
@@ -447,7 +447,8 @@ def _readable_fields(answer: Answer, level: int) -> Answer:
         return attrs.evolve(answer, answers=answers)
     if isinstance(answer, ClusterView):
         groups = tuple(without_later_fields(group, level) for group in answer.groups)
-        return attrs.evolve(without_later_fields(answer, level), groups=groups)
+        nodes = tuple(without_later_fields(node, level) for node in answer.nodes)
+        return attrs.evolve(without_later_fields(answer, level), groups=groups, nodes=nodes)
     return answer
 
 

@@ -6,6 +6,7 @@ from attrs import frozen
 
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId
+from flowactor.placement.terms import Tolerance
 from flowactor.protocol.findings import Finding
 from flowactor.protocol.key_views import KeysView
 from flowactor.protocol.outboxes import OutboxView
@@ -31,7 +32,11 @@ class NodeView:
         pin: the role that an operator has fixed.
         groups: the execution groups it is assigned to.
 
-    The last five come from the management group, and are empty while that is unavailable.
+        machine: for a further process of ``--cores``, the node that is its first process. Otherwise
+            it is 0.
+        zone: the zone of its machine, if it has named one.
+
+    The last seven come from the management group, and are empty while that is unavailable.
     """
 
     node: NodeId
@@ -45,6 +50,8 @@ class NodeView:
     role: str = ""
     pin: str = ""
     groups: tuple[GroupId, ...] = ()
+    machine: NodeId = since(8, default=0)
+    zone: str = since(8, default="")
 
 
 @record(239)
@@ -170,6 +177,8 @@ class ClusterView:
         origin: a random id that is chosen when a cluster is founded, and that restores keep. It
             tells apart clusters that were founded with the same peers, and so have the same id.
         restores: the restores that have led to this cluster, oldest first.
+        tolerance: how many machines and which zones it can lose. None if the node is too old to
+            report that.
     """
 
     cluster: str
@@ -189,6 +198,7 @@ class ClusterView:
     keys: KeysView | None = since(6, default=None)  # noqa: RUF009  # a field
     origin: str = since(7, default="")
     restores: tuple[RestoreView, ...] = since(7, default=())
+    tolerance: Tolerance | None = since(8, default=None)  # noqa: RUF009  # a field
 
     @property
     def outboxes(self) -> tuple[OutboxView, ...]:

@@ -41,11 +41,17 @@ MACHINES_MAX: Final = 9
 class Join:
     """A new machine, number ``node``, starts with an empty disk and joins through any of the nodes
     on the machines ``seeds``. It retries until it is admitted.
+
+    With ``core``, it is a further process of the first seed, as with ``flowactor node --cores``,
+    and has that position. Faults still name each process. If it ``retires``, it leaves the cluster
+    when it starts for the second time.
     """
 
     node: int
     at: float = field(converter=to_seconds)
     seeds: tuple[int, ...] = (1,)
+    core: int = 0
+    retires: bool = False
 
 
 @frozen

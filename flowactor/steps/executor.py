@@ -118,7 +118,7 @@ class IsolatedSteps:
 @contextmanager
 def open_steps(
     tasks: trio.Nursery,
-    slots: int,
+    slots: int | Slots,
     default_loop: LoopKind,
     clock: Clock,
     observer: Observer,
@@ -139,10 +139,11 @@ def open_steps(
         processes: how many worker processes there are at most. None means one for each usable CPU.
         executors: see ``App``.
     """
+    own_slots = slots if isinstance(slots, Slots) else Slots(slots)
     if has_mock_clock():
-        yield InlineSteps(tasks.start_soon, slots, default_loop)
+        yield InlineSteps(tasks.start_soon, own_slots.total, default_loop)
         return
-    back, own_slots = current_loop().inbox, Slots(slots)
+    back = current_loop().inbox
     watch = BlockWatch(clock, own_slots, back, observer)
     with ExitStack() as closing:
         closing.callback(watch.close)

@@ -61,10 +61,15 @@ class Slots:
     def take(self, count: int) -> "TakenSlots | None":
         """Like ``acquire``, but return None instead of waiting."""
         count = min(count, self.total)
-        if self._waiting or self._free < count or self._drained is not None:
+        if self._waiting or self._drained is not None or not self._claim(count):
             return None
-        self._free -= count
         return TakenSlots(self, count)
+
+    def _claim(self, count: int) -> bool:
+        if self._free < count:
+            return False
+        self._free -= count
+        return True
 
     async def drain(self) -> None:
         """Give out no more slots, and wait for all bodies that were not abandoned."""
@@ -101,9 +106,8 @@ class Slots:
         while self._waiting:
             first = self._waiting[0]
             if first.task is not None:
-                if first.count > self._free:
+                if not self._claim(first.count):
                     return
-                self._free -= first.count
                 trio.lowlevel.reschedule(first.task)
             self._waiting.popleft()
 

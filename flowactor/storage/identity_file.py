@@ -153,6 +153,11 @@ def keep_disk_id(disk: Disk, fresh: str) -> str:
     return fresh
 
 
+def is_joining(disk: Disk) -> bool:
+    """True if the directory has asked to join a cluster, which may have admitted it."""
+    return disk.exists(_JOINING_FILE)
+
+
 def forget_disk_id(disk: Disk) -> None:
     """Delete the id, once it is part of the identity or was refused."""
     disk.remove(_JOINING_FILE)

@@ -31,6 +31,20 @@ def format_address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def shifted(address: str, ports: int) -> str:
+    """Return the address whose port is higher by ``ports``.
+
+    Raises:
+        ConfigurationError: there is no such port.
+    """
+    host, port = parse_address(address)
+    if not 0 <= port + ports <= 65535:
+        raise ConfigurationError(
+            f"{address} leaves no ports for further processes: use a lower one"
+        )
+    return format_address(host, port + ports)
+
+
 def reachable(address: str) -> str:
     """Return the address of a node, to which other nodes connect.
 

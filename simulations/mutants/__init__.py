@@ -253,6 +253,7 @@ RULES: Final = (
     "shared_values_are_equal",
     "declarations_follow_live_nodes",
     "values_are_sealed",
+    "tolerance_is_kept",
     "two_joiners",
     "voter_is_its_disk",
     "groups_rise_with_those_present",

@@ -16,7 +16,8 @@ from flowactor.machine.migration.slots import SlotState
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.replies import Rejected
 from flowactor.machine.state import RunState
-from flowactor.placement import nodes, quorum_safety
+from flowactor.placement import nodes, quorum_safety, tolerance
+from flowactor.placement.layout import Layout
 from flowactor.placement.operations import AdmitNode
 from flowactor.placement.quorum_safety import QuorumAtRisk
 from flowactor.placement.replies import Admitted
@@ -46,6 +47,7 @@ from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import (
     CHANGING_CLUSTER,
     CHANGING_VOTERS,
+    MACHINES_AND_ZONES,
     SPLIT_MEMBERSHIP,
     scripted,
 )
@@ -314,3 +316,20 @@ def aborted_after_activation(original: Original, move: SlotMove) -> bool:
 @mutant(Ownership.assign_owner, rule="slot_hand_off", workload=CHANGING_CLUSTER)
 def moved_run_without_owner(original: Original, ownership: Ownership, run: RunState) -> None:
     """A run that has moved to another group gets no owner there."""
+
+
+# -- machines and zones ---------------------------------------------------------------------------
+
+
+@mutant(Layout._fits, rule="tolerance_is_kept", workload=MACHINES_AND_ZONES)
+def processes_count_as_machines(
+    original: Original, layout: Layout, members: Collection[NodeId], node: NodeId, **_: bool
+) -> bool:
+    """A group may have two voters on one machine."""
+    return node not in members
+
+
+@mutant(tolerance.zone_limit, rule="tolerance_is_kept", workload=MACHINES_AND_ZONES)
+def zones_ignored(original: Original, zones: Collection[str], voters: int) -> int:
+    """A zone may have the majority of a group."""
+    return 0

@@ -31,6 +31,7 @@ from simulations.membership import (
 from simulations.mutants.errand_workflow import APP, PARTS, check_receipts, check_retry_waits
 from simulations.scenario_test import ScenarioTest
 from simulations.split_membership import NODES, draw_split_membership
+from simulations.zones import with_machines_and_zones
 
 SECONDS: Final = 6.0
 CLUSTERS: Final = ((1, 2), (3, 0), (3, 0), (3, 1), (3, 2), (4, 1))
@@ -124,6 +125,12 @@ def _changing_cluster(seed: int) -> Scenario:
     )
 
 
+def _machines_and_zones(seed: int) -> Scenario:
+    acts = draw_acts(Random(f"acts {seed}"), APP.get("Errand"), (PARTS,), seconds=SECONDS)
+    plain = Scenario(app=APP, seed=seed, acts=acts, seconds=SECONDS, sockets=False)
+    return with_machines_and_zones(evolve(plain, invariants=(check_receipts,)))
+
+
 def _failing_disks(seed: int) -> Scenario:
     chance = Random(f"disks {seed}")
     faults: list[Fault] = []
@@ -182,5 +189,7 @@ LATE_CODE: Final = Workload(lambda seed: evolve(swarm.draw_reshaping(seed), late
 """The same with other voters, and with answers of workflow code that come late."""
 CHANGING_CLUSTER: Final = Workload(_changing_cluster, Depth.NODE)
 """Whole nodes that join and leave, with groups that split and slots that move."""
+MACHINES_AND_ZONES: Final = Workload(_machines_and_zones, Depth.NODE)
+"""Machines with several processes join, while whole machines and zones fail."""
 FAILING_DISKS: Final = Workload(_failing_disks, Depth.NODE)
 """Three whole nodes whose disks fail, fill up and lose bits, with power cuts."""

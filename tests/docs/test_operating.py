@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+import sys
 from contextlib import closing
 from functools import wraps
 
@@ -231,6 +232,18 @@ def test_a_cluster_is_lost_and_moved(operator):
     operator.type(nodes[2].command).serving()
     operator.type(node_command("new", "10.1.0.1:7400", "--join 10.1.0.3:7400")).serving()
     confirm(operator, "10.1.0.1:7400", orders[4:])
+
+
+@follows("sizing.md#cores", "sizing.md#machines")
+def test_a_node_with_four_cores(operator):
+    """Its processes are one machine, which says what the setting needs."""
+    operator.environment["FLOWACTOR_CONNECT"] = operator.local("127.0.0.1:7400")
+    # The supervisor repeats the command line, so the command needs an interpreter of its own.
+    node = operator.type(f"exec {sys.executable} -m {operator.command('--cores 4')}").serving()
+    confirm(operator, "127.0.0.1:7400", place_orders(operator, "127.0.0.1:7400"))
+    operator.run("failures=1")
+    assert "single machine; failures=1 needs 3 machines" in operator.run("flowactor status")
+    node.stop()
 
 
 @follows("deploy.md#rolling-deployments-with-empty-disks", "deploy.md#kubernetes")

@@ -204,4 +204,5 @@ def check(topology):
             assert all(topology.slots[slot] == home for slot in move.slots)
     voters = [node for node in nodes.values() if node.voter]
     assert all(node.state is NodeState.MEMBER for node in voters)
-    assert len(voters) <= topology.settings.management_voters_max
+    settings = topology.settings
+    assert len(voters) <= max(settings.management_voters_max, 2 * settings.failures + 1)

@@ -13,6 +13,7 @@ from flowactor.codec import records
 from flowactor.limits import SLOTS
 from flowactor.machine import MigrationPhase
 from flowactor.machine.entries import decode_batch, encode_batch
+from flowactor.machine.level import MACHINES
 from flowactor.machine.migration.operations import (
     ActivateSlots,
     ExpectSlots,
@@ -93,6 +94,8 @@ class ToyNode:
     up: bool = True
     replicas: set = Factory(set)
     founded: set = Factory(set)
+    labels: tuple = ()
+    incarnation: str = "first"
 
 
 class World:
@@ -100,9 +103,11 @@ class World:
 
     Args:
         lagging: nodes have their own management state; otherwise all share that of the log.
+        level: the level that nodes announce.
     """
 
-    def __init__(self, seed=0, *, lagging=True):
+    def __init__(self, seed=0, *, lagging=True, level=1):
+        self.level = level
         self.random = Random(seed)
         self.lagging = lagging
         self.log = []
@@ -156,12 +161,12 @@ class World:
             else:
                 node.view.apply(node.applied, term, batch)
 
-    def join(self, disk=None):
+    def join(self, disk=None, labels=()):
         """Admit a node. The first one creates the management group."""
         disk = disk or f"disk {len(self.nodes) + 1}"
-        node = self.request(AdmitNode(disk, f"host of {disk}", 1)).node
+        node = self.request(AdmitNode(disk, f"host of {disk}", self.level, labels)).node
         view = ManagementMachine(Rows()) if self.lagging else self.truth
-        self.nodes[node] = ToyNode(node, disk, view, replicas={MANAGEMENT_GROUP})
+        self.nodes[node] = ToyNode(node, disk, view, replicas={MANAGEMENT_GROUP}, labels=labels)
         if MANAGEMENT_GROUP not in self.groups:
             self.groups[MANAGEMENT_GROUP] = ToyGroup(MANAGEMENT_GROUP, GroupMembers((node,)))
         return node
@@ -230,9 +235,9 @@ class World:
         if own is None or own.state.is_gone:
             return
         following = node.id in self.groups[MANAGEMENT_GROUP].configuration.members
-        if following and own.incarnation != "first":
-            announced = (node.id, node.disk, own.announcements, "first", own.address, 1)
-            self.propose(AnnounceMember(*announced), chance)
+        if following and own.incarnation != node.incarnation:
+            announced = (node.id, node.disk, own.announcements, node.incarnation, own.address)
+            self.propose(AnnounceMember(*announced, self.level, node.labels), chance)
         replicas = frozenset(node.replicas - {MANAGEMENT_GROUP})
 
         def configured(key):
@@ -297,7 +302,7 @@ class World:
         before = group.configuration
         voters = set(before.voters) ^ set(membership.voters)
         changed = voters | (set(before.members) ^ set(membership.members))
-        assert len(changed) == 1, "one node at a time"
+        assert len(changed) == 1 or self.topology.feature_level >= MACHINES, "one node at a time"
         group.index += 1
         group.configuration = membership
         group.configuration_index = group.index

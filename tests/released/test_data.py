@@ -123,7 +123,7 @@ async def as_it_was(c: Opened, kept: Any, histories: dict[str, ExportedHistory])
         assert (held.version, held.value) == (number, value)
     view = await c.client.status()
     assert view.cluster == kept.view.cluster
-    assert view.settings == kept.view.settings
+    assert view.settings[: len(kept.view.settings)] == kept.view.settings
     assert shape(view) == shape(kept.view)
 
 

@@ -15,6 +15,7 @@ from flowactor.client import Client
 from flowactor.client.views import cluster as cluster_views
 from flowactor.identity import slot_of
 from flowactor.limits import SLOTS
+from flowactor.placement.settings import AUTOMATIC
 from flowactor.protocol.views import ClusterView
 
 MEANINGS: Final[Mapping[str, str]] = {
@@ -30,6 +31,7 @@ MEANINGS: Final[Mapping[str, str]] = {
     "slots_per_move": "slots that balancing and draining may freeze at the same time",
     "replace_after_seconds": "seconds after which a silent node is replaced; 0: never",
     "management_voters_max": "maximum number of voters in the management group",
+    "failures": "machines that the cluster can lose; auto: 1 with three machines, 2 with five",
 }
 """The unit and the meaning of each setting."""
 
@@ -207,9 +209,12 @@ def parse_settings(
     parsed = {}
     for text in values:
         name, _equals, value = text.partition("=")
-        if not name or not value.isdecimal():
+        if text == "failures=auto":
+            parsed[name] = AUTOMATIC
+        elif name and value.isdecimal():
+            parsed[name] = int(value)
+        else:
             raise click.BadParameter(f"{text!r}: write NAME=NUMBER; 0 and 1 stand for no and yes")
-        parsed[name] = int(value)
     return parsed
 
 
@@ -219,8 +224,7 @@ def parse_settings(
 async def settings(client: Client, output: Output, changes: dict[str, int]) -> None:
     """Show or change the settings of the cluster.
 
-    They determine how the engine places nodes and groups. Example: groups settings
-    group_size_target=5
+    They determine how the engine places nodes and groups. Example: groups settings failures=1
     """
     if changes:
         await client.cluster.configure(**changes)

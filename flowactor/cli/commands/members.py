@@ -101,7 +101,7 @@ async def remove(
     """Remove NODE from the cluster permanently.
 
     A live node first hands over all of its data, then stops. A node that does not answer is removed
-    at once. With --group, NODE only leaves that group.
+    at once. All processes of its --cores go with it. With --group, NODE only leaves that group.
 
     A removed node can only join again as a new node, with an empty directory. The removal is
     refused for the last node, and while a group needs the silent node for its majority.
@@ -111,8 +111,10 @@ async def remove(
         gone = partial(is_out_of_group, node=node, group=group)
         what = f"group {group}"
     else:
+        nodes = (await client.cluster.view()).nodes
+        machine = next((each.machine for each in nodes if each.node == node), 0)
         changed = await client.cluster.remove(node)
-        gone = partial(is_out, node=node)
+        gone = partial(is_out, node=machine or node)  # the first process leaves last
         what = "the cluster"
     if wait:
         await until(

@@ -16,6 +16,7 @@ import gc
 import importlib
 import logging
 import os
+import signal
 import sys
 import traceback
 from collections.abc import AsyncIterator, Callable, Mapping
@@ -29,6 +30,7 @@ from typing import Any, Final
 import click
 import trio
 
+from flowactor.cli.cores.process import Supervised, find_supervisor, supervise_if_needed
 from flowactor.cli.early_signals import (
     SIGNALS,
     ended_by_signals,
@@ -48,11 +50,13 @@ from flowactor.cli.options import (
     json_option,
     keys_option,
 )
-from flowactor.cli.output import Output
+from flowactor.cli.output import Output, to_json
 from flowactor.client.connection.options import parse_addresses
+from flowactor.codec.escaping import escaped
 from flowactor.concurrency.bridge import refuse_green_threads
+from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.errors import ConfigurationError, Refused, Unavailable
-from flowactor.limits import IDLE_RUNS_MAX, STEPS_RUNNING_MAX, STOP_SECONDS
+from flowactor.limits import CORES_MAX, IDLE_RUNS_MAX, STEPS_RUNNING_MAX, STOP_SECONDS
 from flowactor.node import Node
 from flowactor.node_config import NodeConfig
 from flowactor.placement.state import NodeState
@@ -97,6 +101,15 @@ log_level_option = click.option(
     show_default=True,
     help="Lowest level of events to log on stderr.",
 )
+
+
+def parse_cores(_: click.Context, __: click.Parameter, value: str) -> int:
+    """Convert ``--cores`` to a number."""
+    if value == "auto":
+        return min(usable_cpus(), CORES_MAX)
+    if not (value.isascii() and value.isdecimal() and 1 <= int(value) <= CORES_MAX):
+        raise click.BadParameter(f"{value!r}: write a number from 1 to {CORES_MAX}, or auto")
+    return int(value)
 
 
 @click.command(
@@ -144,6 +157,24 @@ Example:
     help="Address at which others reach this node, if it is not --listen. A new node needs"
     " this if it listens on 0.0.0.0. If the node that it joins through cannot connect to"
     " this address, it exits with code 4.",
+)
+@click.option(
+    "--cores",
+    default="1",
+    show_default=True,
+    metavar="N|auto",
+    callback=parse_cores,
+    help="Use this many CPU cores, with one process each. The further processes listen on the"
+    " next ports. 'auto' uses all usable CPUs, within the container's limit.",
+)
+@click.option(
+    "--zone",
+    default="",
+    envvar="FLOWACTOR_ZONE",
+    show_envvar=True,
+    metavar="NAME",
+    help="Availability zone of this machine. With three zones, the cluster survives the loss of"
+    " any one.",
 )
 @click.option(
     "--leave",
@@ -254,6 +285,7 @@ def node(
     bootstrap: bool,
     join: str | None,
     peers: str | None,
+    cores: int,
     leave: bool,
     drain: float,
     log_level: str,
@@ -266,7 +298,7 @@ def node(
     new cluster of several nodes) or --join (an existing cluster). Later starts need none of them.
 
     Later starts ignore --bootstrap and --join, and refuse a different --peers list. A node's
-    address may change only if it is the only node.
+    address may change only if it is the only node. --cores may change at any start.
 
     When stopped, the node hands its runs and the leadership of its groups to other nodes, for up to
     5 seconds, and remains a member of the cluster. A second signal stops it immediately, which is
@@ -278,7 +310,7 @@ def node(
         raise click.UsageError(
             "--join is for an existing cluster: do not combine it with --bootstrap or --peers"
         )
-    output = Output(as_json)
+    output, supervised = Output(as_json), find_supervisor()
 
     def prepare() -> tuple[App, NodeConfig]:
         config = NodeConfig(
@@ -291,9 +323,19 @@ def node(
             leave=leave,
             **settings,
         )
+        if supervised is None:
+            supervise_if_needed(config, cores, as_json=as_json)
+        else:
+            config = supervised.own_part(config)
         return load_app(app_path), config
 
-    run_node(prepare, partial(announce, output=output), output, log_level)
+    def announce(running: Node) -> None:
+        if supervised is None:
+            output.block("\n".join(ready_lines(running, os.getpid(), as_json=as_json)))
+        else:
+            supervised.report("ready", ready_lines(running, supervised.pid, as_json=as_json))
+
+    run_node(prepare, announce, output, log_level, supervised)
 
 
 def run_node(
@@ -301,6 +343,7 @@ def run_node(
     on_ready: Callable[[Node], None],
     output: Output,
     log_level: str,
+    supervised: Supervised | None = None,
 ) -> None:
     """Dedicate this process to a node, and exit when the node has stopped.
 
@@ -309,11 +352,14 @@ def run_node(
         on_ready: called when the node starts to serve.
         output: for errors; it also determines the format of the log.
         log_level: the value of ``--log-level``.
+        supervised: the link to the supervisor, in a process of ``--cores``.
     """
     hold_signals()
     fix_hash_seed(os.environ, os.execve)
     level = logging.getLevelNamesMapping()[log_level.upper()]
-    handler = start_logging(level, as_json=output.as_json)
+    handler = start_logging(
+        level, as_json=output.as_json, core=supervised.number if supervised else 0
+    )
     if sys.platform != "linux":
         logging.getLogger("flowactor").warning(OTHER_SYSTEM, sys.platform)
 
@@ -328,7 +374,7 @@ def run_node(
         keep_logging(handler, level)
         forced_end = ForcedEnd(as_json=output.as_json)
         try:
-            code = trio.run(partial(serve, app, config, on_ready, output, forced_end))
+            code = trio.run(partial(serve, app, config, on_ready, output, forced_end, supervised))
         except BaseException:
             forced_end.at_exit(Exit.NODE_FAILED)
             raise
@@ -347,6 +393,7 @@ async def serve(
     on_ready: Callable[[Node], None],
     output: Output,
     forced_end: ForcedEnd,
+    supervised: Supervised | None = None,
 ) -> Exit:
     """Run the node until a signal stops it, and return the exit code.
 
@@ -358,10 +405,15 @@ async def serve(
     first = None if config.leave or isinf(config.drain) else config.drain + STOP_SECONDS
     try:
         with trio.open_signal_receiver(*SIGNALS) as signals:
-            forced_end.follow(SIGNALS, (first, STOP_SECONDS))
+            if supervised is None:
+                forced_end.follow(SIGNALS, (first, STOP_SECONDS))
+            else:
+                forced_end.follow([signal.SIGTERM], [first])
+                forced_end.follow([signal.SIGINT], [STOP_SECONDS])
             release_signals()
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(handle_signals, signals, serving, stop, nursery.cancel_scope)
+                handle = partial(handle_signals, is_supervised=supervised is not None)
+                nursery.start_soon(handle, signals, serving, stop, nursery.cancel_scope)
                 async with node as running:
                     settle_garbage_collector()
                     serving.set()
@@ -375,6 +427,9 @@ async def serve(
     except* Refused:
         if not (serving.is_set() and has_left(node)):
             raise
+    finally:
+        if supervised is not None and node.gone is not None:
+            supervised.report("gone")
     if serving.is_set() and has_left(node):
         output.complain(f"node {node.node_id} has left the cluster permanently")
     if node.leave_error is None:
@@ -389,44 +444,44 @@ def has_left(node: Node) -> bool:
 
 
 async def handle_signals(
-    signals: AsyncIterator[int], serving: trio.Event, stop: trio.Event, everything: trio.CancelScope
+    signals: AsyncIterator[int],
+    serving: trio.Event,
+    stop: trio.Event,
+    everything: trio.CancelScope,
+    *,
+    is_supervised: bool = False,
 ) -> None:
     """The first signal stops a serving node cleanly. A second one, or one before it serves, cancels
-    everything.
+    everything. The supervisor of ``--cores`` sends SIGINT as the second signal.
     """
-    async for _ in signals:
-        if stop.is_set() or not serving.is_set():
+    async for number in signals:
+        is_second = number == signal.SIGINT if is_supervised else stop.is_set()
+        if is_second or not serving.is_set():
             everything.cancel()
         stop.set()
 
 
-def announce(running: Node, output: Output) -> None:
-    """Print that the node is ready, with its actual address (the port may have been 0)."""
-    where = str(running.config.data)
-    if output.as_json:
+def ready_lines(running: Node, pid: int, *, as_json: bool) -> list[str]:
+    """Say that the node is ready, with its actual address (the port may have been 0)."""
+    where, web, metrics = str(running.config.data), running.web_address, running.metrics_address
+    if as_json:
         ready = {
             "event": "ready",
             "node": running.node_id,
             "cluster": running.cluster_id,
             "address": running.address,
             "data": where,
-            "pid": os.getpid(),
+            "pid": pid,
         }
-        if running.web_address is not None:
-            ready["web"] = running.web_address
-        if running.metrics_address is not None:
-            ready["metrics"] = running.metrics_address
-        output.json_line(ready)
-    else:
-        output.text(
-            f"node {running.node_id} of cluster {running.cluster_id} "
-            f"listening on {running.address}, data in {where}"
-        )
-        if running.web_address is not None:
-            scheme = "http" if running.config.tls is None else "https"
-            output.text(f"dashboard at {scheme}://{running.web_address}/")
-        if running.metrics_address is not None:
-            output.text(f"metrics at http://{running.metrics_address}/metrics")
+        optional = {"web": web, "metrics": metrics}
+        return [to_json(ready | {key: each for key, each in optional.items() if each is not None})]
+    name = f"node {running.node_id} of cluster {running.cluster_id}"
+    lines = [f"{name} listening on {running.address}, data in {where}"]
+    if web is not None:
+        lines.append(f"dashboard at {'http' if running.config.tls is None else 'https'}://{web}/")
+    if metrics is not None:
+        lines.append(f"metrics at http://{metrics}/metrics")
+    return list(map(escaped, lines))
 
 
 def settle_garbage_collector() -> None:

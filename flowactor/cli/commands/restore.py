@@ -16,8 +16,10 @@ from flowactor.cluster.restoring import restore as carry_out
 from flowactor.errors import ConfigurationError
 from flowactor.identity import ClusterId, GroupId, NodeId
 from flowactor.limits import SLOTS
+from flowactor.node.directories import core_directories, is_member
 from flowactor.placement.state import MANAGEMENT_GROUP
 from flowactor.storage import IDENTITY_FILE, DirectoryDisk
+from flowactor.transport.addresses import shifted
 
 CLUSTER_BYTES = 8
 
@@ -68,12 +70,13 @@ def restore(
     def body() -> Exit:
         with ExitStack() as stack:
             disks = []
-            for folder in _checked(folders):
+            processes, new_addresses = _with_cores(_checked(folders), moved)
+            for folder in processes:
                 disks.append(DirectoryDisk(folder))
                 stack.callback(disks[-1].close)
             directories = list(map(inspect, disks))
             cluster = ClusterId(SystemEntropy().token_hex(CLUSTER_BYTES))
-            plan, lost_slots = make_plan(directories, cluster, moved), None
+            plan, lost_slots = make_plan(directories, cluster, new_addresses), None
             missing = _missing_groups(directories, plan)
             if missing and not (partial or dry_run):
                 raise ConfigurationError(
@@ -116,6 +119,23 @@ def _checked(folders: Sequence[Path]) -> list[Path]:
         if [other.resolve() for other in folders].count(folder.resolve()) > 1:
             raise ConfigurationError(f"{folder} is given twice")
     return list(folders)
+
+
+def _with_cores(folders: Sequence[Path], addresses: Sequence[str]) -> tuple[list[Path], list[str]]:
+    """Add the directories of the further processes of ``--cores``, and their addresses."""
+    if addresses and len(addresses) != len(folders):
+        raise ConfigurationError(
+            f"there are {len(folders)} directories but {len(addresses)} addresses: give one"
+            " address for each directory, in the same order"
+        )
+    found = [
+        (number, index, path)
+        for number, folder in enumerate(folders)
+        for index, path in {0: folder, **core_directories(folder)}.items()
+        if not index or is_member(path)
+    ]
+    moved = [shifted(addresses[number], index) for number, index, _ in found if addresses]
+    return _checked([path for _, _, path in found]), moved
 
 
 def _missing_groups(directories: Sequence[Directory], plan: Plan) -> list[GroupId]:

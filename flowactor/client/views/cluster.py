@@ -24,6 +24,7 @@ def cluster(view: ClusterView) -> Json:
         "level_supported": view.level_supported or None,
         "level_held": view.level_held if view.level else None,
         "runs_open": view.runs_open,
+        "tolerance": view.tolerance and shape(view.tolerance),
         "nodes": [node(each) for each in view.nodes],
         "groups": list(all_groups(view)),
         **groups(view),
@@ -73,7 +74,7 @@ def groups(view: ClusterView) -> Json:
 
 
 def node(view: NodeView) -> Json:
-    return shape(view, without=("disk",))
+    return shape(view, without=("disk",)) | {"machine": view.machine or view.node}
 
 
 def all_groups(view: ClusterView) -> Iterable[Json]:

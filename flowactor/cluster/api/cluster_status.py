@@ -21,6 +21,7 @@ from flowactor.machine.state import RegisteredNode
 from flowactor.placement.level_hold import is_level_held, supported_level
 from flowactor.placement.state import MANAGEMENT_GROUP, GroupRecord, SlotMove, Topology
 from flowactor.placement.terms import Pin
+from flowactor.placement.tolerance import tolerance_of
 from flowactor.protocol.views import (
     ClusterView,
     GroupView,
@@ -91,6 +92,8 @@ class ClusterStatus:
         missing = set() if others is None else topology.groups.keys() - reported_groups(reports)
         roles = _roles(management.progress().configuration)
         addresses, disks = self._nodes()
+        tolerance = tolerance_of(topology)
+        settings = attrs.asdict(topology.settings) | {"failures": tolerance.wanted}
         nodes = tuple(
             _with_topology(
                 NodeView(
@@ -121,12 +124,13 @@ class ClusterStatus:
                 for group in topology.groups_in_order()
             ),
             tuple(map(_move_view, topology.moves_in_order())),
-            tuple((name, int(value)) for name, value in attrs.asdict(topology.settings).items()),
+            tuple((name, int(value)) for name, value in settings.items()),
             level=topology.feature_level,
             level_supported=supported_level(topology),
             level_held=is_level_held(topology),
             origin=topology.origin,
             restores=tuple(RestoreView(*each) for each in topology.restores),
+            tolerance=tolerance,
         )
 
 
@@ -164,6 +168,8 @@ def _with_topology(view: NodeView, topology: Topology, roles: Mapping[NodeId, st
         role=roles.get(view.node, ""),
         pin="" if known.pin is Pin.NONE else known.pin.value,
         groups=tuple(g.id for g in topology.groups_in_order() if view.node in g.members),
+        machine=known.machine if known.core else NodeId(0),
+        zone=topology.zone_of(view.node),
     )
 
 

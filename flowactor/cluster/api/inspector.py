@@ -1,6 +1,6 @@
 """Collects what each node knows by itself: its logs, clock, disk, keys, workers and readiness."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -19,7 +19,9 @@ from flowactor.protocol.inspection import (
     Hosts,
     HostView,
     Inspection,
+    MetricsPage,
     ReadLogs,
+    ReadMetrics,
     RunLogs,
 )
 from flowactor.protocol.key_views import DescribeKeys, KeysView, NodeKeys
@@ -43,6 +45,7 @@ class Inspector:
         disk: returns the bytes of the data directory, those free on its disk, and all of them. It
             blocks. None: there is no real disk.
         keys: describes the node's encryption keys.
+        metrics: returns the metrics of this process.
     """
 
     _node: NodeId
@@ -54,15 +57,16 @@ class Inspector:
     _workers: WorkerPool
     _slots: Slots
     _keys: Callable[[], NodeKeys]
+    _metrics: Callable[[], Awaitable[str]]
 
     async def answer(
         self, request: Request, body: Inspection, nodes: Iterable[NodeId], peers: Peers
     ) -> Answer:
         """Join the answers of this node and, if the request wants that, of all ``nodes``."""
-        if isinstance(body, CheckReady):
-            return await self._checks.ready()
-        if isinstance(body, CheckSafeToStop):
-            return await self._checks.safe_to_stop()
+        if isinstance(body, CheckReady | CheckSafeToStop):
+            return await self._checks.check(body, whole_machine=not request.hops)
+        if isinstance(body, ReadMetrics):
+            return MetricsPage(await self._metrics())
         answers: dict[NodeId, Answer] = {}
         asked = sorted({self._node, *(nodes if body.everywhere else ())})
         is_routine = isinstance(body, DescribeWorkers | DescribeKeys)

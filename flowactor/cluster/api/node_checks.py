@@ -13,12 +13,13 @@ from math import inf
 from typing import Any, Final
 
 import trio
+from attrs import evolve
 
 from flowactor.cluster.group.actor import GroupActor
 from flowactor.errors import FlowactorError, Unavailable
 from flowactor.identity import ClusterId, GroupId, NodeId, SessionId
 from flowactor.placement.state import MANAGEMENT_GROUP, Liveness, NodeState, Topology
-from flowactor.protocol.node_checks import CheckReady, NodeCheck
+from flowactor.protocol.node_checks import CheckReady, CheckSafeToStop, NodeCheck
 from flowactor.protocol.peers import Peers
 from flowactor.protocol.requests import Answer, Body, DescribeReplicas, Request
 from flowactor.protocol.views import GroupView, ReplicasView
@@ -29,6 +30,8 @@ election, and shorter than the timeout of a probe."""
 SLOW_SECONDS: Final = 15.0
 """A replica that has caught up stays ready for this long, unless its group loses its majority. So
 a burst of work does not take all nodes out of a load balancer."""
+_PROCESS_SECONDS: Final = CATCH_UP_SECONDS + 1.5
+"""How long another process of this machine has for its own check."""
 _POLL_SECONDS: Final = 0.1
 _STOPPING: Final = "the node is stopping"
 
@@ -78,6 +81,30 @@ class NodeChecks:
     def _voters(self, group: GroupId) -> set[NodeId]:
         replica = self._groups().get(group)
         return set() if replica is None else set(replica.status.configuration.voters)
+
+    async def check(self, body: CheckReady | CheckSafeToStop, *, whole_machine: bool) -> NodeCheck:
+        """Check this process, and with ``whole_machine`` the others of its machine as well. No
+        group has two voters there, so a machine is safe to stop if each of its processes is.
+        """
+        processes = self._topology.processes_of(self._node) if whole_machine else ()
+        answers: dict[NodeId, Answer | None] = {x.id: None for x in processes if x.id != self._node}
+
+        async def ask(node: NodeId) -> None:
+            with trio.move_on_after(_PROCESS_SECONDS):
+                answers[node] = await self._ask(node, body)
+
+        async with trio.open_nursery() as nursery:
+            for node in answers:
+                nursery.start_soon(ask, node)
+            own = await (self.ready() if isinstance(body, CheckReady) else self.safe_to_stop())
+        reasons, groups = list(own.reasons), set(own.groups)
+        for node, answer in answers.items():
+            if isinstance(answer, NodeCheck):
+                reasons += answer.reasons
+                groups.update(answer.groups)
+            else:
+                reasons.append(f"node {node}, a process of the same machine, does not answer")
+        return evolve(own, reasons=tuple(dict.fromkeys(reasons)), groups=tuple(sorted(groups)))
 
     # -- ready ------------------------------------------------------------------------------------
 

@@ -73,6 +73,8 @@ def apply_entry(
             return machine.apply(entry.index, entry.term, decode_batch(entry.data, known))
         case EntryKind.CONFIGURATION:
             members: Configuration = decode(entry.data)
+            if members.is_joint and isinstance(machine, ManagementMachine):
+                return None  # the old voters count until the change is complete
             # In a joint configuration the old voters count too, and keep the runs they own.
             voters = tuple(sorted({*members.voters, *members.outgoing}))
             return machine.configured(entry.index, voters)

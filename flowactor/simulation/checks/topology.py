@@ -14,6 +14,7 @@ from flowactor.placement.state import MANAGEMENT_GROUP, NodeState, Topology
 from flowactor.placement.terms import MoveId, MovePhase
 from flowactor.raft import Configuration, Entry
 from flowactor.simulation.checks.consensus.group_members import is_quorum
+from flowactor.simulation.checks.tolerance import ToleranceChecker
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.failure import CheckFailed
 
@@ -34,6 +35,7 @@ class TopologyChecker:
         self.topology: Topology | None = None
         self._marks: Final = marks
         self._members: Final = members
+        self._tolerance: Final = ToleranceChecker(members)
         self._applied = 0
         self._outcomes: Final[dict[int, ApplyResult]] = {}
         self._digests: Final[dict[int, bytes]] = {}
@@ -70,6 +72,7 @@ class TopologyChecker:
             *self._slots_without_group(topology),
             *self._lost_majorities(topology),
             *self._reused_ids(topology),
+            *self._tolerance.violations(topology),
             *_removed_members(topology),
             *_conflicting_moves(topology),
         ):

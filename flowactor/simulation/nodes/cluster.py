@@ -6,7 +6,7 @@ becomes a detached copy, its connections break, and its probe ignores it. Only t
 cancelled, so nothing they do during clean-up has any effect.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final, assert_never
@@ -27,7 +27,7 @@ from flowactor.limits import (
 )
 from flowactor.machine.level import SEALED_VALUES
 from flowactor.node import Node
-from flowactor.node_config import NodeConfig
+from flowactor.node_config import Core, NodeConfig
 from flowactor.node_config import World as Surroundings
 from flowactor.placement.quorum_safety import quorum_at_risk
 from flowactor.placement.state import MANAGEMENT_GROUP, NodeState
@@ -84,6 +84,8 @@ class NodeHost:
             its replaced disk.
         held: number of faults that keep its process from starting.
         seeds: the machines through which it joins; empty for a founder.
+        core: which process it is, if it is a further process of another machine.
+        retires: its processes after the first are retired.
         is_fresh: True if the disk is empty and no process has served with it yet.
         copied: an old copy of its disk, with the checkers' record of that moment.
     """
@@ -97,6 +99,8 @@ class NodeHost:
         self.lost = False
         self.held = 0
         self.seeds: tuple[int, ...] = ()
+        self.core: Core | None = None
+        self.retires = False
         self.is_fresh = True
         self.copied: tuple[Device, Copied] | None = None
 
@@ -116,7 +120,7 @@ class NodeCluster(Machines[NodeHost]):
         joining: number of machines that join later, each started by a change.
         windows: flow-control limits of all Raft cores.
         level_of: (machine, number of the process) -> highest level that its version supports.
-        idle_runs, late_code, warm_seconds: see ``Scenario``.
+        idle_runs, late_code, warm_seconds, zones: see ``Scenario``.
 
     Attributes:
         network: the network between all machines.
@@ -142,6 +146,7 @@ class NodeCluster(Machines[NodeHost]):
         idle_runs: int | None = None,
         late_code: bool = False,
         warm_seconds: float = 0.0,
+        zones: Sequence[str] = (),
     ) -> None:
         count = nodes + joining
         self.network: Final = Network(runtime.time, runtime.random("network"), nodes=count)
@@ -156,6 +161,7 @@ class NodeCluster(Machines[NodeHost]):
         self._idle_runs: Final = idle_runs
         self._late_code: Final = late_code
         self._warm_seconds: Final = warm_seconds
+        self._zones: Final = dict(enumerate(zones, 1))
         self._world: Final = world
         self._sockets: Final = sockets
         self._nursery: Final = nursery
@@ -392,7 +398,11 @@ class NodeCluster(Machines[NodeHost]):
         observer = ProcessObserver(
             life, machine.clock, self._checkers, self._messages, self._runtime.fail
         )
+        if machine.core is not None and machine.retires and machine.lives > 1:
+            machine.core = evolve(machine.core, count=machine.core.index)
         config = NodeConfig(
+            zone=self._zones.get(number, ""),
+            core=machine.core,
             data=Path(f"node-{number}"),
             listen=address_of(number),
             peers=() if machine.seeds else self._founders,
@@ -552,8 +562,9 @@ class NodeCluster(Machines[NodeHost]):
         assert not isinstance(change, Reshape), "refused before the run begins"
         machine = self.machines[change.node]
         match change:
-            case Join(node=node, seeds=seeds):
-                machine.seeds = seeds
+            case Join(node=node, seeds=seeds, core=core):
+                machine.seeds, machine.retires = seeds, change.retires
+                machine.core = Core(core, core + 1) if core else None
                 self.restart(node)
             case Remove(node=node):
                 if target := self._checkers.node_of(node):

@@ -67,6 +67,7 @@ def _make(
         idle_runs=scenario.idle_runs,
         late_code=scenario.late_code,
         warm_seconds=scenario.warm_seconds,
+        zones=scenario.zones,
     )
     cluster.add_workers(FleetPlan.of(scenario))
     clients = NodeClients(

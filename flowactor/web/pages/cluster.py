@@ -6,6 +6,7 @@ from starlette.responses import Response
 
 from flowactor.limits import DELIVER_SECONDS
 from flowactor.protocol.group_health import (
+    describe_tolerance,
     health_of_groups,
     is_silent,
     undelivered,
@@ -25,6 +26,7 @@ async def show(visit: Visit) -> Response:
         hosts={host.node: host for host in await visit.client.cluster.hosts()},
         nodes=[(node, is_silent(node)) for node in view.nodes],
         groups=[(group, health[group.group]) for group in view.groups if group.group in health],
+        tolerance=describe_tolerance(view),
         warnings=list(chain(warnings(view), undelivered(view, DELIVER_SECONDS))),
         placements={placement.group: placement for placement in view.placements},
     )

@@ -14,7 +14,13 @@ from flowactor.client import Client
 from flowactor.errors import FlowactorError, InvalidInput
 from flowactor.identity import ACTOR_VERSION, describe_version
 from flowactor.limits import DELIVER_SECONDS
-from flowactor.protocol.group_health import is_silent, node_state, undelivered, warnings
+from flowactor.protocol.group_health import (
+    expects_replicas,
+    is_silent,
+    node_state,
+    undelivered,
+    warnings,
+)
 from flowactor.protocol.problems import Problem
 from flowactor.protocol.statistics import ErrorCount, RunStatistics, TypeStatistics
 from flowactor.protocol.views import ClusterView
@@ -108,7 +114,7 @@ def _alerts(visit: Visit, view: ClusterView) -> Iterator[Alert]:
     problems, cluster = view.problems, visit.url("/cluster")
     yield from (Alert(each.summary, _link(visit, each), each.advice) for each in problems)
     told = {problem.summary for problem in problems}
-    lines = [line for line in warnings(view) if line not in told and len(view.nodes) > 1]
+    lines = [line for line in warnings(view) if line not in told and expects_replicas(view)]
     lines += [f"node {node.node} is {node_state(node)}" for node in view.nodes if is_silent(node)]
     yield from (Alert(line, cluster) for line in (*lines, *undelivered(view, DELIVER_SECONDS)))
 

@@ -35,6 +35,11 @@ class Command(BaseCommand):
 
     def handle(self, *args: str, **_: object) -> None:
         """Serve ``call_command``, whose caller expects an exception rather than an exit."""
+        if args[:1] == ("node",) and any(str(word).startswith("--cores") for word in args):
+            raise CommandError(
+                "--cores runs the command line once for each core, which would repeat the caller of"
+                " call_command: run `manage.py flowactor node --cores` instead"
+            )
         # Without a hash seed, some commands restart the process. That would repeat the caller.
         seed = os.environ.get(_HASH_SEED, "random")
         os.environ[_HASH_SEED] = "0" if seed == "random" else seed

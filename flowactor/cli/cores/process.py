@@ -1,0 +1,157 @@
+"""The two sides of the supervisor: the command that becomes it, and a process that it runs."""
+
+import json
+import os
+import signal
+import socket
+import sys
+import threading
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any, Final
+
+from attrs import evolve
+
+from flowactor.cli.cores import supervisor
+from flowactor.cli.early_signals import hold_signals
+from flowactor.concurrency.cpu_limit import usable_cpus
+from flowactor.errors import ConfigurationError
+from flowactor.node.directories import core_directories, core_directory, discard_if_unused
+from flowactor.node_config import Core, NodeConfig
+from flowactor.observability.events import JoinDelayed, ObservedEvent
+from flowactor.storage import IDENTITY_FILE
+from flowactor.transport.addresses import format_address, parse_address, shifted
+
+_PORT_ATTEMPTS: Final = 100
+
+
+def find_supervisor() -> "Supervised | None":
+    """Return the link of this process to its supervisor, if one has started it."""
+    given = os.environ.pop(supervisor.VARIABLE, None)
+    return None if given is None else Supervised(json.loads(given))
+
+
+def supervise_if_needed(config: NodeConfig, cores: int, *, as_json: bool) -> None:
+    """Replace this process by the supervisor, unless one process can run the whole node.
+
+    Raises:
+        ConfigurationError: the settings do not allow this many processes.
+    """
+    earlier = core_directories(config.data)
+    if cores == 1 and not earlier:
+        return
+    _check(config, cores, earlier)
+    joined = [0, *earlier]
+    listen = _with_port(config.listen, max(cores, 1 + max(joined)))
+    plan = {"count": cores, "joined": joined, "listen": listen, "as_json": as_json}
+    program = [sys.executable, "-I", "-S", supervisor.__file__, sys.executable, *sys.orig_argv[1:]]
+    environment = {**os.environ, supervisor.VARIABLE: json.dumps(plan)}
+    hold_signals()
+    os.execve(sys.executable, program, environment)  # noqa: S606
+
+
+def _check(config: NodeConfig, cores: int, earlier: dict[int, Path]) -> None:
+    config.check()
+    if config.processes is not None and config.processes < cores:
+        raise ConfigurationError(
+            f"--processes {config.processes} cannot be divided among {cores} cores: raise it, or"
+            " lower --cores"
+        )
+    if earlier and not (config.data / IDENTITY_FILE).exists():
+        raise ConfigurationError(
+            f"{config.data} has the data of further processes, but not of the first one: restore"
+            " the whole directory, or start with an empty one"
+        )
+    for address in filter(None, (config.listen, config.advertise)):
+        shifted(address, max(cores - 1, *earlier, 0))
+
+
+def _with_port(address: str, count: int) -> str:
+    """Replace port 0 by the first of ``count`` free ports."""
+    host, port = parse_address(address)
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    for _ in range(0 if port else _PORT_ATTEMPTS):
+        with suppress(OSError, OverflowError), ExitStack() as bound:
+            first = bound.enter_context(socket.create_server((host, 0), family=family))
+            for number in range(1, count):
+                next_port = first.getsockname()[1] + number
+                bound.enter_context(socket.create_server((host, next_port), family=family))
+            return format_address(host, first.getsockname()[1])
+    if not port:
+        raise ConfigurationError(
+            f"cannot find {count} free ports at {host}: choose one in --listen"
+        )
+    return address
+
+
+class Supervised:
+    """A process of ``--cores``. It is killed when its supervisor ends.
+
+    Attributes:
+        pid: the process id of the supervisor.
+        number: the position of this process, from 1.
+    """
+
+    def __init__(self, plan: dict[str, Any]) -> None:
+        self.pid: Final[int] = plan["supervisor"]
+        self.number: Final[int] = plan["index"] + 1
+        self._listen: Final[str] = plan["listen"]
+        self._core: Final = Core(plan["index"], plan["count"], plan["table"])
+        self._link: Final = socket.socket(fileno=plan["link"])
+        for file in (plan["link"], plan["table"]):
+            os.set_inheritable(file, False)
+        threading.Thread(target=self._end_with_supervisor, name="supervisor", daemon=True).start()
+
+    def _end_with_supervisor(self) -> None:
+        with suppress(OSError):
+            self._link.recv(1)
+        os.kill(os.getpid(), signal.SIGKILL)
+
+    def report(self, kind: str, details: object = None) -> None:
+        """Tell the supervisor; see ``supervisor.Process``."""
+        with suppress(OSError):
+            self._link.sendall(json.dumps([kind, details]).encode() + b"\n")
+
+    def own_part(self, whole: NodeConfig) -> NodeConfig:
+        """Return the settings of this process. Exits if it has retired.
+
+        Raises:
+            StorageError: its directory cannot be read.
+        """
+        core = self._core
+
+        def share(total: int) -> int:
+            return total // core.count + (core.index < total % core.count)
+
+        own = evolve(
+            whole,
+            core=core,
+            listen=shifted(self._listen, core.index),
+            idle_runs=share(whole.idle_runs),
+            processes=max(1, share(whole.processes or usable_cpus())),
+            on_event=self._on_event,
+        )
+        if not core.index:
+            return own
+        data = core_directory(whole.data, core.index)
+        discard_if_unused(data)
+        if core.is_retired and not data.exists():
+            self.report("retired")
+            sys.exit(0)
+        return evolve(
+            own,
+            data=data,
+            advertise=whole.advertise and shifted(whole.advertise, core.index),
+            join=(whole.advertise or self._listen,),
+            bootstrap=False,
+            peers=(),
+            web=None,
+            web_prefix="",
+            api=False,
+            webhooks=False,
+            metrics=None,
+        )
+
+    def _on_event(self, event: ObservedEvent) -> None:
+        if isinstance(event, JoinDelayed):
+            self.report("waiting")

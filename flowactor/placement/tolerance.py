@@ -1,0 +1,144 @@
+"""Fault tolerance: how many machines the cluster should be able to lose, and how many it can.
+
+A *machine* is one ``flowactor node`` command, with all of its processes. Its first process
+identifies it. Silent machines still count, so a failure does not lower the aim.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final
+
+from flowactor.identity import NodeId
+from flowactor.machine.level import MACHINES
+from flowactor.placement.settings import AUTOMATIC, Settings
+from flowactor.placement.state import MANAGEMENT_GROUP, NodeState, Topology
+from flowactor.placement.terms import Tolerance
+
+ZONES_MIN: Final = 3
+"""With fewer zones, one of them must have at least half of the voters of each group."""
+USUAL_FAILURES_MAX: Final = 2
+
+
+def tolerance_of(topology: Topology) -> Tolerance:
+    """Return what the management group and all groups with hash slots survive."""
+    electorates = list(_electorates(topology))
+    present = [node for node in topology.nodes.values() if not node.state.is_gone]
+    zones = {topology.zone_of(node.id) for node in present}
+    needed = {zone for voters in electorates for zone in needed_zones(topology, voters)}
+    return Tolerance(
+        len({node.machine for node in present}),
+        min((tolerated(topology, voters) for voters in electorates), default=0),
+        wanted_failures(topology),
+        *((tuple(sorted(zones)), tuple(sorted(needed))) if any(zones) else ()),
+    )
+
+
+def _electorates(topology: Topology) -> Iterator[tuple[NodeId, ...]]:
+    if management := topology.reports.get(MANAGEMENT_GROUP):
+        yield management.configuration.voters
+    for key in topology.groups.keys() & set(topology.slots):
+        yield topology.actual_members(topology.groups[key]).voters
+
+
+def tolerated(topology: Topology, voters: Collection[NodeId]) -> int:
+    """Return how many machines these voters can lose without losing their majority."""
+    there = _present(topology, voters)
+    votes = Counter(topology.nodes[node].machine for node in there)
+    left, lost = len(there), 0
+    for _, count in votes.most_common():
+        left -= count
+        if 2 * left <= len(voters):
+            break
+        lost += 1
+    return lost
+
+
+def needed_zones(topology: Topology, voters: Collection[NodeId]) -> set[str]:
+    """Return the zones without which these voters have no majority."""
+    votes = Counter(map(topology.zone_of, _present(topology, voters)))
+    return {zone for zone, count in votes.items() if 2 * (votes.total() - count) <= len(voters)}
+
+
+def _present(topology: Topology, voters: Iterable[NodeId]) -> list[NodeId]:
+    known = topology.nodes
+    return [node for node in voters if node in known and not known[node].state.is_gone]
+
+
+# -- the aim --------------------------------------------------------------------------------------
+
+
+def machines_of(topology: Topology) -> dict[NodeId, str]:
+    """Return the zone of each machine that stays in the cluster."""
+    members = (node for node in topology.nodes.values() if node.state is NodeState.MEMBER)
+    return {node.machine: topology.zone_of(node.id) for node in members}
+
+
+def usual_failures(machines: int) -> int:
+    """Return the default of the setting ``failures``: a minority, but at most two."""
+    return max(0, min(USUAL_FAILURES_MAX, (machines - 1) // 2))
+
+
+def wanted_failures(topology: Topology) -> int:
+    """Return how many machines the cluster should be able to lose.
+
+    The default stays at one if five replicas would give a zone the majority, because growth must
+    not take away the tolerance of zones either.
+    """
+    settings, machines = topology.settings, machines_of(topology)
+    if settings.failures != AUTOMATIC:
+        return settings.failures
+    usual = usual_failures(len(machines))
+    if _has_own_size(settings):
+        return max(0, (min(settings.group_size_target, len(machines)) - 1) // 2)
+    is_lopsided = has_zones(machines.values()) and not zone_limit(machines.values(), 2 * usual + 1)
+    return min(usual, max(1, planned_failures(topology))) if is_lopsided else usual
+
+
+def planned_failures(topology: Topology) -> int:
+    """Return how many voters the smallest group that the planner controls is planned to lose."""
+    groups = (each for each in topology.groups.values() if each.is_active and not each.placed)
+    return min(((len(each.members) - 1) // 2 for each in groups), default=USUAL_FAILURES_MAX)
+
+
+def replicas_of(topology: Topology) -> int:
+    """Return the number of voters that a group should have.
+
+    Two machines tolerate no failure either way. They both get a replica, so that the data survives
+    the loss of a disk.
+    """
+    settings, machines = topology.settings, len(machines_of(topology))
+    size = 2 * wanted_failures(topology) + 1
+    if settings.failures == AUTOMATIC:
+        size = settings.group_size_target if _has_own_size(settings) else max(size, 3)
+    is_even = machines > 2 and machines % 2 == 0
+    return size if size <= machines else machines - is_even
+
+
+def _has_own_size(settings: Settings) -> bool:
+    return settings.group_size_target != Settings().group_size_target
+
+
+def has_zones(zones: Iterable[str]) -> bool:
+    """True if there are enough zones to survive the loss of one."""
+    return len(set(zones) - {""}) >= ZONES_MIN
+
+
+def zone_limit(zones: Collection[str], voters: int) -> int:
+    """Return how many of ``voters`` may be in one zone, or 0 if no choice of machines survives the
+    loss of each zone. ``zones`` has the zone of each machine.
+    """
+    limit = (voters - 1) // 2
+    room = sum(min(limit, count) for count in Counter(zones).values())
+    return limit if has_zones(zones) and room >= voters else 0
+
+
+def plans_by_machines(topology: Topology) -> bool:
+    """True if ``layout`` places the groups. Otherwise ``planner`` does: below ``MACHINES``, and if
+    an operator has tuned its sizes in a cluster that uses neither cores, zones nor ``failures``.
+    """
+    settings = topology.settings
+    return topology.feature_level >= MACHINES and (
+        not settings.has_own_sizes
+        or settings.failures != AUTOMATIC
+        or any(node.core or node.zone for node in topology.nodes.values() if not node.state.is_gone)
+    )

@@ -1,0 +1,75 @@
+"""Checks that the cluster keeps its fault tolerance while it grows and moves replicas.
+
+It tries every loss of machines, and of one zone, on the committed configurations. It does not use
+``placement.tolerance``, whose statement it checks.
+"""
+
+from collections.abc import Callable, Collection, Iterator
+from itertools import combinations
+from typing import Final
+
+from flowactor.identity import GroupId, NodeId
+from flowactor.machine.level import MACHINES
+from flowactor.placement.settings import AUTOMATIC
+from flowactor.placement.state import MANAGEMENT_GROUP, NodeState, Topology
+from flowactor.placement.tolerance import tolerance_of
+from flowactor.raft import Configuration
+from flowactor.simulation.checks.consensus.group_members import is_quorum
+
+
+class ToleranceChecker:
+    """Remembers what the cluster has survived so far.
+
+    Args:
+        members: returns the newest committed configuration of a group; None if it never started.
+    """
+
+    def __init__(self, members: Callable[[GroupId], Configuration | None]) -> None:
+        self._members: Final = members
+        self._failures = 0
+        self._survives_zones = False
+        self._was_lowered = False
+
+    def violations(self, topology: Topology) -> Iterator[str]:
+        """Compare with the previous entry of the management group."""
+        self._was_lowered |= _may_be_lower(topology)
+        groups = [self._members(group) for group in {MANAGEMENT_GROUP, *topology.slots}]
+        if topology.feature_level < MACHINES or self._was_lowered or None in groups:
+            return
+        nodes = topology.nodes.values()
+
+        def survives(lost: Collection[NodeId]) -> bool:
+            there = {node.id for node in nodes if node.machine not in lost}
+            return all(is_quorum(there, members) for members in groups if members is not None)
+
+        machines = {node.machine: topology.zone_of(node.id) for node in nodes}
+        failures = max(
+            count
+            for count in range(len(machines))
+            if all(map(survives, combinations(machines, count)))
+        )
+        survives_zones = all(
+            survives([machine for machine, own in machines.items() if own == zone])
+            for zone in set(machines.values())
+        )
+        stated = tolerance_of(topology).failures
+        if failures < max(self._failures, stated):
+            before = max(self._failures, stated)
+            yield f"the cluster tolerates {failures} failures, and no longer {before}"
+        if self._survives_zones and not survives_zones:
+            yield "the cluster no longer survives the loss of any one zone"
+        self._failures, self._survives_zones = failures, survives_zones
+
+
+def _may_be_lower(topology: Topology) -> bool:
+    """True if a machine goes, or an operator chooses the members or the sizes of groups."""
+    settings = topology.settings
+    staying = (NodeState.JOINING, NodeState.MEMBER)
+    return (
+        any(node.state not in staying and not node.core for node in topology.nodes.values())
+        or any(group.placed for group in topology.groups.values())
+        or settings.has_own_sizes
+        or not settings.automatic
+        or settings.failures != AUTOMATIC
+        or settings.management_voters_max < 5
+    )

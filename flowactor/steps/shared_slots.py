@@ -1,0 +1,73 @@
+"""Slots that the processes of ``flowactor node --cores`` share, so that they limit the machine.
+
+Each process has a row in a table in shared memory, and writes only that row: the slots that it has
+taken, and whether it is starving. To take slots, it writes them down first, and then checks the
+sum. So two processes may both back off, but never both take the last slot. That costs no system
+call.
+
+Nothing wakes a process when another one returns slots, so it polls while bodies are waiting. The
+process that returns slots can reuse them at once, unless another one is starving.
+"""
+
+import mmap
+import threading
+from typing import Final
+
+import trio
+
+from flowactor.steps.slots import Slots, TakenSlots
+
+_POLL_SECONDS: Final = 0.005
+_STARVING_POLLS: Final = 10
+
+
+class SharedSlots(Slots):
+    """The slots of a machine, as one process sees them. Run ``watch`` while they are in use.
+
+    Args:
+        total: the slots of all processes together.
+        table: the file descriptor of the table, which has two 64-bit numbers for each process.
+        index: the row of this process.
+    """
+
+    def __init__(self, total: int, table: int, index: int) -> None:
+        super().__init__(total)
+        numbers = memoryview(mmap.mmap(table, 0)).cast("q")
+        self._taken: Final = numbers[0::2]
+        self._starving: Final = numbers[1::2]
+        """For how many polls the first waiting body has been refused, once that is too long."""
+        self._index: Final = index
+        self._barrier: Final = threading.Lock()
+        self._polls = 0
+        self._idle: Final = trio.lowlevel.ParkingLot()
+
+    async def watch(self) -> None:
+        """Give slots that other processes return to the bodies that wait here."""
+        while True:
+            if self._waiting and not self.is_draining:
+                await trio.sleep(_POLL_SECONDS)
+                self._polls += 1
+                self._starving[self._index] = self._polls * (self._polls >= _STARVING_POLLS)
+                self._changed()
+            else:
+                self._starving[self._index] = self._polls = 0
+                await self._idle.park()
+
+    def _claim(self, count: int) -> bool:
+        if max(self._starving) <= self._starving[self._index]:
+            self._taken[self._index] = self.taken + count
+            with self._barrier:  # a lock keeps the CPU from reading before it has written
+                is_free = sum(self._taken) <= self.total
+            if is_free:
+                self._starving[self._index] = self._polls = 0
+                return super()._claim(count)
+            self._taken[self._index] = self.taken
+        return False
+
+    async def _wait(self, count: int) -> None:
+        self._idle.unpark()
+        await super()._wait(count)
+
+    def _returned(self, taken: TakenSlots) -> None:
+        self._taken[self._index] = self.taken - taken.count
+        super()._returned(taken)
