@@ -645,6 +645,16 @@ UPDATE_TURN_SECONDS: Final = 0.5
 round trip to the client. A shorter limit would cause more retries when clients are busy.
 """
 
+ORIGIN_LOAD_PERCENT: Final = 150
+"""The weight of the busy runs of a node that takes a start, when the owner is chosen. That node
+also validates the arguments and answers the client, so it should execute fewer runs than others.
+"""
+LONG_STEP_NS: Final = 100_000_000
+"""A node whose only busy run has had no activation for this long keeps a further run."""
+MOVE_IDLE_NS_PER_ACTIVATION: Final = 1_000_000
+"""A run that wakes up may move only if it has waited this long for each of its activations. The new
+owner may have to replay them, which then takes at most a twentieth of the time.
+"""
 CHANGES_ACTIVE_MAX: Final = 256
 """Small changes that a node works on at once for one group. They fill a log entry well, and leave
 the event loop time for heartbeats.

@@ -80,6 +80,16 @@ class Draft:
 
 
 @fa.workflow
+class Litter:
+    """Starts children under one key at once. The second start is refused."""
+
+    async def run(self) -> None:
+        names = ("puppy:0", "litter", "puppy:1", "puppy:2", "puppy:3")
+        runs = (fa.execute_child(Draft.run, 0, id=name, queue="booth", key="pen") for name in names)
+        await fa.gather(*runs, return_exceptions=True)
+
+
+@fa.workflow
 class Typist:
     """Sends what ``Client.debounce`` sends, with pauses around the quiet time."""
 
@@ -164,7 +174,7 @@ class Ballot:
 def club(rate: int, shards: int, overlap: Overlap) -> fa.App:
     """The app of the swarm with this workload. ``rate`` is per half second; 0 is no limit."""
     limit = fa.Rate(rate, per=0.5) if rate else None
-    own = (Door, Guest, Idler, Bouncer, Draft, Typist, Host, Planner, Ballot)
+    own = (Door, Guest, Idler, Bouncer, Draft, Litter, Typist, Host, Planner, Ballot)
     beat = fa.call(Guest.run, "beat", "")
     return fa.App(
         [*(known.cls for known in workflows.app.definitions), *own],
@@ -242,6 +252,7 @@ def with_queued(scenario: Scenario, depth: Depth) -> Scenario:
     acts += [
         Start(begin, "Host", "host", queue="booth", key="host"),
         Start(begin, "Planner", "planner", ([2 * pause + 0.3 for pause in pauses],)),
+        Start(begin, "Litter", "litter"),
         Start(begin, "Ballot", "ballot", (pauses,)),
     ]
     scenario = evolve(

@@ -8,7 +8,7 @@ Internal operations carry the state they were based on, and are refused if that 
 - ``events``, ``commands``: the input and the output of workflow code.
 - ``replies``, ``state``, ``notices``, ``history``: the output for clients, readers, the node's
   tasks and replay.
-- ``live_state``, ``runs``, ``nodes``: the open runs, their parts, and the nodes that own them.
+- ``live_state``, ``runs``, ``nodes``, ``load``: the open runs, their parts, and their owners.
 - ``advance``, ``steps``, ``holds``, ``continuation``, ``ownership``, ``sessions``, ``timers``,
   ``cluster_variables``, ``level``, ``traces``: the core rules.
 - ``actors``, ``forks``, ``interaction``, ``messages``, ``migration``, ``queues``, ``retention``:

@@ -348,6 +348,12 @@ EXPIRING_UPDATE_IDS: Final = 8
 ``ACTOR_ANSWER_SECONDS``. Older answers stay until later messages push them out.
 """
 
+BALANCED_OWNERS: Final = 8
+"""From this level on, a run that starts or wakes up goes to a less busy voter."""
+
+CHILDREN_IN_TURN: Final = 8
+"""From this level on, the children of a run reach a queue in order, also from several groups."""
+
 
 def version_in_reply(version: int, level: int) -> str:
     """Like ``describe_version``. Replies are state, so their text depends on the level."""

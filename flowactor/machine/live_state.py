@@ -32,6 +32,7 @@ from flowactor.machine.interaction.signal_ids import SignalIds
 from flowactor.machine.interaction.streams import Streams
 from flowactor.machine.interaction.updates import Updates
 from flowactor.machine.level import QUEUE_APART, SIGNALS_BEFORE_THE_END, Level
+from flowactor.machine.load import Load
 from flowactor.machine.messages.awaited import Awaited
 from flowactor.machine.messages.lanes import Lanes
 from flowactor.machine.messages.outbox import Outbox
@@ -132,6 +133,7 @@ class LiveState:
         self.nodes = Nodes(rows)
         self._holds = Holds(self.records)
         self.hold_of = self._holds.of
+        self.load = Load(self.open, self._holds)
         self.inbox = Inboxes(rows)
         self.steps = PendingSteps(self.due, self._holds, self.progress, self.checkpoints)
         self.timers = Timers(self.due)
@@ -177,6 +179,8 @@ class LiveState:
             if run.owner:
                 self.nodes[run.owner].owned += 1
             self._schedule_due(run)
+        for run in self.load.take_woken():
+            self.load.add(run)
 
     def _read_run(self, run_id: RunId) -> RunState:
         values = self._rows.get(RUNS.name, (run_id,))
@@ -268,6 +272,7 @@ class LiveState:
 
     def _add_open(self, run: RunState) -> None:
         self.open[run.run_id] = run
+        self.load.changed[run.run_id] = None
         self._by_workflow[run.workflow_id] = run.run_id
         if run.status is RunStatus.PARKED:
             self.parked[run.run_id] = run
@@ -352,7 +357,7 @@ class LiveState:
         """Take a closed run or an idle actor out of the open runs. It soon leaves memory."""
         self._closed[run.run_id] = self.open.pop(run.run_id)
         self.parked.pop(run.run_id, None)
-        self._changed_runs[run.run_id] = None
+        self._changed_runs[run.run_id] = self.load.changed[run.run_id] = None
 
     def load_run(self, run_id: RunId) -> RunState:
         """Put an idle actor among the open runs."""
@@ -388,7 +393,7 @@ class LiveState:
         self.parked.pop(run.run_id, None)
         del self._by_workflow[run.workflow_id]
         self.frozen[run.run_id] = run
-        self._changed_runs[run.run_id] = None
+        self._changed_runs[run.run_id] = self.load.changed[run.run_id] = None
         self.notices.append(RunLeft(run.run_id, run.epoch))
 
     def unfreeze_run(self, run: RunState) -> None:
@@ -421,7 +426,7 @@ class LiveState:
     ) -> None:
         """Add a row to the run's history and mark the run as changed."""
         self.journal.append(run, entry, ordinals, kept)
-        self._changed_runs[run.run_id] = None
+        self._changed_runs[run.run_id] = self.load.changed[run.run_id] = None
 
     def record_checkpoint(self, run: RunState, checkpoint: Checkpoint) -> None:
         """Add a checkpoint to the history, as the newest one of its step."""

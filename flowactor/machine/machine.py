@@ -233,6 +233,8 @@ class Machine:
         added = self.retention.added or self._live.signal_ids.added or self._cleared.added
         if added or self._deadlines.is_due(self._clock_ns):
             self._sweep(batch, before_ns)
+        if self._live.load.changed:
+            self._ownership.balance()
         self._journal.end()
         replies, self._replies = self._replies, []
         return Applied(tuple(replies), tuple(self._take_notices()))
@@ -257,6 +259,7 @@ class Machine:
         self._changed = True
         self._ownership.configure(voters)
         self.declarations.configure(voters)
+        self._ownership.balance()
         self._journal.end()
         return Applied((), tuple(self._take_notices()))
 

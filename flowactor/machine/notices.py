@@ -75,6 +75,11 @@ class OwnerChanged:
 
 
 @frozen
+class OwnerBalanced(OwnerChanged):
+    """A run that has woken up goes to a less busy node. This is routine, so it is not logged."""
+
+
+@frozen
 class RunParked:
     """The run cannot continue, for this reason."""
 

@@ -7,6 +7,12 @@ is parked, and continues automatically once there is one. A run that is parked b
 code does not match its history goes to the first candidate that replays it successfully. Any other
 run that its owner parked, or that kills processes, continues only when an operator resumes it.
 
+Work goes where there is capacity (rule *work_follows_capacity*). A run that starts stays on the
+node that took the request, which is fastest, unless another candidate has fewer busy runs
+(``load``). A run that wakes up leaves a busier owner too, which covers timers, signals, retries,
+delayed starts and admissions by a queue. A run never moves while a step is in progress. Round-robin
+would be simpler, but would make a single run on an idle cluster pay for another hop.
+
 A script that calls ``resume`` after a fix may find the run already recovered, so the first
 ``resume`` after a recovery succeeds anyway. Runs that were parked below level 6 are recognized only
 by the text of their reason.
@@ -19,11 +25,28 @@ from attrs import frozen
 
 from flowactor.codec.record_layouts import record
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId
-from flowactor.limits import SUSPICION_MAX
+from flowactor.limits import (
+    LONG_STEP_NS,
+    MOVE_IDLE_NS_PER_ACTIVATION,
+    ORIGIN_LOAD_PERCENT,
+    SUSPICION_MAX,
+)
 from flowactor.machine.history import OwnerAssigned, Parked, Resumed
-from flowactor.machine.level import LONG_LIVES, PARKED_RUNS_RECOVER, PARKING_ADVICE, level_awaited
+from flowactor.machine.level import (
+    BALANCED_OWNERS,
+    LONG_LIVES,
+    PARKED_RUNS_RECOVER,
+    PARKING_ADVICE,
+    level_awaited,
+)
 from flowactor.machine.live_state import LiveState
-from flowactor.machine.notices import NodeAnnounced, OwnerChanged, RunParked, RunResumed
+from flowactor.machine.notices import (
+    NodeAnnounced,
+    OwnerBalanced,
+    OwnerChanged,
+    RunParked,
+    RunResumed,
+)
 from flowactor.machine.operations import (
     AnnounceNode,
     DrainNode,
@@ -35,7 +58,7 @@ from flowactor.machine.operations import (
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.run_records import StoredTable
 from flowactor.machine.rows.schema import declare_table
-from flowactor.machine.state import Parking, RegisteredNode, RunState
+from flowactor.machine.state import Parking, RegisteredNode, RunState, StepState
 from flowactor.machine.steps import restart_steps
 from flowactor.ports import RowReader, RowWrite
 
@@ -81,6 +104,62 @@ class Ownership:
             return first
         able = [node for node in self._candidates() if node.has(workflow_type, version)]
         return min(((node.owned, node.node) for node in able), default=(0, NodeId(0)))[1]
+
+    def for_start(self, workflow_type: str, version: int, origin: NodeId) -> NodeId:
+        """Choose the owner of a run that begins at once. ``origin`` has taken the request."""
+        owner = self.choose(workflow_type, version, origin)
+        busy = self._busy(owner)
+        if owner == origin:
+            busy = (busy * ORIGIN_LOAD_PERCENT + 99) // 100
+        return self._less_busy(workflow_type, version, owner, busy) or owner
+
+    def balance(self) -> None:
+        """End a log entry: count the busy runs, and find capacity for those that have woken up."""
+        load = self._live.load
+        for run in load.take_woken():
+            # A move may cost a replay, so it must gain more if the run has a history.
+            busy = self._busy(run.owner) - bool(run.position)
+            owner = self._less_busy(run.workflow_type, run.version, run.owner, busy)
+            if owner and self._may_move(run):
+                self._assign(run, owner, OwnerBalanced)
+            load.add(run)
+        load.changed.clear()
+
+    def _busy(self, owner: NodeId) -> int:
+        """The load that a further run would meet. A single long step does not count, because it
+        probably waits, as the relay of an outbox does all the time.
+        """
+        busy = self._live.load.busy[owner]
+        if len(busy) != 1:
+            return len(busy)
+        run = self._live.open.get(min(busy))
+        return int(run is not None and self._live.clock_ns - run.now_ns < LONG_STEP_NS)
+
+    def _less_busy(self, workflow_type: str, version: int, owner: NodeId, than: int) -> NodeId:
+        """The least busy other candidate if it has fewer than this many busy runs, or else 0."""
+        if than <= 0 or self._live.level < BALANCED_OWNERS:
+            return NodeId(0)
+        busy = self._live.load.busy
+        able = (
+            (len(busy[node.node]), node.owned, node.node)
+            for node in self._candidates()
+            if node.node != owner and node.has(workflow_type, version)
+        )
+        least, _, node = min(able, default=(than, 0, owner))
+        return node if least < than else NodeId(0)
+
+    def _may_move(self, run: RunState) -> bool:
+        """A keyed actor gets a new owner whenever it has been idle. A run that has recovered from a
+        mismatch stays with the code that is known to match it.
+        """
+        retried = self._live.steps.became_due.get(run.run_id, ())
+        steps = run.steps.items()
+        return (
+            run.version != ACTOR_VERSION
+            and all(step.state is not StepState.RUNNING or key in retried for key, step in steps)
+            and run.position * MOVE_IDLE_NS_PER_ACTIVATION <= self._live.clock_ns - run.now_ns
+            and self._recoveries.get(run.run_id) is None
+        )
 
     def _candidates(self) -> list[RegisteredNode]:
         nodes = self._live.nodes
@@ -289,12 +368,14 @@ class Ownership:
         else:
             self._park(run, Parking.NO_NODE, self.no_node_reason(run.workflow_type, run.version))
 
-    def _assign(self, run: RunState, owner: NodeId) -> None:
+    def _assign(
+        self, run: RunState, owner: NodeId, notice: type[OwnerChanged] = OwnerChanged
+    ) -> None:
         """Assign an owner under a new epoch, even if the owner stays the same."""
         self._live.nodes.set_owner(run, owner)
         run.epoch += 1
         self._live.record(run, OwnerAssigned(owner, run.epoch))
-        self._live.notices.append(OwnerChanged(run.run_id, run.workflow_id, owner, run.epoch))
+        self._live.notices.append(notice(run.run_id, run.workflow_id, owner, run.epoch))
         restart_steps(self._live, run)
 
     def _park(self, run: RunState, parking: Parking, reason: str) -> None:
@@ -330,8 +411,9 @@ class Ownership:
             self._stored = self.voters
 
     def digestible(self) -> list[Any]:
-        """Plain values that are equal exactly if the voters are equal."""
-        return list(self.voters)
+        """Plain values that are equal exactly if the voters and their loads are equal."""
+        busy = self._live.load.busy if self._live.level >= BALANCED_OWNERS else {}
+        return [*self.voters, *sorted((node, len(runs)) for node, runs in busy.items() if runs)]
 
 
 def _crash_advice(run: RunState, step_name: str) -> str:

@@ -177,6 +177,7 @@ RULES: Final = (
     "disk_full_is_an_error",
     "canonical_bytes",
     "owner_epoch_compare_and_set",
+    "work_follows_capacity",
     "new_owner_really_runs",
     "leader_waits_a_lease_before_reassigning",
     "failure_detected_on_idle_cluster",

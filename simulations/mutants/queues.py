@@ -8,6 +8,7 @@ from attrs import evolve
 
 from flowactor.library import QueueActor, ScheduleActor, flow_context
 from flowactor.machine import holds
+from flowactor.machine.messages.exchange import Exchange
 from flowactor.machine.queues.declarations import Declarations
 from flowactor.machine.queues.queued_runs import QueuedRuns
 from flowactor.machine.replies import RunStatus
@@ -93,6 +94,17 @@ def newest_of_a_key_is_first(original: Original, queue: QueueActor, key: str, ad
     """Runs of one key and priority begin in reverse order."""
     first = original(queue, key, admitted)
     return first and max(place for place in queue.lines if place[:2] == first[:2])
+
+
+@mutant(Exchange._with_turn, rule="queue_keeps_its_order", workload=QUEUED)
+def children_overtake(original: Original, exchange: Exchange, *message: Any) -> Any:
+    """A queue takes the children of a run in the order in which their messages happen to arrive."""
+    return message[2]
+
+
+@mutant(Exchange._skip_unused, rule="queue_keeps_its_order", workload=QUEUED)
+def refused_child_keeps_its_turn(original: Original, exchange: Exchange, *start: Any) -> None:
+    """The later children of a run wait forever for one whose start was refused."""
 
 
 @mutant(ScheduleActor._try_to_start, rule="time_starts_once", workload=QUEUED)

@@ -27,6 +27,7 @@ from flowactor.machine.entries import Batch, ClientOperation
 from flowactor.machine.events import RunEvent
 from flowactor.machine.failures import Failure
 from flowactor.machine.live_state import LiveState
+from flowactor.machine.load import Load
 from flowactor.machine.notices import InboxGrew, Notice
 from flowactor.machine.operations import Advance, Consumed, InboxRef, Suspect
 from flowactor.machine.ownership import Ownership
@@ -103,10 +104,32 @@ def stale_epoch_applied(original: Original, run: RunState, proposed: Advance) ->
 
 
 @mutant(Ownership._assign, rule="owner_epoch_compare_and_set")
-def epoch_unchanged(original: Original, ownership: Ownership, run: RunState, owner: NodeId) -> None:
+def epoch_unchanged(original: Original, ownership: Ownership, run: RunState, *rest: Any) -> None:
     """A new owner acts under the epoch of the previous one."""
     run.epoch -= 1
-    original(ownership, run, owner)
+    original(ownership, run, *rest)
+
+
+@mutant(Load._is_busy, rule="work_follows_capacity")
+def step_is_not_load(original: Original, load: Load, run: RunState) -> bool:
+    """A run with a step in progress counts as idle, so its node gets ever more runs."""
+    return bool(run.inbox and original(load, run))
+
+
+@mutant(Ownership.for_start, rule="work_follows_capacity")
+def origin_keeps_every_run(original: Original, ownership: Ownership, *start: Any) -> NodeId:
+    """The node that takes a start owns the run, however busy it is."""
+    return ownership.choose(*start)
+
+
+@mutant(
+    Ownership._may_move,
+    rule="work_follows_capacity",
+    test="tests/machine/test_load.py::test_a_step_in_progress_is_not_interrupted",
+)
+def move_interrupts_a_step(original: Original, ownership: Ownership, run: RunState) -> bool:
+    """A run moves when its pause ends, although one of its steps is still in progress."""
+    return True
 
 
 @mutant(steps.restart_steps, rule="new_owner_really_runs")

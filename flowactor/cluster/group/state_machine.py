@@ -9,7 +9,13 @@ from flowactor.machine import InboxGrew, Machine, MoveWentOn, OwnerChanged, Step
 from flowactor.machine.commands import AnswerUpdate, SendValue
 from flowactor.machine.entries import Batch, ClientOperation, decode_batch
 from flowactor.machine.messages.operations import Deliver, Settle
-from flowactor.machine.notices import Advanced, ProgressRecorded, RunClosed
+from flowactor.machine.notices import (
+    Advanced,
+    HoldChanged,
+    OwnerBalanced,
+    ProgressRecorded,
+    RunClosed,
+)
 from flowactor.machine.operations import Advance, OpenSession
 from flowactor.placement.machine import ManagementMachine
 from flowactor.placement.notices import MovesChanged
@@ -84,6 +90,7 @@ def apply_entry(
             assert_never(entry.kind)
 
 
+_OF_OWNERS: Final = frozenset({StepsDue, OwnerChanged, OwnerBalanced, HoldChanged})
 _AWAITED: Final = frozenset({AnswerUpdate, SendValue})
 
 
@@ -108,7 +115,7 @@ def _owners(machine: Machine, notices: Sequence[Any]) -> Iterator[NodeId]:
     """
     for notice in notices:
         kind = type(notice)
-        if kind is InboxGrew or kind is StepsDue or kind is OwnerChanged:
+        if kind is InboxGrew or kind in _OF_OWNERS:
             if run := machine.runs.get(notice.run_id):
                 yield run.owner
         elif (

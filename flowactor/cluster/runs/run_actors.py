@@ -444,7 +444,8 @@ class RunActors:
         elif notice.owner == self._node and run_id in self._young:
             self._wake(run_id)
         self._tell(run_id, notice)
-        self._observer(notice)
+        if not isinstance(notice, notices.OwnerBalanced):
+            self._observer(notice)
 
     # -- idle runs --------------------------------------------------------------------------------
 

@@ -4,10 +4,20 @@
 
 from typing import Final
 
+from attrs import evolve
+
 from flowactor.identity import RunId, slot_of
 from flowactor.machine.commands import Send
 from flowactor.machine.events import MessageAnswered
-from flowactor.machine.messages.kinds import Address, StartChild, Wanted
+from flowactor.machine.level import CHILDREN_IN_TURN
+from flowactor.machine.messages.kinds import (
+    Address,
+    QueueTurn,
+    StartChild,
+    TellQueue,
+    Wanted,
+    id_of_message,
+)
 from flowactor.machine.messages.lanes import EXPIRY_NS, Handled
 from flowactor.machine.messages.operations import (
     Answer,
@@ -23,6 +33,7 @@ from flowactor.machine.messages.operations import (
 from flowactor.machine.messages.receive import receive
 from flowactor.machine.migration.slots import Slots, SlotState
 from flowactor.machine.notices import MessageHandled, MessageSent
+from flowactor.machine.queues.turns import turn_of
 from flowactor.machine.replies import Done, Rejected
 from flowactor.machine.requests.state import MachineState
 
@@ -51,6 +62,8 @@ class Exchange:
         outbox = self._outbox
         while outbox.new:
             lane, number, send = outbox.new.popleft()
+            if isinstance(send.message, StartChild) and send.message.place:
+                send = self._with_turn(lane, number, send, send.message)
             self._live.notices.append(MessageSent(lane, number, send))
             answer = None
             is_here = self._slots.elsewhere(lane.target) is None
@@ -67,7 +80,36 @@ class Exchange:
         answer = receive(self._state, sender, posted.send, late=posted.late)
         if answer is not None:
             self._live.notices.append(MessageHandled(lane, posted.number, posted.send, answer))
+            if isinstance(start := posted.send.message, StartChild) and start.turn:
+                self._skip_unused(posted.send, start.turn)
         return answer
+
+    # -- the order of children in a queue (``queues.turns``) --------------------------------------
+
+    def _with_turn(self, lane: Lane, number: int, send: Send, start: StartChild) -> Send:
+        """Announce a child to its queue, unless it is sure to join it in this entry."""
+        outbox, declarations = self._outbox, self._state.declarations
+        is_direct = self._slots.serves_all and self._left > 2 * (len(outbox.new) + 1)
+        if (is_direct and not outbox.unanswered) or self._live.level < CHILDREN_IN_TURN:
+            return send
+        parent = self._live.find(lane.sender, lane.run_id)
+        if not (parent and start.place) or start.delay_ns or declarations.refusal(start.place):
+            return send
+        actor = declarations.shard_for(start.place, RunId(send.run_id))
+        turn = QueueTurn(actor, turn_of(lane.run_id, number))
+        outbox.send(parent, _about_turn("announced", turn))
+        return evolve(send, message=evolve(start, turn=turn))
+
+    def _skip_unused(self, send: Send, turn: QueueTurn) -> None:
+        """Tell the queue if a start has created no run. The message has a lane of its own, because
+        there is no child to send it, and the parent may have been deleted.
+        """
+        child = self._live.open.get(RunId(send.run_id))
+        queued = child and self._live.queued.of(child)
+        if not queued or queued.turn != turn.name:
+            skipped = _about_turn("skipped", turn)
+            lane = Lane(send.target, id_of_message(RunId(turn.name), skipped.key), turn.actor)
+            self._outbox.new.append((lane, 1, skipped))
 
     # -- the target -------------------------------------------------------------------------------
 
@@ -124,3 +166,8 @@ class Exchange:
             run = self._state.open_run(lane.sender, lane.run_id)
             if not isinstance(run, Rejected):
                 self._live.enqueue(run, MessageAnswered(send.key, send.target, answer))
+
+
+def _about_turn(what: str, turn: QueueTurn) -> Send:
+    key = ((), f"queue {what} {turn.name}", 0)
+    return Send(key, turn.actor, "", TellQueue(what, turn=turn.name), Wanted.NONE)

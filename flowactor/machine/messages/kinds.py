@@ -73,11 +73,20 @@ class Rerun:
     kept: tuple[StepKey, ...] = ()
 
 
+@record(1900)
+@frozen
+class QueueTurn:
+    """The shard of a queue to which a child was announced, and the turn (``queues.turns``)."""
+
+    actor: str
+    name: str
+
+
 @record(505)
 @frozen
 class StartChild:
     """Start a run, as ``StartRun`` does. Its outcome is the reply. The machine adds ``trace``,
-    ``of_fork`` and ``rerun``.
+    ``of_fork``, ``rerun`` and ``turn``.
     """
 
     workflow_type: str
@@ -94,6 +103,7 @@ class StartChild:
     if_closed: IfTaken = since(6, default=IfTaken.BY_INPUT)  # noqa: RUF009  # a field
     rerun: Rerun | None = since(6, default=None)  # noqa: RUF009  # a field
     digest: InputDigest = since(6, default=b"")  # noqa: RUF009
+    turn: QueueTurn | None = since(8, default=None)  # noqa: RUF009
 
     @property
     def level(self) -> int:
@@ -166,7 +176,8 @@ class TellQueue:
     """Tell a queue that a run ``joined``, ``began`` or ``left``. Only the machine sends this.
 
     ``waits`` means that the run with the ids ``parent`` holds a queue slot while it waits for the
-    run ``child`` in the same queue. The sender is that parent or one of its descendants.
+    run ``child`` in the same queue. The sender is that parent or one of its descendants. For
+    ``turn``, ``announced`` and ``skipped``, see ``queues.turns``.
     """
 
     what: str
@@ -175,6 +186,7 @@ class TellQueue:
     priority: int = 0
     parent: tuple[str, ...] = since(6, default=())
     child: str = since(6, default="")
+    turn: str = since(8, default="")
 
 
 @record(765)

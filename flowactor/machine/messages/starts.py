@@ -54,7 +54,7 @@ def start_child(state: MachineState, parent: Address, send: Send, start: StartCh
         filing=start.filing,
         policy=StartPolicy(IfTaken.BY_INPUT, IfTaken.REPLACE, start.delay_ns, start.place),
         digest=start.digest,
-    ).apply(state, time_of_new_run(parent.workflow_id, send.target, live.level), cause)
+    ).apply(state, time_of_new_run(parent.workflow_id, send.target, live.level), cause, start.turn)
     if not isinstance(reply, Rejected):
         live.outbox.relations.set_parent((slot_of(send.target), run_id), parent)
         if rerun := start.rerun:

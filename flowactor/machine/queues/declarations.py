@@ -27,6 +27,7 @@ from flowactor.machine.messages.kinds import Address, TellQueue
 from flowactor.machine.migration.slots import Slots
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.queues.declared import Declaration
+from flowactor.machine.queues.turns import TURNS, in_turn
 from flowactor.machine.replies import Done, Rejected
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.schema import declare_table
@@ -230,6 +231,15 @@ class Declarations:
         if not actor.startswith(f"{QUEUE_TYPE}/"):
             reason = f"{actor!r} {worded('is not a queue', self._live.level)}"
             return Rejected("InvalidInput", reason)
+        if not message.turn:
+            self._buffer(actor, run, message)
+            return Done()
+        queue = self._live.find(actor, "") or self._actors.create(actor, "")
+        for event in in_turn(self._live.records.table(TURNS), queue.run_id, run, message):
+            self._buffer(actor, event.sender, event.message)
+        return Done()
+
+    def _buffer(self, actor: str, run: Address, message: TellQueue) -> None:
         item = (
             message.what,
             run.workflow_id,
@@ -241,7 +251,6 @@ class Declarations:
         if message.parent:
             item = (message.what, message.parent[0], RunId(message.parent[1]), 0, message.child, 0)
         self.events.setdefault(actor, []).append(item)
-        return Done()
 
     def flush(self) -> None:
         """Send each queue the events of this log entry, batched into as few signals as possible."""

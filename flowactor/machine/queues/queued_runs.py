@@ -21,7 +21,7 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 from flowactor.codec.records import decode
 from flowactor.identity import RunId
 from flowactor.limits import QUEUE_ANCESTORS_MAX
@@ -45,6 +45,7 @@ class QueuedRun:
         ticket: how often it has joined the queue. Admissions for earlier tickets are ignored.
         reports: True if the queue wants to be told about the run's next activation.
         fork: what to start on admission, if the run is a fork.
+        turn: its turn among the children of its parent, if it has one (``turns``).
     """
 
     actor: str
@@ -53,6 +54,7 @@ class QueuedRun:
     ticket: int = 0
     reports: bool = False
     fork: ForkStart | None = None
+    turn: str = since(8, default="")
 
 
 QUEUED_RUNS: Final = ResidentTable[QueuedRun]("queued_runs", order=29)
@@ -120,4 +122,6 @@ class QueuedRuns:
 
     def _tell(self, run: RunState, queued: QueuedRun, message: TellQueue) -> None:
         key = ((), f"queue {message.what}", message.ticket or queued.ticket)
+        if queued.turn:
+            message = evolve(message, turn=queued.turn)
         self._outbox.send(run, Send(key, queued.actor, "", message, Wanted.NONE))

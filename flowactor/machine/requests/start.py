@@ -1,9 +1,9 @@
 """Starts a run: the request, and the rule that applies it on every node.
 
 The rule decides what happens if the workflow id is taken, and chooses the version and the owner.
-The node that took the request becomes the owner if it can run the type. The new run has one event
-in its inbox, ``RunStarted``, and a notice tells the owner that there is work to do. If no node has
-the code, the run is parked until one does.
+The node that took the request becomes the owner if it can run the type, and no other voter is
+less busy. The new run has one event in its inbox, ``RunStarted``, and a notice tells the owner that
+there is work to do. If no node has the code, the run is parked until one does.
 
 The path of a step, 11 of 20. Next: ``cluster.runs.run_actor``.
 """
@@ -42,6 +42,7 @@ from flowactor.machine.level import (
     RETENTION,
     version_in_reply,
 )
+from flowactor.machine.messages.kinds import QueueTurn
 from flowactor.machine.queues.queued_runs import QueuedRun
 from flowactor.machine.replies import Rejected, Reply, RunStatus, Started
 from flowactor.machine.requests import rules
@@ -66,8 +67,8 @@ class StartRun:
     """Start a run.
 
     ``version`` 0 means the highest version that any node has registered. ``origin`` is the node
-    that received the request; it becomes the owner if it can run the type. A timeout of 0 means
-    none. For ``digest`` see ``input_digests``, and for ``fingerprint`` see ``fingerprints``.
+    that received the request; it is preferred as the owner. A timeout of 0 means none.
+    For ``digest`` see ``input_digests``, and for ``fingerprint`` see ``fingerprints``.
 
     A start that repeats the idempotency ``key`` of its workflow id returns the same run as before,
     whatever its policy says, and even if that run has been replaced or deleted.
@@ -99,29 +100,37 @@ class StartRun:
             return DIGESTS_IN_ADVANCE
         return 1 if self.filing is None and self.policy is None else RETENTION
 
-    def apply(self, state: MachineState, scheduled: str = "", cause: bytes = b"") -> Reply:
+    def apply(
+        self,
+        state: MachineState,
+        scheduled: str = "",
+        cause: bytes = b"",
+        turn: QueueTurn | None = None,
+    ) -> Reply:
         """Open the run. Without a policy it is idempotent by workflow id: a repeated start with the
         same type and input returns the existing run. For ``scheduled`` see ``RunStarted``.
-        ``cause`` is the identity of the call that starts a child.
+        ``cause`` is the identity of the call that starts a child, and ``turn`` its turn in a queue.
         """
         if not self.key:
-            return self._start(state, scheduled, cause)
+            return self._start(state, scheduled, cause, turn)
         keys, now_ns = state.live.signal_ids, state.live.clock_ns
         if earlier := keys.find_start(self.workflow_id, self.key, now_ns):
             if contradict(earlier.fingerprint, self.fingerprint):
                 return KEY_REUSED
             return Started(self.workflow_id, earlier.run_id, earlier.version, created=False)
-        reply = self._start(state, scheduled, cause)
+        reply = self._start(state, scheduled, cause, turn)
         if isinstance(reply, Started):
             keys.add_start(reply, self.key, now_ns, self.fingerprint)
         return reply
 
-    def _start(self, state: MachineState, scheduled: str, cause: bytes) -> Reply:
+    def _start(
+        self, state: MachineState, scheduled: str, cause: bytes, turn: QueueTurn | None
+    ) -> Reply:
         live, policy = state.live, self.policy or _DEFAULT
         existing = None if self._is_malformed else live.find(self.workflow_id, "")
         if existing is not None and (reply := self._instead(state, existing)):
             return reply
-        run = self.open(state, existing)
+        run = self.open(state, existing, stays=bool(cause and self.origin))
         if isinstance(run, Rejected):
             return run
         identity = cause and digest_of(cause, self.workflow_id, run.input_digest)
@@ -132,7 +141,7 @@ class StartRun:
             live.records.table(START_FINGERPRINTS).put(run.run_id, "", sent)
         if policy.delay_ns:
             rules.holds.delay(live, run, min(live.clock_ns + policy.delay_ns, INTEGER_MAX))
-        self.join_queue(state, run)
+        self.join_queue(state, run, turn=turn)
         return Started(self.workflow_id, self.run_id, run.version, created=True)
 
     @property
@@ -140,13 +149,18 @@ class StartRun:
         """Its place in a queue, if it has one."""
         return None if self.policy is None else self.policy.place
 
-    def join_queue(self, state: MachineState, run: RunState, fork: ForkStart | None = None) -> None:
+    def join_queue(
+        self,
+        state: MachineState,
+        run: RunState,
+        fork: ForkStart | None = None,
+        turn: QueueTurn | None = None,
+    ) -> None:
         """Let the run that was opened wait for its queue, if it has one."""
         if place := self.place:
-            actor = state.declarations.shard_for(place, run.run_id)
-            rules.holds.wait_in_queue(
-                state.live, run, QueuedRun(actor, place, self.timeout_ns, fork=fork)
-            )
+            turn = turn or QueueTurn(state.declarations.shard_for(place, run.run_id), "")
+            queued = QueuedRun(turn.actor, place, self.timeout_ns, fork=fork, turn=turn.name)
+            rules.holds.wait_in_queue(state.live, run, queued)
             if fork is not None:  # its history has set attributes before it had its queue
                 state.live.retention.index_queue(run, state.live.queue_to_index(run))
 
@@ -175,9 +189,11 @@ class StartRun:
         return self.repeated(state)
 
     def open(
-        self, state: MachineState, replaced: RunState | RunSummary | None
+        self, state: MachineState, replaced: RunState | RunSummary | None, *, stays: bool = False
     ) -> RunState | Rejected:
-        """Open the run with an empty inbox. It takes the workflow id from ``replaced``."""
+        """Open the run with an empty inbox. It takes the workflow id from ``replaced``. An only
+        child ``stays`` on its parent's node, however busy that is.
+        """
         if self._is_malformed:
             return Rejected(
                 "InvalidInput", "a start needs a workflow id, a run id, no negative time-out"
@@ -200,9 +216,8 @@ class StartRun:
             state.live.close_run(replaced, RunStatus.TERMINATED, reason=reason)
         if replaced is not None:
             state.live.lineage.replaced(self.workflow_id, replaced.run_id, self.run_id)
-        return self._open(
-            state, version, input_digest(self.arguments, state.live.level, self.digest)
-        )
+        digest = input_digest(self.arguments, state.live.level, self.digest)
+        return self._open(state, version, digest, stays=stays)
 
     def apply_if_new(self, state: MachineState) -> Rejected | None:
         """Open the run unless its workflow id has an open one of this type, with any input."""
@@ -236,10 +251,12 @@ class StartRun:
             )
         return version
 
-    def _open(self, state: MachineState, version: int, digest: bytes) -> RunState:
+    def _open(self, state: MachineState, version: int, digest: bytes, *, stays: bool) -> RunState:
         live, ownership = state.live, state.ownership
         name = self.workflow_type
-        owner = ownership.choose(name, version, self.origin)
+        begins_now = not (self.policy and (self.policy.delay_ns or self.policy.place))
+        choose = ownership.for_start if begins_now and not stays else ownership.choose
+        owner = choose(name, version, self.origin)
         run = RunState(
             workflow_id=self.workflow_id,
             run_id=self.run_id,
@@ -259,6 +276,8 @@ class StartRun:
             run.parking = Parking.NO_NODE
             run.reason = ownership.no_node_reason(name, version)
         live.open_run(run)
+        if begins_now:
+            live.load.add(run)
         place = self.place
         queue = None if live.level < QUEUE_APART else place.queue if place else ""
         live.retention.opened(run, _with_queue(self.filing, place), live.nodes.values(), queue)

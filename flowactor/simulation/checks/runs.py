@@ -45,6 +45,7 @@ from flowactor.simulation.checks.features.actors import (
     check_state,
 )
 from flowactor.simulation.checks.features.admissions import AdmissionsChecker
+from flowactor.simulation.checks.features.balance import check_balance, check_move
 from flowactor.simulation.checks.features.messages import MessagesChecker
 from flowactor.simulation.checks.features.repairs import RepairsChecker, check_succession, fires_all
 from flowactor.simulation.checks.features.schedules import SchedulesChecker
@@ -222,6 +223,10 @@ class RunsChecker:
             match notice:
                 case notices.RunOpened(run_id=run_id):
                     opened.add(run_id)  # if it moves at once, its first owner is never reported
+                case notices.MessageSent():
+                    self.books.admissions.sent(notice, min(self._level, machine.level))
+                case notices.OwnerBalanced(run_id=run_id):
+                    check_move(machine.runs[run_id], outcome)
                 case notices.OwnerChanged(run_id=run_id) if not (restarted or run_id in opened):
                     self._lost(entry, self.runs[run_id].owner, machine)
                 case _:
@@ -239,6 +244,7 @@ class RunsChecker:
         if entry.kind is EntryKind.CONFIGURATION:
             self._check_voters(entry, machine)
         self._check_owners(outcome, machine)
+        check_balance(entry, outcome, machine)
         touched = {getattr(notice, "run_id", RunId("")) for notice in outcome.notices}
         for run_id in sorted(touched & self.runs.keys()):
             if (actor := self.runs[run_id].actor) and run_id in machine.runs:

@@ -2,7 +2,7 @@
 
 - I96: no window has more beginnings than the rate allows.
 - I97: no run is admitted before one of a higher priority that may begin, or before an earlier one
-  of its key and priority.
+  of its key and priority. A queue hears of the children of one run in the order of their starts.
 
 Both hold for each shard. Nodes and groups disagree about the time, so windows are measured by the
 clock of the queue's actor. A run is earlier than another if the queue has heard of it first.
@@ -20,8 +20,9 @@ from flowactor.limits import NANOSECONDS
 from flowactor.machine import Machine
 from flowactor.machine.commands import Send
 from flowactor.machine.events import SignalReceived, UpdateReceived
-from flowactor.machine.messages.kinds import Admit
-from flowactor.machine.notices import Advanced
+from flowactor.machine.level import CHILDREN_IN_TURN
+from flowactor.machine.messages.kinds import Admit, StartChild
+from flowactor.machine.notices import Advanced, MessageSent
 from flowactor.machine.queues.queued_runs import QUEUED_RUNS
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.simulation.checks.features.actors import ActorBook
@@ -52,6 +53,7 @@ class _Shard:
         is_reviewed: ``per_key`` was changed, which frees the keys little by little.
         starting: runs that were admitted under the present settings, and have not begun.
         begun_ns: for the latest runs, the last time that the actor saw before they began.
+        latest_child: for each parent, the number of the message that started its latest child.
     """
 
     actor: ActorBook
@@ -64,6 +66,7 @@ class _Shard:
     now_ns: int = 0
     starting: set[str] = Factory(set)
     begun_ns: deque[int] = Factory(deque)
+    latest_child: dict[RunId, int] = Factory(dict)
 
 
 class AdmissionsChecker:
@@ -72,6 +75,14 @@ class AdmissionsChecker:
     def __init__(self) -> None:
         self._shards: Final[dict[str, _Shard]] = {}
         self._places: Final[dict[str, QueuePlace]] = {}
+        self._children: Final[dict[str, tuple[RunId, int]]] = {}
+
+    def sent(self, sent: MessageSent, level: int) -> None:
+        """A run has sent a message. Keep the parent and the number of a queued child."""
+        start = sent.send.message
+        is_queued = isinstance(start, StartChild) and start.place and not start.delay_ns
+        if is_queued and level >= CHILDREN_IN_TURN:
+            self._children[sent.send.run_id] = (sent.lane.run_id, sent.number)
 
     def held(self, run_id: RunId, machine: Machine) -> None:
         """The hold of a run has changed. Keep the key and the priority of its start."""
@@ -113,6 +124,11 @@ class AdmissionsChecker:
             if what == "joined":
                 place = self._places.get(run_id)  # none if it was ended in its first entry
                 key, priority = (place.key, place.priority) if place else told
+                if ticket == 1 and (child := self._children.pop(run_id, None)):
+                    parent, number = child
+                    if number < shard.latest_child.get(parent, 0):
+                        raise shard.actor.failure("I97", f"hears too late of child {workflow_id}")
+                    shard.latest_child[parent] = number
                 shard.heard += 1
                 shard.waiting[run_id, ticket] = _Entry(workflow_id, key, priority, shard.heard)
             elif what == "left":

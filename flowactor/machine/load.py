@@ -1,0 +1,61 @@
+"""Counts the busy runs of each owner, so that new work can go to a node that has capacity.
+
+A run is busy while it is not held, and has an event in its inbox or a step in progress. The number
+of open runs would be the wrong measure, because most of them wait for days.
+
+The counts are not stored. They are brought up to date at the end of each log entry, from the runs
+that the entry has changed, so a machine that was restored from rows has the same counts.
+"""
+
+from collections import defaultdict
+from collections.abc import Mapping
+from typing import Final
+
+from flowactor.identity import NodeId, RunId
+from flowactor.machine.runs.holds import Holds
+from flowactor.machine.state import RunState, StepState
+
+
+class Load:
+    """The busy runs of a group.
+
+    Attributes:
+        busy: the ids of the busy runs by owner, read-only.
+        changed: the runs that the current log entry has changed, in order.
+    """
+
+    def __init__(self, open_runs: Mapping[RunId, RunState], holds: Holds) -> None:
+        self.busy: Final = defaultdict[NodeId, set[RunId]](set)
+        self.changed: Final[dict[RunId, None]] = {}
+        self._open: Final = open_runs
+        self._holds: Final = holds
+        self._owners: Final[dict[RunId, NodeId]] = {}
+
+    def add(self, run: RunState) -> None:
+        """Count a run for its owner. The end of the entry corrects this if it is not busy."""
+        self._owners[run.run_id] = run.owner
+        self.busy[run.owner].add(run.run_id)
+
+    def take_woken(self) -> list[RunState]:
+        """End a log entry. Return the runs that have become busy, which the caller must ``add``."""
+        woken, owners = [], self._owners
+        for run_id in self.changed:
+            run, counted = self._open.get(run_id), owners.get(run_id)
+            if run is None or not self._is_busy(run):
+                if counted is not None:
+                    self.busy[owners.pop(run_id)].remove(run_id)
+            elif counted is None:
+                woken.append(run)
+            elif counted != run.owner:
+                self.busy[counted].remove(run_id)
+                self.add(run)
+        self.changed.clear()
+        return woken
+
+    def _is_busy(self, run: RunState) -> bool:
+        if not run.owner or self._holds.of(run.run_id):
+            return False
+        for step in run.steps.values():
+            if step.state is StepState.RUNNING:
+                return True
+        return bool(run.inbox)

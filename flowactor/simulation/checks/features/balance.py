@@ -1,0 +1,54 @@
+"""The checker of the rule *work_follows_capacity*. It counts the busy runs by itself."""
+
+from collections import Counter
+from typing import Final
+
+from flowactor.identity import ACTOR_VERSION
+from flowactor.machine import Applied, Machine, RunState, StepState, notices
+from flowactor.machine.entries import ClientOperation, decode_batch
+from flowactor.machine.level import BALANCED_OWNERS
+from flowactor.raft import Entry
+from flowactor.simulation.failure import CheckFailed
+
+_CROWDED: Final = 2
+"""A node with this many busy runs must not keep a further one while another node has none."""
+
+
+def check_move(run: RunState, outcome: Applied) -> None:
+    """The steps in progress of a run that has moved are retries that were due anyway."""
+    due = {
+        key
+        for notice in outcome.notices
+        if isinstance(notice, notices.StepsDue) and notice.run_id == run.run_id
+        for key in notice.steps
+    }
+    if any(step.state is StepState.RUNNING and key not in due for key, step in run.steps.items()):
+        raise CheckFailed("balance", f"the move of {run.workflow_id!r} has interrupted a step")
+
+
+def check_balance(entry: Entry, outcome: Applied, machine: Machine) -> None:
+    """Check an entry that has done nothing but start runs for clients."""
+    if machine.level < BALANCED_OWNERS:
+        return
+    opened = {each.run_id for each in outcome.notices if isinstance(each, notices.RunOpened)}
+    if not opened or not all(
+        isinstance(each, notices.RunOpened | notices.InboxGrew) and each.run_id in opened
+        for each in outcome.notices
+    ):
+        return
+    if not all(isinstance(each, ClientOperation) for each in decode_batch(entry.data).operations):
+        return
+    busy = [run for run in machine.runs.values() if _is_busy(run, machine)]
+    before = Counter(run.owner for run in busy if run.run_id not in opened)
+    idle = set(machine.voters) - {run.owner for run in busy}
+    for run in busy:
+        if run.run_id in opened and run.version != ACTOR_VERSION and before[run.owner] >= _CROWDED:
+            for node in sorted(filter(machine.candidate_process, idle)):
+                if machine.nodes[node].has(run.workflow_type, run.version):
+                    said = f"{run.workflow_id!r} starts on busy node {run.owner}"
+                    raise CheckFailed("balance", f"{said}, although node {node} is idle")
+
+
+def _is_busy(run: RunState, machine: Machine) -> bool:
+    has_work = run.inbox or any(step.state is StepState.RUNNING for step in run.steps.values())
+    return bool(run.owner and has_work and not machine.hold_of(run.run_id))
