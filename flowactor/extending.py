@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import astuple, evolve, frozen
 
 from flowactor import identity
+from flowactor.client.impatient import without_waiting
 from flowactor.client.messages import Message, send_message
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import DESCRIBED_VALUES
@@ -38,6 +39,7 @@ __all__ = [
     "repeatable_run_id",
     "report_outbox",
     "result_key",
+    "without_waiting",
 ]
 
 

@@ -16,6 +16,7 @@ from typing import Final, Protocol, assert_never, cast
 from attrs import evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
+from flowactor.cluster.leader_balance import LeaderBalance
 from flowactor.cluster.slot_migration import SlotMigrator
 from flowactor.codec.records import encode
 from flowactor.identity import GroupId, NodeId
@@ -116,6 +117,7 @@ class NodeController:
         # When the connection was lost, for nodes that are not members of the management group.
         self._disconnected_ns: Final[dict[NodeId, int]] = {}
         self._clock: Final = clock
+        self.leaders: Final = LeaderBalance(lambda: self.topology, clock)
         self._feature_level = 0
         self._connections_changed = False
         self._busy_groups: Final[set[GroupId]] = {MANAGEMENT_GROUP}
@@ -130,6 +132,7 @@ class NodeController:
 
     def topology_changed(self) -> None:
         """React to a change that the management group has applied."""
+        self.leaders.topology_changed()
         self._on_topology(self.topology)
         self.reconcile()
         if self.topology.feature_level != self._feature_level:
@@ -208,6 +211,8 @@ class NodeController:
         local = self._state_as_leader(group)
         if local is not None:
             self._carry_out(group, steps_for_group_leader(self.topology, local))
+        if self.leaders.check(group, local):
+            self._busy_groups.add(group.group)
         if not was_busy and group.group in self._busy_groups:
             group.wake()  # a resting group has no ticks, which repeat lost proposals
 

@@ -86,13 +86,12 @@ class GroupRuntime:
         receivers: Receivers,
         spans: SpanRecorder | None = None,
     ) -> None:
-        group, calls = replica.group, TrackedCalls(replica.group.group, recorder)
-        self.group: Final = group
+        self.group: Final = (group := replica.group)
+        calls, serve = TrackedCalls(group.group, recorder), others.request
         self.incarnation: Final = incarnation
         self._suspects: Final = SuspectReports(calls, app, observer)
         self.variables: Final = _start_variables(replica)
         self._spans: Final = RunSpans(group, node, incarnation, clock, spans)
-        serve = others.request
         runner = StepRunner(group, observer, steps, calls, self._spans, serve, step_client, workers)
         runner.cluster, runner.run_by_size = cluster, LargeSealing(replica, code).run
         shared = (runner, calls, clock, observer, code, receivers)
@@ -125,6 +124,7 @@ class GroupRuntime:
             leases=self.leases,
             peers=peers,
             spans=self._spans,
+            refusal_for=others.refusal_for,
             code=code,
             serve=serve,
         )

@@ -72,8 +72,9 @@ class Rejected:
     ``code`` is the name of a class in ``flowactor.errors``. ``outcome_unknown`` means that the
     request may have been applied, or may still be. The machine stores its replies, so its own
     messages are replicated state: changing one makes the digests of old and new nodes differ.
-    ``cause`` is the error of a validator. ``try_again`` means that a node was too busy to look at
-    the request, so the client should send it again. The machine never sets it.
+    ``cause`` is the error of a validator. ``try_again`` means that a node did not look at the
+    request, because it is too busy or the group is stopped, so the client should send it again. The
+    machine never sets it.
     """
 
     code: str

@@ -23,11 +23,13 @@ from typing import Any, Final
 import trio
 
 from flowactor.client import Client
+from flowactor.client.impatient import without_waiting
 from flowactor.client.in_steps import inline_client
 from flowactor.cluster.acceptor import ConnectionAcceptor
 from flowactor.cluster.api.backups import BackupService
 from flowactor.cluster.api.cluster_status import ClusterStatus
 from flowactor.cluster.api.node_checks import NodeChecks
+from flowactor.cluster.api.reachability import Reachability
 from flowactor.cluster.api.router import Router
 from flowactor.cluster.attempts.flight_recorder import FlightRecorder, open_recorder
 from flowactor.cluster.controller import NodeController
@@ -63,6 +65,7 @@ from flowactor.node.identity import identify_node, own_labels
 from flowactor.node.key_checks import EncryptionMarker, PeerKeys
 from flowactor.node.membership import Membership
 from flowactor.node.sealing import watch_sealing
+from flowactor.node.stand_in import stand_in
 from flowactor.node_config import NodeConfig, World, open_inspector, open_sealer
 from flowactor.observability import EventSink
 from flowactor.observability.events import NodeStarted, NodeStopped
@@ -337,8 +340,16 @@ class Assembly:
         self.metrics.attach(identity, replicas, links, acceptor, self.steps, self._code, home)
         nursery.start_soon(self.workers.run, name="workers")
         nursery.start_soon(acceptor.watch_tokens, name="tokens")
+        self._start_stand_ins(nursery)
         self._acceptor.set(acceptor)
         return home
+
+    def _start_stand_ins(self, nursery: trio.Nursery) -> None:
+        for schedule in self._app.schedules:
+            if schedule.is_polling:
+                client, clock = without_waiting(self.client), self._world.clock
+                run = partial(stand_in, schedule, self.node_id, client, self._reachability, clock)
+                nursery.start_soon(run, name=f"stand-in for {schedule.name}")
 
     def _connect_peers(self, detector: FailureDetector, closing: ExitStack) -> PeerConnections:
         world, membership = self._world, self.membership
@@ -423,6 +434,9 @@ class Assembly:
         def groups() -> dict[GroupId, GroupActor[Any]]:
             return {key: replica.group for key, replica in replicas.replicas.items()}
 
+        self._reachability = Reachability(
+            self.node_id, replicas.management, links, controller.leaders.preferred
+        )
         self.checks = NodeChecks(membership.identity.cluster, self.node_id, groups, links)
         return Router(
             node=self.node_id,
@@ -455,6 +469,7 @@ class Assembly:
             ),
             backups=BackupService(membership.identity.cluster, self.node_id, replicas, links),
             peers=links,
+            reachability=self._reachability,
             reach=links.check_reachable,
             has_keys=self.sealer.keys is not None,
             observer=self._observe,
@@ -480,7 +495,11 @@ class Assembly:
             incarnation=self._world.entropy.token_hex(8),
             peers=self._links,
             others=RoutedGroups(
-                replica, lambda: self.controller.topology, lambda: self.router.request, self._links
+                replica,
+                lambda: self.controller.topology,
+                lambda: self.router.request,
+                self._links,
+                lambda name: self._reachability.refusal_for(name),  # noqa: PLW0108  # created later
             ),
             lease_seconds=self._config.owner_lease_seconds,
             level=lambda: common_level(

@@ -97,6 +97,7 @@ class Member:
     leave: bool = False
     keys: Keys | None = None
     compress: bool = False
+    companions: "list[Member]" = Factory(list)  # see ``many_groups``
 
     @property
     def address(self) -> str:
@@ -106,6 +107,9 @@ class Member:
     def data(self) -> Path:
         return self.folder / f"node-{self.number}-life-{self.lives}"
 
+
+TEMPLATES: list[Callable[[int], Path]] = []
+"""While a test runs with ``--groups``: returns the files from which a cluster of a size starts."""
 
 Hook = Callable[[int, ObservedEvent], None]
 
@@ -247,6 +251,10 @@ class Cluster:
             member = self.members[number]
             member.app = app or member.app
             member.failure = None
+            for other in member.companions:
+                other.app, other.keys, other.clock = member.app, member.keys, member.clock
+                other.compress = member.compress
+                self._nursery.start_soon(self._live, other)
             await self._nursery.start(self._live, member)
 
     async def join(self, app: fa.App) -> int:
@@ -262,6 +270,7 @@ class Cluster:
     async def stop(self, *numbers: int) -> None:
         """Shut these nodes (default: all) down gracefully."""
         chosen = [self.members[number] for number in numbers or self.running]
+        chosen += [other for member in chosen for other in member.companions]
         for member in chosen:
             member.leaves.set()
         for member in chosen:
@@ -271,8 +280,8 @@ class Cluster:
         """Kill nodes as with ``kill -9``: from this moment on they send nothing, and change nothing
         on the disk from which they will start. May be called from a hook.
         """
-        for number in numbers:
-            member = self.members[number]
+        chosen = [self.members[number] for number in numbers]
+        for member in chosen + [other for each in chosen for other in each.companions]:
             if member.crashed or member.node is None:
                 continue
             member.crashed = True
@@ -286,7 +295,8 @@ class Cluster:
     async def dead(self, *numbers: int) -> None:
         """Wait until killed nodes have ended."""
         for number in numbers:
-            await self.members[number].ended.wait()
+            for member in (self.members[number], *self.members[number].companions):
+                await member.ended.wait()
 
     def isolate(self, *numbers: int, silent: bool = True) -> None:
         """Cut these nodes off from all others."""
@@ -354,9 +364,10 @@ class Cluster:
     def _observe(self, member: Member, event: ObservedEvent) -> None:
         if member.crashed:
             return
-        self.events.append((member.number, event))
+        number = member.number if self.members.get(member.number) is member else 1
+        self.events.append((number, event))
         for hook in list(self.hooks):
-            hook(member.number, event)
+            hook(number, event)
 
 
 def _busy(names: list[str]) -> set[str]:
@@ -385,8 +396,19 @@ async def _cluster(
 ) -> AsyncIterator[Cluster]:
     async with trio.open_nursery() as nursery:
         made = Cluster(nursery, folder, apps, size, **options)
+        is_usual = size in (1, 3) and options.keys().isdisjoint({"level", "ring", "disk"})
+        if has_groups := TEMPLATES and is_usual:
+            first = made.members[1]
+            if not first.data.exists():
+                shutil.copytree(TEMPLATES[0](size), folder, dirs_exist_ok=True)
+                made._entropy.seed()  # as founding does, or a restart would repeat its ids
+            first.companions = [
+                Member(n, first.app, folder, seed=first.address) for n in (2, 3) if size == 1
+            ]
         await made.start()
         await made.settle()
+        if has_groups:
+            await trio.sleep(2)  # for the leaders of the other groups
         yield made
         await made.stop()
 

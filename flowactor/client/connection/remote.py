@@ -94,6 +94,7 @@ class _Link:
         self.filled: Final = trio.lowlevel.ParkingLot()
         self.scope: Final = trio.CancelScope()
         self.needs_replacement: Final = trio.Event()
+        self.since: Final = trio.current_time()
         self.answered = 0
         self.is_suspect = False
         self._replaced = False
@@ -322,7 +323,9 @@ class RemoteChannel(Channel):
         if isinstance(answer, Rejected):
             if pending.sent > 1:  # this node did not apply it, but an earlier one may have
                 answer = attrs.evolve(answer, outcome_unknown=True)
-            if answer.code in CUT_OFF and len(self._addresses) > 1:
+            # A stopped group is probably stopped for every node, so the others are tried slowly.
+            is_early = answer.try_again and trio.current_time() < link.since + LATE_SECONDS
+            if answer.code in CUT_OFF and len(self._addresses) > 1 and not is_early:
                 link.needs_replacement.set()
         pending.answer.set(answer)
 

@@ -5,7 +5,8 @@ pair, so the cluster applies the change at most once. A call ends in one of thre
 it is refused, or its outcome is unknown.
 
 Only a limited number of changes are sent at a time. The others wait here, where they cost the node
-nothing and do not delay reads on the same connection.
+nothing and do not delay reads on the same connection. A change that waits for a stopped group does
+not count, so it does not hold up the changes for other groups.
 
 This module also creates the tracing span of a request, and has a fast path for variable writes from
 a client in the node's own process (``DirectChange``).
@@ -29,7 +30,7 @@ import math
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Concatenate, Final, ParamSpec, Protocol, Self, TypeVar, runtime_checkable
+from typing import Any, Concatenate, Final, ParamSpec, Protocol, Self, TypeVar, runtime_checkable
 from zlib import crc32
 
 import attrs
@@ -150,6 +151,8 @@ class RequestSender:
         self._direct = channel if isinstance(channel, DirectChannel) else None
         self.timeout = timeout_seconds
         self.lineage: tuple[str, str, tuple[float, ...]] | None = None  # see ``extending``
+        self.waits_for_groups = True
+        self.impatient_client: Any = None  # see ``client.impatient``
         attempt_seconds = min(timeout_seconds / ATTEMPTS_PER_CALL, ATTEMPT_SECONDS_MAX)
         self._attempt_ms = math.ceil(attempt_seconds * 1000)
         self._session: ClientSession | None = None
@@ -363,7 +366,7 @@ class RequestSender:
             request = self._request(session, sequence, body, trace, wait_ms)
             if must_wait:
                 request = _within(request, deadline - trio.current_time())
-            return await self._send_until_answered(request, deadline)
+            return await self._send_until_answered(request, deadline, place=(window, key))
         finally:
             if sequence:
                 session.end(sequence)
@@ -434,14 +437,20 @@ class RequestSender:
         return session
 
     def _is_stale(self, session: ClientSession) -> bool:
-        return session.used_at + SESSION_IDLE_SECONDS_MAX < trio.current_time()
+        """A session is full if one change has been outstanding while thousands were answered."""
+        return session.is_full or session.used_at + SESSION_IDLE_SECONDS_MAX < trio.current_time()
 
     async def _send_until_answered(
-        self, request: Request, deadline: float, first: Rejected | None = None
+        self,
+        request: Request,
+        deadline: float,
+        first: Rejected | None = None,
+        place: tuple[Window, object] | None = None,
     ) -> Answer:
         """Send a request until there is a definite answer or no time is left. On timeout, raise
         the last error, with ``outcome_unknown`` set if any attempt had an unknown outcome.
-        ``first`` is the answer to an attempt that has already been made.
+        ``first`` is the answer to an attempt that has already been made. The request gives up its
+        ``place`` in a window if its group is stopped.
         """
         unknown = False
         pause = PAUSE_SECONDS_MIN
@@ -452,8 +461,13 @@ class RequestSender:
                 if not isinstance(answer, Rejected):
                     self._answered_changes += request.sequence > 0
                     return answer
-                is_busy = answer.try_again
+                is_stopped = answer.try_again and answer.code == Unavailable.__name__
+                is_busy = answer.try_again and not is_stopped
                 self._answered_changes += is_busy
+                if is_stopped and place:
+                    place[0].leave(place[1])
+                if is_stopped and not self.waits_for_groups:
+                    deadline = -math.inf
                 raise _to_error(answer)
             except FlowactorError as error:
                 unknown = error.outcome_unknown = unknown or error.outcome_unknown

@@ -14,9 +14,8 @@ a single leader, whereas the slot table has a fixed size.
 The path of a step, 2 of 20. Next: ``cluster.service.runs``.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from math import inf
 from typing import Final, get_args
 
 import trio
@@ -28,6 +27,7 @@ from flowactor.cluster.api.cluster_status import ClusterStatus
 from flowactor.cluster.api.direct import VariableChange, begin_change
 from flowactor.cluster.api.event_feed import EventFeed
 from flowactor.cluster.api.inspector import Inspector
+from flowactor.cluster.api.reachability import Reachability
 from flowactor.cluster.api.run_lists import list_everywhere, select_everywhere
 from flowactor.cluster.api.statistics import statistics_everywhere
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
@@ -111,6 +111,7 @@ class Router:
         services: returns the services of the execution groups with a replica here.
         service: returns one of them.
         overview: builds views of the cluster.
+        reachability: knows which nodes and groups are up.
         reach: raises ``Refused`` if this node cannot connect to an address.
         observer: told when the node is overloaded.
         has_keys: this node can decrypt values.
@@ -132,6 +133,7 @@ class Router:
         inspector: Inspector,
         backups: BackupService,
         peers: Peers,
+        reachability: Reachability,
         reach: Callable[[str], Awaitable[None]],
         observer: Observer = ignore,
         has_keys: bool = False,
@@ -149,7 +151,7 @@ class Router:
         self._inspector: Final = inspector
         self._backups: Final = backups
         self._peers: Final = peers
-        self._failed_at: Final[dict[NodeId, float]] = {}
+        self._reachability: Final = reachability
         self._event_feed: Final = EventFeed(self._groups, self._ask)
 
     async def request(self, request: Request) -> Answer:
@@ -234,7 +236,11 @@ class Router:
             return topology.slots[request.body.slot]
         # Any group can answer. Prefer one with a leader, as another may have lost its majority.
         led = [key for key, service in self._services().items() if service.group.leader]
-        return min(led or topology.groups, default=FIRST_GROUP)
+        return min(
+            led or topology.groups,
+            key=lambda group: (not led and self._reachability.seems_stopped(group), group),
+            default=FIRST_GROUP,
+        )
 
     async def _ask(self, request: Request, group: GroupId) -> Answer:
         """Let the group answer. If the slot of the request has moved or is moving to another group,
@@ -243,8 +249,11 @@ class Router:
         deadline = trio.current_time() + request.timeout_ms / 1000
         while True:
             service = self._service(group)
-            if service is None:
-                return await self._relay(request, group)
+            if service is None or not service.group.leader:
+                if refusal := self._reachability.refusal(group, has_replica=service is not None):
+                    return refusal
+                if service is None:
+                    return await self._relay(request, group)
             try:
                 return await service.answer(request)
             except WrongGroup as error:
@@ -262,9 +271,11 @@ class Router:
         return sorted(self._topology().groups) or [FIRST_GROUP]
 
     async def _find(self, request: Request) -> Answer:
-        """Ask one group after another. A run id alone does not tell the group of the run."""
+        """Ask one group after another. A run id alone does not tell the group of the run. Stopped
+        groups come last, because their refusal ends the search.
+        """
         answer: Answer = Rejected(NotFound.__name__, "there is no such run")
-        for group in self._groups():
+        for group in sorted(self._groups(), key=self._reachability.seems_stopped):
             try:
                 answer = await self._ask(evolve(request, group=group), group)
             except NotFound as error:
@@ -291,23 +302,21 @@ class Router:
             Unavailable: no such node can be reached, or the request was relayed too often.
             Refused: all that can be reached are too old for the request.
         """
-        members, too_old = self._members(group), None
+        too_old = None
         if request.hops < HOPS_MAX:
-            connected = filter(self._peers.connected, members)
-            for node in sorted(connected, key=lambda node: self._failed_at.get(node, -inf)):
+            for node in self._reachability.relay_order(group):
                 try:
                     return await self._relay_to(node, request)
                 except Refused as error:  # nothing was sent
                     too_old = error
+        members = self._reachability.members(group)
         raise too_old or Unavailable(
             f"group {group} serves this request, but node {self._node} has no replica of it and"
             f" cannot reach its nodes {', '.join(map(str, members)) or '(none are known)'}"
         )
 
     async def _relay_to(self, node: NodeId, request: Request) -> Answer:
-        """A node that does not answer is asked last from then on. Its connection may stay open for
-        long while it is frozen, or cut off from its group.
-        """
+        """A node that does not answer is asked last for a while."""
         has_failed = True
         try:
             with trio.fail_after(request.timeout_ms / 1000):
@@ -316,16 +325,7 @@ class Router:
             return answer
         finally:
             if has_failed:
-                self._failed_at[node] = trio.current_time()
-
-    def _members(self, group: GroupId) -> Iterable[NodeId]:
-        """Return the other nodes that have a replica of the group, its reported voters first."""
-        topology = self._topology()
-        known = topology.groups.get(group)
-        members = () if known is None else known.members
-        report = topology.reports.get(group)
-        voters = () if report is None else report.configuration.voters
-        return [node for node in dict.fromkeys((*voters, *members)) if node != self._node]
+                self._reachability.avoid(node)
 
     # -- the cluster ------------------------------------------------------------------------------
 
@@ -365,7 +365,9 @@ class Router:
             leader = leaders.get(group, 0)
             if leader != self._node:
                 is_connected = leader and self._peers.connected(NodeId(leader))
-                nodes.update([NodeId(leader)] if is_connected else self._members(group))
+                nodes.update(
+                    [NodeId(leader)] if is_connected else self._reachability.members(group)
+                )
         return sorted(filter(self._peers.connected, nodes))
 
     async def _fetch_report(self, node: NodeId, reports: list[ReplicasView]) -> None:

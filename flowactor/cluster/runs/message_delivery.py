@@ -24,6 +24,7 @@ from flowactor.limits import DELIVER_SECONDS
 from flowactor.machine.messages.deliveries import Route
 from flowactor.machine.messages.operations import Deliver, Delivered, Delivery, Settle
 from flowactor.machine.notices import MessageSent, Notice
+from flowactor.machine.replies import Rejected
 from flowactor.placement.state import Topology
 from flowactor.protocol.peers import Peers
 from flowactor.protocol.requests import Answer, Request
@@ -156,11 +157,13 @@ class RoutedGroups:
         topology: Callable[[], Topology],
         serve: Callable[[], Serve],
         peers: Peers,
+        refusal_for: Callable[[str], Rejected | None] = lambda _: None,
     ) -> None:
         self._tasks: Final = tasks
         self._topology: Final = topology
         self._serve: Final = serve
         self._peers: Final = peers
+        self.refusal_for: Final = refusal_for  # see ``RequestContext``
         self._failures: Final[Counter[int]] = Counter()
 
     def group_of(self, slot: Slot) -> GroupId:

@@ -72,6 +72,7 @@ from flowactor.machine.replies import (
 from flowactor.machine.requests import (
     ClientRequest,
     CompareAndSetVariable,
+    ForkRun,
     ImportRun,
     SignalRun,
     StartRun,
@@ -128,6 +129,7 @@ class RequestContext:
         group: the group's replica on this node.
         code: runs users' code apart from the engine.
         serve: answers a request about any group.
+        refusal_for: returns the answer to a request about a workflow id, if its group is stopped.
     """
 
     node: NodeId
@@ -141,6 +143,7 @@ class RequestContext:
     spans: RunSpans
     code: UserCode
     serve: validation.Serve
+    refusal_for: Callable[[str], Rejected | None] = lambda _: None
 
     # -- changes ----------------------------------------------------------------------------------
 
@@ -175,9 +178,29 @@ class RequestContext:
         if admitted := ADMITTED.get():
             admitted[0].leave(admitted[1])
         start = body if isinstance(body, StartRun) else getattr(body, "start", None)
-        if start and start.place and not isinstance(reply, Rejected):
-            await wait_until_queued(self.group, start.workflow_id)
+        if start and (start.place or isinstance(body, ForkRun)) and not isinstance(reply, Rejected):
+            return await self._until_known(start.workflow_id) or reply
         return reply
+
+    async def _until_known(self, workflow_id: str) -> Rejected | None:
+        """Wait until a new run's queue, and the origin of a fork, have heard of it. If they are in
+        another group, the caller's next request could otherwise arrive there first.
+        """
+        machine = self.group.machine
+        if (run := machine.find(workflow_id, "")) is None:
+            return None
+        queued = machine.records.table(QUEUED_RUNS).get(run.run_id)
+        origin = machine.lineage.origin_of(run.run_id)
+        for target in (queued.actor if queued else "", origin.workflow_id if origin else ""):
+            lane, seconds = Lane(workflow_id, run.run_id, target), 0.002
+            while self.group.machine.outbox.is_waiting(lane):
+                if refusal := self.refusal_for(target):
+                    return evolve(refusal, outcome_unknown=True)
+                await trio.sleep(seconds)
+                seconds = min(1.5 * seconds, TICK_SECONDS)
+        if queued is not None:
+            await _apply_backpressure(self.group, queued.actor)
+        return None
 
     def stored_fingerprint(self, fingerprint: bytes) -> bytes:
         """Return the fingerprint of a request in the form in which it enters the log."""
@@ -462,22 +485,6 @@ def explain_timeout(
 
 
 # -- starts in a queue -----------------------------------------------------------------------------
-
-
-async def wait_until_queued(group: ExecutionGroup, workflow_id: str) -> None:
-    """Wait until the run is in its queue. Otherwise the caller's next start could overtake it on
-    the way to a queue in another group.
-    """
-    run = group.machine.find(workflow_id, "")
-    if run is None:
-        return
-    queued = group.machine.records.table(QUEUED_RUNS).get(run.run_id)
-    if queued is not None:
-        lane, seconds = Lane(workflow_id, run.run_id, queued.actor), 0.002
-        while group.machine.outbox.is_waiting(lane):
-            await trio.sleep(seconds)
-            seconds = min(1.5 * seconds, TICK_SECONDS)
-        await _apply_backpressure(group, queued.actor)
 
 
 async def _apply_backpressure(group: ExecutionGroup, actor_id: str) -> None:

@@ -12,7 +12,7 @@ from flowactor.cluster.service.fork_values import check_imported, check_recorded
 from flowactor.cluster.service.listing import check_selection
 from flowactor.cluster.service.repeated_starts import with_digest
 from flowactor.codec import records
-from flowactor.errors import DeterminismViolation
+from flowactor.errors import DeterminismViolation, InvalidInput
 from flowactor.identity import NodeId, SessionId
 from flowactor.limits import BULK_KEPT_SECONDS, NANOSECONDS
 from flowactor.machine.commands import Send
@@ -43,6 +43,8 @@ async def fork_run(context: RequestContext, request: Request, body: ForkRun) -> 
     body = body.for_level(context.group.machine.level)
     request = evolve(request, body=body)
     context.check_level(body)
+    if not body.workflow_id:  # no group would find that it serves the request
+        raise InvalidInput("the id of a fork must not be empty")
     if malformed := body.malformed():
         return malformed
     definition = context.app.find(body.start.workflow_type, body.start.version)

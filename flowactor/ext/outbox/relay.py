@@ -21,7 +21,7 @@ from flowactor.ext.outbox import delivery, journal, pruning
 from flowactor.ext.outbox.lease import LEASE_SECONDS, Lease, Watch, claimed
 from flowactor.ext.outbox.rows import seconds_of
 from flowactor.ext.outbox.tables import Condition, Table, Tables, UseTables, load, retrying
-from flowactor.extending import OutboxReport, has_stopped, lineage, report_outbox
+from flowactor.extending import OutboxReport, has_stopped, lineage, report_outbox, without_waiting
 
 ROUND_SECONDS: Final = 5
 """How long one run of the relay lasts. Its schedule starts the next one."""
@@ -62,8 +62,9 @@ def relay_of(
         """
         is_scheduled = fa.step_info().workflow_id.startswith(f"{name}@")
         client = fa.step_client()
+        impatient = without_waiting(client)
         try:
-            report = await Round(name, client, use_tables, keep_seconds).run(
+            report = await Round(name, client, use_tables, keep_seconds, impatient).run(
                 is_told=take_over, is_scheduled=is_scheduled
             )
         except Exception as error:
@@ -74,7 +75,8 @@ def relay_of(
             await report_outbox(client, name, report, system.now())
             raise
         if report is not None:
-            await report_outbox(client, name, report, system.now())
+            with suppress(fa.Unavailable):  # the group with the reports is stopped
+                await report_outbox(impatient, name, report, system.now())
 
     options: dict[str, Any] = {} if loop is None else {"loop": loop}
     once_only = fa.RetryPolicy(maximum_attempts=1)  # the next round is the retry
@@ -112,11 +114,21 @@ class State:
 
 
 class Round:
-    """One run of the relay."""
+    """One run of the relay. Requests about other runs go through ``impatient``, so that a stopped
+    group does not hold up the rows of the others.
+    """
 
-    def __init__(self, name: str, client: fa.Client, use_tables: UseTables, keep: float) -> None:
+    def __init__(
+        self,
+        name: str,
+        client: fa.Client,
+        use_tables: UseTables,
+        keep: float,
+        impatient: fa.Client | None = None,
+    ) -> None:
         self._name: Final = name
         self._client: Final = client
+        self._impatient: Final = impatient or client
         self._use: Final = retrying(use_tables)
         self._keep: Final = keep
         self._variable: Final = client.variable(f"flowactor.outbox/{name}", dict[str, Any])
@@ -294,7 +306,7 @@ class Round:
 
         first = (await self._change(advance=1)).counter if lease else 0
         await self._use(mark)
-        outcomes = await delivery.send(self._client, batch)
+        outcomes = await delivery.send(self._impatient, batch)
         delivered = [each.row for each in outcomes if each.is_delivered]
         last = (await self._change(advance=1)).counter if lease and delivered else 0
         await self._use(settle)
@@ -318,7 +330,7 @@ class Round:
         has_more = await self._use(prune_journal)
         if state.uprooted > before:  # a restored run may yet start the child that a row belongs to
             return has_more
-        return await pruning.prune_batch(self._client, self._use, before) or has_more
+        return await pruning.prune_batch(self._impatient, self._use, before) or has_more
 
     # -- reports ----------------------------------------------------------------------------------
 

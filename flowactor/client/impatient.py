@@ -1,0 +1,21 @@
+"""A client that does not wait for stopped groups."""
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from flowactor.client.client import Client
+
+
+def without_waiting(client: "Client") -> "Client":
+    """Return a client whose requests for a stopped group raise ``Unavailable`` at once, instead of
+    waiting for the group until their timeout.
+    """
+    sender = client._sender  # noqa: SLF001  # part of the client
+    if sender.impatient_client is None:
+        channel, home = sender._channel, sender._home  # noqa: SLF001
+        made = type(client)(
+            channel, entropy=sender.entropy, request_timeout=sender.timeout, home=home
+        )
+        made._sender.waits_for_groups, sender.impatient_client = False, made  # noqa: SLF001
+    found: Client = sender.impatient_client
+    return found
