@@ -81,6 +81,11 @@ def pytest_addoption(parser):
         metavar="SEED",
         help="seed of the order in which Trio runs tasks that are ready together (default: 0)",
     )
+    parser.addoption(
+        "--groups",
+        action="store_true",
+        help="run the feature tests on clusters with three execution groups",
+    )
 
 
 def pytest_report_header(config):

@@ -8,7 +8,7 @@ import trio
 
 from flowactor.placement.operations import ChangeSettings, CreateGroup
 from tests.cluster.conftest import _fresh_world
-from tests.cluster.harness import cluster
+from tests.cluster.harness import TEMPLATES, cluster
 from tests.features.messages.family import APP
 
 __all__ = ["_fresh_world"]
@@ -18,6 +18,8 @@ async def add_group(c, *, apart=False):
     """Create a second group, if ``apart`` on node 3 and two new ones. Returns once it has half
     of the slots.
     """
+    if TEMPLATES:
+        pytest.skip("the test creates its own groups")
     await c.client(1).manage(ChangeSettings((("automatic", 0), ("slots_per_move", 128))))
     members = (3, await c.join(APP), await c.join(APP)) if apart else tuple(c.running)
     await trio.sleep(apart)

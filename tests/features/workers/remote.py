@@ -199,7 +199,8 @@ class Site:
             ended.set()
 
         self._tasks.start_soon(live)
-        await self.until(lambda: list(worker.nodes) == self.nodes.running)
+        companions = [each.number for each in self.nodes.members[1].companions]
+        await self.until(lambda: list(worker.nodes) == self.nodes.running + companions)
         return worker
 
     async def stop(self, name: str) -> None:
@@ -210,6 +211,8 @@ class Site:
     def cut(self, name: str, *numbers: int, silent: bool = True) -> None:
         """Cut a worker off from these nodes, or from all."""
         addresses = [f"memory:{number}" for number in numbers or self.nodes.members]
+        if not numbers:
+            addresses += [each.address for each in self.nodes.members[1].companions]
         self.nodes.wires.cut([name], addresses, silent=silent)
 
     async def running(self, name: str, does: str = "", node: int = 1, **limits: float):

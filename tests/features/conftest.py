@@ -1,0 +1,39 @@
+"""With ``--groups``, the tests here show that a program means the same with several groups."""
+
+import inspect
+import re
+from functools import cache
+from pathlib import Path
+
+from tests.cluster.harness import TEMPLATES
+from tests.cluster.many_groups import template
+
+_LOOKS_INSIDE = re.compile(
+    r"\bc\.(node|owner|leader|converge|digests|join)\(|group|site\.(pool|nodes\.(node|join))"
+)
+
+
+@cache
+def _listed():
+    lines = Path(__file__).with_name("one_group.txt").read_text().splitlines()
+    return {line.partition(" ")[0] for line in lines}
+
+
+def pytest_configure(config):
+    if config.getoption("groups"):
+        TEMPLATES[:] = [template]
+
+
+def pytest_collection_modifyitems(config, items):
+    """Keep the tests that use a cluster of the harness, and only as a program does."""
+    if config.getoption("groups"):
+        config.hook.pytest_deselected(items=[item for item in items if not _applies(item)])
+        items[:] = filter(_applies, items)
+
+
+def _applies(item):
+    if not item.nodeid.startswith("tests/features/"):
+        return False
+    name, source = item.nodeid.removeprefix("tests/features/"), inspect.getsource(item.function)
+    is_about_one_group = _LOOKS_INSIDE.search(source) or name.partition("[")[0] in _listed()
+    return "autojump_clock" in item.fixturenames and not is_about_one_group
