@@ -62,6 +62,30 @@ def test(tmp_path, effects):
     with fa.sync.Node(fa.App([job]), config) as node:
         node.client.execute(job, path, 1 if effects == "warm" else effects)
 """
+DIRECT = """
+import sqlite3
+from contextlib import closing
+from unittest import mock
+import pytest
+import flowactor as fa
+
+def call(gateway, path: str, number: int) -> None:
+    if number % 2:
+        with closing(sqlite3.connect(path)) as db, db:
+            db.execute("insert or ignore into items values (?)", (number,))
+    else:
+        gateway.charge(idempotency_key=f"order-{{number}}")
+
+STEPS = [fa.step(name=f"call_{{number}}")(call) for number in range(max({effects}))]
+
+@pytest.mark.parametrize("effects", ["warm", *{effects}])
+def test(tmp_path, effects):
+    with closing(sqlite3.connect(path := str(tmp_path / "shop.db"))) as db:
+        db.execute("create table items (number unique)")
+    gateway = mock.Mock()
+    for number in range(2 if effects == "warm" else effects):
+        STEPS[number].function(gateway, path, number)
+"""
 
 
 def measure(folder: str, *flags: str) -> dict[str, list[float]]:
@@ -81,10 +105,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--effects", nargs="+", type=positive, default=[1, 3, 10, 30])
     parser.add_argument("--rounds", type=positive, default=5)
+    parser.add_argument("--direct", action="store_true", help="call steps with a mock, and no node")
     options = parser.parse_args()
+    tests = DIRECT if options.direct else TESTS
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "conftest.py").write_text(CONFTEST)
-        Path(folder, "test_job.py").write_text(TESTS.format(effects=options.effects))
+        Path(folder, "test_job.py").write_text(tests.format(effects=options.effects))
         rounds = [(measure(folder), measure(folder, "--crash-test")) for _ in range(options.rounds)]
     print("| effects | without the flag | with the flag | ratio | ratio of CPU time | bound |")
     print("| --- | --- | --- | --- | --- | --- |")
@@ -97,7 +123,7 @@ def main() -> None:
             for side in (0, 1)
         )
         print(
-            f"| {effects} | {wall:.2f} s | {crash_wall:.2f} s | {crash_wall / wall:.1f}"
+            f"| {effects} | {wall:.3f} s | {crash_wall:.3f} s | {crash_wall / wall:.1f}"
             f" | {crash_cpu / cpu:.1f} | {1.5 * (effects + 2):.1f} |"
         )
 

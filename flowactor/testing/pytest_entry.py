@@ -5,6 +5,7 @@ takes a quarter of a second and most runs of pytest simulate nothing. ``flowacto
 is imported only for simulated tests, and ``flowactor.testing.crashes`` only for ``--crash-test``.
 """
 
+import re
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -24,10 +25,19 @@ MARKER = (
     "flowactor, once for each seed"
 )
 CRASH_MARKER = (
-    "crash_test(may_repeat=[], ignore=[], skip=False): for --crash-test, the messages and tables"
-    " that are harmless to repeat, and the columns that may differ"
+    "crash_test(may_repeat=[], ignore=[], skip=False): for --crash-test, the calls, messages and"
+    " tables that are harmless to repeat, and the columns that may differ"
 )
 _PREPARED: "pytest.StashKey[SimulatedItem]" = pytest.StashKey()
+
+
+def _function(text: str) -> str:
+    if not re.fullmatch(r"[\w.]+:[\w.]+", text):
+        raise pytest.UsageError(
+            f"--crash-function {text}: write the module, a colon and the function, as in"
+            " billing.jobs:charge or billing.jobs:Charge.run"
+        )
+    return text
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -41,6 +51,20 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--crash-overlap",
         action="store_true",
         help="like --crash-test, and also let a second attempt overtake the first at each write",
+    )
+    group.addoption(
+        "--crash-tasks",
+        action="store_true",
+        help="like --crash-test, and also crash the Celery and Django tasks that tests run",
+    )
+    group.addoption(
+        "--crash-function",
+        action="append",
+        default=[],
+        type=_function,
+        metavar="MODULE:NAME",
+        help="like --crash-test, and also crash this function, which its system repeats after a"
+        " crash",
     )
     group.addoption(
         "--crash-point",
@@ -63,21 +87,22 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def _tests_crashes(options: Any) -> bool:
-    names = ("crash_test", "crash_overlap", "crash_point")
+    names = ("crash_test", "crash_overlap", "crash_point", "crash_tasks", "crash_function")
     return any(getattr(options, name, None) for name in names)
 
 
-def _observe() -> None:
-    from flowactor.testing.crashes import observers
+def _observe(options: Any) -> None:
+    from flowactor.testing.crashes import direct, observers
 
     observers.install()
+    direct.install(tasks=options.crash_tasks, functions=tuple(options.crash_function))
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, None, None]:
     """Observe before Django or a ``conftest.py`` can open a connection."""
     if _tests_crashes(early_config.known_args_namespace):
-        _observe()
+        _observe(early_config.known_args_namespace)
     return (yield)
 
 
@@ -87,7 +112,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if _tests_crashes(config.option):
         from flowactor.testing.crashes.plugin import CrashTest
 
-        _observe()  # a worker of xdist gets its options only now
+        _observe(config.option)  # a worker of xdist gets its options only now
         config.pluginmanager.register(CrashTest(config), "flowactor-crash-test")
 
 

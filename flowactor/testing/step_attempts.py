@@ -1,15 +1,18 @@
 """Lets a unit test call the body of a step without a run."""
 
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
-from typing import Final, TypeVar
+from contextlib import AbstractContextManager, contextmanager
+from copy import deepcopy
+from typing import Any, Final, TypeVar
+
+from attrs import evolve
 
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import WorkflowMisuse
 from flowactor.identity import RunId
 from flowactor.limits import LEVEL
 from flowactor.workflow import StepInfo, Stream
-from flowactor.workflow.steps.calls import step_context
+from flowactor.workflow.steps.calls import current_step, described_by, step_context
 from flowactor.workflow.steps.checkpoint_positions import without_note
 from flowactor.workflow.steps.checkpoints import Checkpoints
 from flowactor.workflow.steps.lifespans import provided
@@ -151,3 +154,37 @@ def step_attempt(
     )
     with step_context(info), provided(resources):
         yield StepAttempt(reports)
+
+
+def is_in_step_attempt() -> bool:
+    """True inside a block of ``step_attempt``."""
+    return isinstance(getattr(current_step(), "reporter", None), _Reports)
+
+
+def next_attempt() -> AbstractContextManager[None]:
+    """For the crash test, before a call in such a block. The result surrounds its retry.
+
+    The retry gets the last heartbeat and the checkpoints. The test sees only once what both
+    attempts report.
+    """
+    info: Any = current_step()
+    reports, checkpoints = info.reporter, Checkpoints()
+    checkpoints._names.update(deepcopy(info.checkpoints._names))  # noqa: SLF001  # earlier calls
+    lists = reports.details, reports.values
+    starts, usual = [len(each) for each in lists], reports.last_details
+
+    @contextmanager
+    def retrying() -> Iterator[None]:
+        ends = [len(each) for each in lists]
+        reports.last_details = next(filter(None, reversed(reports.details[starts[0] :])), usual)
+        object.__setattr__(info, "checkpoints", checkpoints)  # also for later calls in the block
+        try:
+            with described_by(evolve(info, attempt=info.attempt + 1)):
+                yield
+        finally:
+            reports.last_details = usual
+            for items, start, end in zip(lists, starts, ends, strict=True):
+                dead = items[start:end]
+                items[end:] = [x for x in items[end:] if x not in dead or dead.remove(x)]
+
+    return retrying()

@@ -23,13 +23,13 @@ from tests.docs.blocks import PROGRAM, files_of
 
 DOCS = Path(__file__).parents[2] / "docs"
 PAGE = (DOCS / "guides/testing.md").read_text()
-EXAMPLES = DOCS / "examples/shop"
+EXAMPLES = DOCS / "examples/billing"
 CONSOLE = re.compile(r"^```console\n\$ (.*?)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 FILE = re.compile(r'^```py\n(""".*?)^```$', re.DOTALL | re.MULTILINE)
 NUMBER = re.compile(r"\b[0-9a-f]{16,32}\b|\d+(?:[.,]\d+)*")
 
 DIFF = re.compile(r"^-(.*)\n\+(.*)$", re.MULTILINE)
-FILES = ("shop", "checks", "test_step", "api", "test_api", "test_shop")
+FILES = ("billing", "test_order", "test_charge")
 
 
 def as_pattern(output, number=re.escape):
@@ -100,15 +100,26 @@ def test_commands_of_the_tutorial_print_what_it_shows(place, folder, rewrite_tut
     """Each command, on the shop as it is at that point of the page, to the last digit."""
     told = list(CONSOLE.finditer(PAGE))[place]
     if (fix := DIFF.search(PAGE)).start() < told.start():
-        (folder / "shop.py").write_text((folder / "shop.py").read_text().replace(*fix.groups()))
+        app = folder / "billing.py"
+        app.write_text(app.read_text().replace(*fix.groups()))
     command, output = told.groups()
     compare(DOCS / "guides/testing.md", output, run(command, folder), rewrite_tutorial)
     assert not (folder / "data").exists()
 
 
+@pytest.mark.long
+def test_the_larger_shop(tmp_path):
+    """Both of its tests find its bug with the flag. The real data directory is not touched."""
+    shutil.copytree(DOCS / "examples/shop", tmp_path, dirs_exist_ok=True)
+    printed = run("pytest -q test_step.py test_api.py --crash-test", tmp_path)
+    assert printed.count("crash in step `charge` after the commit to payments (shop.py:28)") >= 2
+    assert "payments has 2 rows instead of 1" in printed
+    assert not (tmp_path / "data").exists()
+
+
 def test_files_of_the_tutorial_are_the_examples():
     """What a reader saves is what is type-checked and run here."""
-    assert FILE.findall(PAGE) == [(EXAMPLES / f"{name}.py").read_text() for name in FILES[:-1]]
+    assert FILE.findall(PAGE) == [(EXAMPLES / f"{name}.py").read_text() for name in FILES]
 
 
 def test_the_readme_shows_the_same_example():
@@ -119,7 +130,7 @@ def test_the_readme_shows_the_same_example():
     [diff] = re.findall(r"(?s)```diff\n(.*?)```", readme)
     assert DIFF.findall(diff) == DIFF.findall(PAGE)
     before = "".join(line[1:] for line in diff.splitlines(keepends=True) if line[0] != "+")
-    assert before in (EXAMPLES / "shop.py").read_text()
+    assert before in (EXAMPLES / "billing.py").read_text()
 
 
 @pytest.mark.long

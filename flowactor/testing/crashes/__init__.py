@@ -2,6 +2,8 @@
 
 ``observers`` report the effects of an attempt to ``effects``. A ``trial`` is one execution of the
 test, in which one attempt may die. ``verdicts`` compares the trials, and ``plugin`` runs them.
+``stand_ins`` judges the calls of mocks and fakes, and ``answers`` repeats their answers for the
+retry. ``stopping`` ends a dead attempt, and ``direct`` repeats the calls that need no node.
 
 No simulator is involved. The user needs to know whether a step can be cut short and run again, and
 an ordinary test already supplies the input, the signals, the mock servers and a clean database. A

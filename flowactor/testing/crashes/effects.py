@@ -1,29 +1,24 @@
 """Follows what one attempt of a step does to the outside world, and lets it die.
 
-A dead attempt is not interrupted at once. Its next effect raises ``Crash``, and so does every later
-one, and its result is discarded. For the outside world that is the same as ``kill -9``, and the
-request before it can finish, so tests see no half-sent requests.
+A dead attempt is not interrupted in the middle of a library, so tests see no half-sent requests.
+``stopping`` raises ``Crash`` at each further call of its own code, and each further effect raises
+it too. Its result is discarded. For the outside world that is the same as ``kill -9``.
 """
 
 import asyncio
 import sys
-import sysconfig
-from collections.abc import Callable, Hashable, Iterator, Mapping
+import threading
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from pathlib import Path
 from types import FrameType
 from typing import Any, Final, Protocol, TypeVar
 
 from attrs import frozen
 
-T = TypeVar("T")
+from flowactor.testing.crashes.sources import is_users_file
 
-_LIBRARIES: Final = (
-    *{sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")},
-    f"{Path(__file__).parents[2]}/",
-    "<",
-)
+T = TypeVar("T")
 
 
 class Crash(BaseException):
@@ -67,8 +62,27 @@ class Effect:
     unchecked: str = ""
 
 
+@frozen
+class Uncertain(Effect):
+    """A call that may be harmless to repeat. Only if it ``is_write`` is its loss a fault."""
+
+    is_write: bool = False
+
+
 class Recorder(Protocol):
-    """The trial that an attempt belongs to."""
+    """The trial that an attempt belongs to.
+
+    Attributes:
+        real_code: the names of supposed stand-ins that have turned out to have effects inside.
+    """
+
+    real_code: set[str]
+
+    def earlier_calls(self, attempt: "Attempt") -> Sequence[Any]:
+        """The ``answers.Call`` objects of the attempt that this one replaces or overlaps."""
+
+    def is_harmless(self, what: str) -> bool:
+        """True if the test allows this effect to be repeated."""
 
     def record(self, attempt: "Attempt", effect: Effect, line: str) -> bool:
         """Note an effect that is about to happen. True if the attempt must die after it."""
@@ -90,17 +104,22 @@ class Attempt:
         step: the name of the step.
         place: identifies the attempt in every trial of a test.
         line: the user's line of the latest write.
+        may_repeat: a fault is going to strike it, or an attempt that it overlaps.
+        is_direct: a test has called it without a node.
+        calls: its ``answers.Call`` objects.
         has_ended: its body has returned. Threads that it has left behind are no longer observed.
         on_death, after_death, at_end: observers add functions to call when it dies, when the body
             of a dead attempt returns, and when any body returns.
     """
 
-    def __init__(self, recorder: Recorder, step: str, place: Hashable) -> None:
+    def __init__(self, recorder: Recorder, step: str, place: Any) -> None:
         self.recorder: Final = recorder
         self.step: Final = step
         self.place: Final = place
         self.line = ""
-        self.is_dead = self.has_ended = False
+        self.is_dead = self.has_ended = self.may_repeat = self.is_direct = False
+        self.thread = threading.get_ident()
+        self.calls: Final[list[Any]] = []
         self.on_death: Final[list[Callable[[], object]]] = []
         self.after_death: Final[list[Callable[[], object]]] = []
         self.at_end: Final[list[Callable[[], object]]] = []
@@ -115,7 +134,9 @@ class Attempt:
         return found
 
     def here(self) -> str:
-        """The user's line that is executing, or else the line of the latest write."""
+        """Note a write. Returns the user's line that is executing, or that of the latest write."""
+        for call in ENCLOSING.get():
+            call.has_effects |= call.attempt is self
         self.line = user_line() or LINE.get() or self.line
         return self.line or f"in step {self.step}"
 
@@ -180,6 +201,8 @@ def _call_all(functions: list[Callable[[], object]]) -> None:
 
 ATTEMPT: Final[ContextVar[Attempt | None]] = ContextVar("observed attempt", default=None)
 IS_COVERED: Final = ContextVar("covered by an observer", default=False)
+ENCLOSING: Final[ContextVar[tuple[Any, ...]]] = ContextVar("open calls", default=())
+"""The ``answers.Call`` objects within which this code is executing."""
 LINE: Final = ContextVar("user's line", default="")
 """Set by an observer that hands work to a thread, whose stack does not have the user's code."""
 UNOBSERVED: Final[dict[str, None]] = {}
@@ -193,24 +216,18 @@ def current_attempt() -> Attempt | None:
     attempt = ATTEMPT.get()
     if attempt is None or not attempt.has_ended:
         return attempt
-    return attempt if attempt.is_dead and _is_users_task() else None
+    try:
+        return attempt if attempt.is_dead and is_users_task(asyncio.current_task()) else None
+    except RuntimeError:  # there is no event loop
+        return None
 
 
-def _is_users_task() -> bool:
+def is_users_task(task: "asyncio.Task[Any] | None") -> bool:
     """``asyncio.gather`` leaves its other tasks running when one of them crashes, and they must die
     too. The background tasks of libraries must not, because the next attempt may depend on them.
     """
-    try:
-        task = asyncio.current_task()
-    except RuntimeError:  # there is no event loop
-        return False
     code = getattr(task and task.get_coro(), "cr_code", None)
     return code is not None and is_users_file(code.co_filename)
-
-
-def is_users_file(name: str) -> bool:
-    """True for source code that belongs to no library."""
-    return not name.startswith(_LIBRARIES) and "-packages/" not in name
 
 
 @contextmanager
@@ -245,6 +262,12 @@ def callers() -> Iterator[FrameType]:
             frame = greenlet.gr_frame
 
 
+def begins_step(frame: FrameType) -> bool:
+    """True for a frame of flowactor that calls the body of a step."""
+    module = frame.f_globals.get("__name__")
+    return module == "flowactor.workflow.steps.calls" or "_DirectCall" in frame.f_code.co_names
+
+
 def user_line() -> str:
     """The innermost line on the stack that belongs to no library, and the step's own line if that
     is another one. Empty if there is no such line.
@@ -254,6 +277,6 @@ def user_line() -> str:
         name = frame.f_code.co_filename
         if is_users_file(name):
             lines.append(f"{name}:{frame.f_lineno}")
-        if frame.f_globals.get("__name__") == "flowactor.workflow.steps.calls":
-            break  # further out is the test, if it shares the step's event loop
+        if begins_step(frame):
+            break  # further out is the test, if it has called the step or shares its event loop
     return ", called from ".join(dict.fromkeys(lines[:1] + lines[-1:]))

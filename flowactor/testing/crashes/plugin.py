@@ -3,8 +3,11 @@
 import os
 import shlex
 import threading
+import traceback
+import warnings
 from collections import Counter
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Collection, Generator, Sequence
+from contextlib import nullcontext, suppress
 from typing import Any, Final
 
 import pytest
@@ -12,9 +15,12 @@ from _pytest.runner import runtestprotocol  # the usual way in which plugins rep
 from attrs import define, field, fields_dict, frozen
 
 from flowactor.cluster.attempts.step_probe import PROBES
+from flowactor.concurrency.system_clock import monotonic
 from flowactor.testing.crashes import verdicts
 from flowactor.testing.crashes.hosts import HOSTS
-from flowactor.testing.crashes.observers import unobservable_libraries
+from flowactor.testing.crashes.observers import django, fakes, unobservable_libraries
+from flowactor.testing.crashes.patching import replace
+from flowactor.testing.crashes.sources import is_test_file
 from flowactor.testing.crashes.trial import Point, Trial
 
 POINTS_PER_LINE: Final = 4
@@ -24,6 +30,14 @@ CONFIRMATIONS: Final = 3
 WAIT_SECONDS: Final = 15
 WAIT_FACTOR: Final = 5
 """A repetition may take ``WAIT_SECONDS`` plus this many times as long as the test itself."""
+_SUBTESTS: Final = (
+    "unittest.case:TestCase.subTest",
+    "_pytest.subtests:Subtests.test",
+    "pytest_subtests.plugin:SubTests.test",
+)
+_NO_STEP: Final = "ran no step"
+_LEFT_OUT: Final = "left out"
+_LITTER: Final = (ResourceWarning, RuntimeWarning, pytest.PytestUnraisableExceptionWarning)
 
 
 def _patterns(given: object) -> tuple[str, ...]:
@@ -59,6 +73,7 @@ class _Result:
     notes: list[str] = field(factory=list)
     steps: set[str] = field(factory=set)
     points: Counter[str] = field(factory=Counter)
+    listing: list[str] = field(factory=list)
 
 
 class CrashTest:
@@ -70,6 +85,9 @@ class CrashTest:
         self._timeout: Any = None
         self._total: Final = _Result()
         self._reported: Final[dict[object, str]] = {}
+        for target in _SUBTESTS:
+            replace(target, _unless_repeated, is_optional=True)
+        self._harmless: tuple[str, ...] = ()
         HOSTS.allowed = config.getoption("crash_allow_host")
 
     # -- running the trials -----------------------------------------------------------------------
@@ -79,14 +97,19 @@ class CrashTest:
         """Report the test's first execution, with the faults that its repetitions have found."""
         item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
         HOSTS.remote.clear()
-        first = Trial()
-        reports = self._play(item, first)
-        if first.steps and all(each.passed and not hasattr(each, "wasxfail") for each in reports):
-            result = self._examine(item, first, sum(each.duration for each in reports))
-            call: Any = next(each for each in reports if each.when == "call")
+        self._harmless, started = (), monotonic()
+        with suppress(TypeError):  # it is reported below
+            self._harmless = _Options.of(item).may_repeat
+        reports = self._play(item, first := Trial(harmless=self._harmless))
+        if all(each.passed and not hasattr(each, "wasxfail") for each in reports):
+            result = _Result(points=Counter([_NO_STEP]))
+            if first.steps:
+                result = self._examine(item, first, monotonic() - started)
+            call: Any = next((each for each in reports if each.when == "call"), reports[0])
             if result.faults:
                 call.outcome, call.longrepr = "failed", self._relative("\n\n".join(result.faults))
-            call.crash_test = sorted(result.steps), dict(result.points), result.notes  # for xdist
+            lists = sorted(result.steps), result.notes, result.listing
+            call.crash_test = dict(result.points), *lists  # xdist sends only plain values
         state = item.session._setupstate  # noqa: SLF001  # the wider fixtures have been kept so far
         ending = pytest.CallInfo.from_call(lambda: state.teardown_exact(nextitem), "teardown")
         if ending.excinfo is not None:
@@ -113,7 +136,10 @@ class CrashTest:
             trial.traceback = report.longreprtext
         return reports
 
-    def _repeat(self, item: pytest.Item, trial: Trial, seconds: float) -> Trial:
+    def _repeat(
+        self, item: pytest.Item, first: Trial, seconds: float, targets: Collection[Point] = ()
+    ) -> Trial:
+        trial, cached = Trial(targets, first, self._harmless), django.cached_keys()
         limit = WAIT_SECONDS + WAIT_FACTOR * seconds
         watchdog = threading.Timer(limit, trial.give_up, (limit,))
         if (timeout := self._timeout) is not None:  # each repetition gets the whole time
@@ -122,8 +148,13 @@ class CrashTest:
         HOSTS.is_repetition = True
         watchdog.start()
         try:
-            self._play(item, trial)
+            with warnings.catch_warnings():
+                if targets:  # a dead attempt neither closes its files nor awaits its coroutines
+                    for kind in _LITTER:
+                        warnings.simplefilter("ignore", kind)
+                self._play(item, trial)
         finally:
+            django.forget_keys(cached)
             watchdog.cancel()
             HOSTS.is_repetition = False
         return trial
@@ -137,6 +168,25 @@ class CrashTest:
     def pytest_timeout_cancel_timer(self) -> None:
         """Forget it, because the next test may have none."""
         self._timeout = None
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_fixture_setup(self, fixturedef: Any) -> Generator[None, object, object]:
+        """Leave the direct calls alone that a repetition of the test would not make."""
+        if (trial := self._trial) is None or fixturedef.scope == "function":
+            return (yield)
+        before, trial.is_in_wide_fixture = trial.is_in_wide_fixture, True
+        try:
+            return (yield)
+        finally:
+            trial.is_in_wide_fixture = before
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_makereport(self, call: pytest.CallInfo[None]) -> None:
+        """Remember the statement of the test that has failed."""
+        if self._trial is not None and call.excinfo is not None and not self._trial.statement:
+            frames = traceback.extract_tb(call.excinfo.tb)
+            lines = (each.line or "" for each in frames if is_test_file(each.filename))
+            self._trial.statement = " ".join(lines)
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_call(self) -> Generator[None, None, None]:
@@ -156,29 +206,40 @@ class CrashTest:
         except TypeError as error:
             known = ", ".join(fields_dict(_Options))
             return _Result([f"@pytest.mark.crash_test accepts {known}: {error}"])
+        left_out = _Result(points=Counter([_LEFT_OUT]))
         if options.skip:
-            return result
+            return left_out
         if hasattr(getattr(item, "obj", None), "hypothesis"):
-            return _Result(notes=[f"{item.nodeid} was left out, because Hypothesis varies it"])
-        judge = verdicts.Judge(first, options.may_repeat, options.ignore)
+            left_out.notes.append(f"{item.nodeid} was left out, because Hypothesis varies it")
+            return left_out
+        if fakes.find_fake_classes() and not HOSTS.remote:  # a step has only now imported a fake
+            again = self._repeat(item, first, seconds)
+            first = first if again.error else again
+        judge, refusal = verdicts.Judge(first, options.ignore), ""
         try:
             if not HOSTS.remote:
                 self._crash(item, first, judge, seconds, result)
         except verdicts.NotRepeatableError as error:
-            result.faults.append(
+            ids = ", and give each run a new workflow id" * first.is_on_node
+            refusal = (
                 f"not crash-tested, because the test is not repeatable: {error}\n  fix: reset what"
-                " it changes in a function-scoped fixture, and give each run a new workflow id\n "
-                " or:  mark it with @pytest.mark.crash_test(skip=True)"
+                f" it changes in a function-scoped fixture{ids}\n  or:  mark it with"
+                " @pytest.mark.crash_test(skip=True)"
             )
         if HOSTS.remote:
             host = min(HOSTS.remote)
-            result.faults.insert(
-                0,
+            refusal = (
                 f"not crash-tested, because the test contacts {host}, where its effects would be"
-                f" repeated\n  If that is a test server, pass --crash-allow-host {host}",
+                f" repeated\n  If that is a test server, pass --crash-allow-host {host}"
             )
+        if refusal and first.is_on_node:
+            result.faults.insert(0, refusal)
+        elif refusal:  # a unit test is not to blame for that
+            result.points[_LEFT_OUT] = 1
+            judge.notes.append(refusal.removeprefix("not crash-tested, because "))
         result.notes += [
             *first.notes,
+            *judge.uncertain,
             *unobservable_libraries(),
             *(f"{item.nodeid}: {each}" for each in judge.notes),
         ]
@@ -203,33 +264,37 @@ class CrashTest:
         ends = [x for x in points if x.kind == "end" and not first.points[x].is_at_most_once]
         points = [x for x in points if x not in ends]
         if has_learned := bool(points or first.touched):
-            judge.learn(self._repeat(item, Trial(clean=first), seconds))
+            judge.learn(self._repeat(item, first, seconds))
         if ends:
-            trial = self._repeat(item, Trial(ends, first), seconds)
+            trial = self._repeat(item, first, seconds, ends)
             if judge.symptoms(trial) or len(trial.struck) < len(ends):
                 points += ends
             else:
                 result.points["tested"] += len(ends)
                 result.steps.update(each.place.step for each in ends)
+                result.notes += trial.notes
+                result.listing += [_listed(item, first, x, names[x], "ok") for x in ends]
         if points and not has_learned:
-            judge.learn(self._repeat(item, Trial(clean=first), seconds))
+            judge.learn(self._repeat(item, first, seconds))
         reported: set[tuple[str, str]] = set()
         for point in points:
             if HOSTS.remote:
                 return
-            trial = self._repeat(item, Trial([point], first), seconds)
+            trial = self._repeat(item, first, seconds, [point])
             symptoms = judge.symptoms(trial)
             result.points["tested" if trial.struck else "not reached again"] += 1
             result.notes += trial.notes
             if not trial.struck or HOSTS.remote:
+                result.listing.append(_listed(item, first, point, names[point], "not reached"))
                 continue
             step, line = point.place.step, trial.struck[point].line
             result.steps.add(step)
-            if (step, line) in reported or _subjects(step, symptoms) <= reported:
-                continue
-            if all(each.is_doubtful for each in symptoms):
+            is_new = (step, line) not in reported and not _subjects(step, symptoms) <= reported
+            if is_new and all(each.is_doubtful for each in symptoms):
                 symptoms = self._confirmed(item, first, trial, judge, seconds)
-            if symptoms:
+            verdict = "FAILED" if symptoms else "ok"
+            result.listing.append(_listed(item, first, point, names[point], verdict))
+            if is_new and symptoms:
                 result.faults.append(self._report(item, trial, names[point], symptoms))
                 reported |= {*_subjects(step, symptoms), (step, "test"), (step, line)}
 
@@ -240,10 +305,10 @@ class CrashTest:
         steady without the fault, and differs each time with it.
         """
         for _ in range(CONFIRMATIONS):
-            judge.learn(self._repeat(item, Trial(clean=first), seconds))
+            judge.learn(self._repeat(item, first, seconds))
             if not judge.differences(trial):
                 return []
-            again = self._repeat(item, Trial(trial.struck, first), seconds)
+            again = self._repeat(item, first, seconds, trial.struck)
             if not judge.symptoms(again) and again.struck:
                 judge.notes.append(
                     f"{judge.differences(trial)[0].subject} differed after a crash, but not when"
@@ -256,10 +321,10 @@ class CrashTest:
         self, item: pytest.Item, trial: Trial, name: str, symptoms: list[verdicts.Symptom]
     ) -> str:
         [(point, site)] = trial.struck.items()
-        text = verdicts.report(point, site, symptoms, self._command(item, name))
+        text = verdicts.report(trial, symptoms, self._command(item, name))
         if self._config.getoption("crash_point"):
             return f"{text}\n\n{trial.traceback}".strip()
-        title = verdicts.title_of(point, site)
+        title = verdicts.title_of(trial, point, site)
         fault = title, _subjects(point.place.step, symptoms)
         where = self._reported.setdefault(fault, item.nodeid)
         return text if where == item.nodeid else f"{title}\n  the same fault as in {where}"
@@ -278,10 +343,12 @@ class CrashTest:
         return [each for each in points if each not in skipped or each.kind == "end"]
 
     def _command(self, item: pytest.Item, name: str) -> str:
-        allowed = (word for host in HOSTS.allowed for word in ("--crash-allow-host", host))
+        options = [word for host in HOSTS.allowed for word in ("--crash-allow-host", host)]
+        options += ["--crash-tasks"] * self._config.getoption("crash_tasks")
+        options += (f"--crash-function={x}" for x in self._config.getoption("crash_function"))
         test = os.path.relpath(item.path, self._config.invocation_params.dir)
         test += "".join(item.nodeid.partition("::")[1:])
-        return shlex.join(["pytest", test, "--crash-test", *allowed, "--crash-point", name])
+        return shlex.join(["pytest", test, "--crash-test", *options, "--crash-point", name])
 
     # -- the summary ------------------------------------------------------------------------------
 
@@ -290,7 +357,8 @@ class CrashTest:
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         """Add up the tests, which may have run in other processes."""
-        steps, points, notes = getattr(report, "crash_test", ((), {}, ()))
+        points, steps, notes, listing = getattr(report, "crash_test", ({}, (), (), ()))
+        self._total.listing += listing
         self._total.steps.update(steps)
         self._total.points.update(points)
         self._total.notes += notes
@@ -299,12 +367,34 @@ class CrashTest:
         """Say what was tested, and what was not."""
         total = self._total
         terminalreporter.section("crash test")
+        for line in total.listing if self._config.get_verbosity() > 0 else ():
+            terminalreporter.line(self._relative(line))
+        for target in self._config.getoption("crash_function"):
+            if target.partition(":")[2] not in total.steps:
+                total.notes.append(f"{target} was not crashed in any test")
         for note in dict.fromkeys(total.notes):
             terminalreporter.line(f"not checked: {self._relative(note)}", yellow=True)
         tested = f"{_counted(total.points['tested'], 'crash point')} tested"
-        others = [f"{n} {what}" for what, n in total.points.items() if n and what != "tested"]
-        parts = [f"{tested} in {_counted(len(total.steps), 'step')}", *others]
+        of_tests = [x for x in (_LEFT_OUT, _NO_STEP) if total.points[x]]
+        others = [x for x in +total.points if x not in ("tested", *of_tests)]
+        parts = [
+            f"{tested} in {_counted(len(total.steps), 'step')}",
+            *(f"{total.points[what]} {what}" for what in others),
+            *(f"{_counted(total.points[what], 'test')} {what}" for what in of_tests),
+        ]
         terminalreporter.line(", ".join(parts), yellow=not total.points["tested"])
+
+
+def _unless_repeated(subtest: Callable[..., Any]) -> Callable[..., Any]:
+    """Pytest reports a subtest at once. In a repetition, it must fail only that repetition."""
+    return lambda *args, **kwargs: (
+        nullcontext() if HOSTS.is_repetition else subtest(*args, **kwargs)
+    )
+
+
+def _listed(item: pytest.Item, first: Trial, point: Point, name: str, verdict: str) -> str:
+    site, side = first.points[point], "before" if point.kind == "overlap" else "after"
+    return f"{item.nodeid} {name} {side} {site.what} ({site.line}) {verdict}"
 
 
 def _names_of(points: Sequence[Point] | dict[Point, Any]) -> dict[Point, str]:

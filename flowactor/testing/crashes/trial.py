@@ -2,10 +2,12 @@
 
 import asyncio
 import inspect
+import sys
 import threading
 from collections import Counter
-from collections.abc import Callable, Collection, Hashable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
+from fnmatch import fnmatchcase
 from functools import partial
 from itertools import chain, count
 from typing import Any, Final, Literal, NamedTuple
@@ -20,8 +22,22 @@ from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus
 from flowactor.simulation.real_steps.states import State, read_state, without_ids
 from flowactor.steps import Outcome
-from flowactor.testing.crashes.effects import ON_BEGIN, Attempt, Effect, Store, observing
+from flowactor.testing.crashes.advice import AT_MOST_ONCE, STEP, Advice
+from flowactor.testing.crashes.effects import (
+    ENCLOSING,
+    IS_COVERED,
+    ON_BEGIN,
+    Attempt,
+    Effect,
+    Store,
+    observing,
+)
+from flowactor.testing.crashes.observers.fakes import find_fake_classes, find_fakes
+from flowactor.testing.crashes.sources import add_to_app
+from flowactor.testing.crashes.stopping import stopped_when_dead, tasks_stopped_when_dead
 from flowactor.workflow import StepCall, StepInfo
+from flowactor.workflow.engine.signatures import looks_async
+from flowactor.workflow.steps.lifespans import resources
 
 EXTRA_FAILURES_MAX: Final = 3
 """After a crash, a step may fail this many more times than without one. Then its run fails."""
@@ -81,6 +97,7 @@ class Trial:
     Args:
         targets: the points at which faults strike.
         clean: the trial without faults, if this is a repetition.
+        harmless: patterns for the messages, tables and files that may be repeated.
 
     Attributes:
         points, struck: the points that were passed, and the targets among them.
@@ -91,16 +108,28 @@ class Trial:
         sequences: the numbers that each sequence of a database has handed out.
         touched: (step, subject) for each kind of message that a step has sent, and for each table
             of a store that it has written to.
-        error: why the test has failed, if it has.
+        steps: the advice for each step that has run.
+        outcomes: how each direct call has ended.
+        is_on_node: a node has run a step, so there are not only direct calls.
+        is_in_wide_fixture: a fixture is being set up that repetitions do not set up again.
+        error, statement: why the test has failed, if it has, and the source of that statement.
     """
 
-    def __init__(self, targets: Collection[Point] = (), clean: "Trial | None" = None) -> None:
+    def __init__(
+        self,
+        targets: Collection[Point] = (),
+        clean: "Trial | None" = None,
+        harmless: Collection[str] = (),
+    ) -> None:
         self.points: Final[dict[Point, Site]] = {}
         self.struck: Final[dict[Point, Site]] = {}
         self.sent: Final[list[Sent]] = []
         self.notes: Final[dict[str, None]] = {}
-        self.steps: Final[set[str]] = set()
-        self.stuck = self.error = self.traceback = ""
+        self.steps: Final[dict[str, Advice]] = {}
+        self.outcomes: Final[dict[Place, str]] = {}
+        self.real_code: set[str] = clean.real_code if clean else set()
+        self.is_on_node = self.is_in_wide_fixture = False
+        self.stuck = self.error = self.statement = self.traceback = ""
         self.state: State = {}
         self.contents: State = {}
         self.sequences: Final[dict[str, range]] = {}
@@ -108,6 +137,9 @@ class Trial:
         self._writers: Final[dict[Hashable, set[str]]] = {}
         self._targets: Final = targets
         self._clean: Final = clean
+        self._harmless: Final = ("DELETE /*", *harmless)
+        self._struck_attempts: Final[dict[Place, list[Attempt]]] = {}
+        self._threaded: Final[set[Place]] = clean._threaded if clean else set()  # noqa: SLF001
         self._stores: Final[dict[Hashable, Store]] = {}
         self._calls: Final[dict[Hashable, dict[Hashable, int]]] = {}
         self._callers: Final[dict[Hashable, list[int]]] = {}
@@ -123,9 +155,9 @@ class Trial:
     # -- for the engine ---------------------------------------------------------------------------
 
     def wrap(self, step: ProbedStep, run: RunBody) -> RunBody:
-        """See ``StepProbe``. The relay of an outbox is flowactor's own."""
+        """See ``StepProbe``. The relay of an outbox and a replaced step are left alone."""
         is_ours = getattr(step.declared.function, "__module__", "") == "flowactor.ext.outbox.relay"
-        return run if is_ours else partial(self._run, step, run)
+        return run if is_ours or step.declared.is_replaced else partial(self._run, step, run)
 
     async def _run(
         self,
@@ -137,8 +169,8 @@ class Trial:
         ended: Callable[[], None],
     ) -> Outcome | None:
         place = self._place_of(call, info)
-        attempt, outcome = Attempt(self, call.name, place), None
-        attempt.line = _definition(step.declared)
+        attempt, outcome = self._attempt_at(place, step.declared.function), None
+        self.is_on_node = True
         if step.is_at_most_once:
             self._at_most_once.add(place)
         if info.client is not None:
@@ -146,17 +178,15 @@ class Trial:
         if where := step.elsewhere:
             self.note(f"{attempt.line}: step `{call.name}` runs {where}, which cannot be observed")
         else:
-            call = evolve(call, around=(lambda _: _living(attempt), *call.around))
+            function = step.declared.function
+            call = evolve(call, around=(lambda _: self.living(attempt, function), *call.around))
         with trio.CancelScope() as scope:
             if call.is_plain and not step.is_at_most_once:
                 token = trio.lowlevel.current_trio_token()
                 self._abandon[place] = partial(token.run_sync_soon, scope.cancel)
             outcome = await run(call, info, seconds, ended)
-        is_done = isinstance(outcome, bytes)
-        if is_done and not self._counts[place, "effect"] and attempt is not self._held:
-            attempt.is_dead |= self._passes(
-                attempt, "end", "its last line", _definition(step.declared)
-            )
+        if isinstance(outcome, bytes) and attempt is not self._held:
+            self.reach_end(attempt, step.declared.function)
         if attempt.is_dead or attempt is self._held:
             return CRASHED
         await self._let_held_attempt_finish(place)
@@ -173,12 +203,12 @@ class Trial:
                 number = next(x for x in chain(usual, count()) if x not in runs.values())
                 runs[info.run_id] = number
                 self._callers.setdefault(caller, []).append(number)
-            self.steps.add(call.name)
+            self.steps[call.name] = STEP
             return Place(call.name, key, runs[info.run_id], info.attempt)
 
     def _judged(self, place: Place, failure: Failure) -> Failure:
         """A failure that only the fault has caused is retried at once, but not for long."""
-        call = place._replace(attempt=0)
+        call = _call_at(place)
         self._failures[call] += 1
         if self._clean is None or not self.struck:
             return failure
@@ -201,10 +231,68 @@ class Trial:
                 while not held.has_ended:  # noqa: ASYNC110  # it is in another thread
                     await trio.sleep(0.005)
 
+    # -- for the engine and for direct calls ------------------------------------------------------
+
+    def direct_attempts(self, name: str, function: Any, advice: Advice) -> Iterator[Attempt]:
+        """The attempts of a call that the test makes itself."""
+        with self._lock:
+            call, self.steps[name] = self._counts[name], advice
+            self._counts[name] += 1
+        for number in count(1):
+            attempt = self._attempt_at(Place(name, ("", name), call, number), function)
+            attempt.is_direct = True
+            yield attempt
+
+    def _attempt_at(self, place: Place, function: Any) -> Attempt:
+        attempt = Attempt(self, place.step, place)
+        attempt.line = _definition(function) or place.step
+        add_to_app(attempt.line.rpartition(":")[0])
+        attempt.may_repeat = any(
+            x.place == place or (x.kind == "overlap" and _call_at(x.place) == _call_at(place))
+            for x in self._targets
+        )
+        if attempt.may_repeat:
+            self._struck_attempts.setdefault(_call_at(place), []).append(attempt)
+        return attempt
+
+    @contextmanager
+    def living(self, attempt: Attempt, function: Any) -> Iterator[None]:
+        """Surround the body of an attempt, and its hooks."""
+        attempt.thread = threading.get_ident()
+        is_threaded = attempt.may_repeat and attempt.place in self._threaded
+        tokens = IS_COVERED.set(False), ENCLOSING.set(())  # an eager task runs inside another
+        try:
+            find_fake_classes()
+            find_fakes([sys.modules.get(function.__module__)])
+            with suppress(FlowactorError):
+                find_fakes([resources(object)])
+            for begin in ON_BEGIN:
+                begin(attempt)
+            with (
+                tasks_stopped_when_dead(attempt) if looks_async(function) else nullcontext(),
+                stopped_when_dead(attempt, may_die_elsewhere=is_threaded),
+            ):
+                try:
+                    with observing(attempt):
+                        yield
+                finally:
+                    attempt.end()
+        finally:
+            IS_COVERED.reset(tokens[0])
+            ENCLOSING.reset(tokens[1])
+
+    def reach_end(self, attempt: Attempt, function: Any) -> None:
+        """The attempt has succeeded. If it has had no effects, this is its crash point."""
+        if not self._counts[attempt.place, "effect"]:
+            line = _definition(function) or attempt.step
+            attempt.is_dead |= self._passes(attempt, "end", "its last line", line)
+
     # -- for the attempts -------------------------------------------------------------------------
 
     def record(self, attempt: Attempt, effect: Effect, line: str) -> bool:
         """See ``Recorder``."""
+        if threading.get_ident() != attempt.thread:
+            self._threaded.add(attempt.place)
         if effect.unchecked:
             self.note(f"{line}: step `{attempt.step}` {effect.unchecked}")
         if effect.is_message:
@@ -229,12 +317,24 @@ class Trial:
             abandon()
             self._overtaken.wait(OVERLAP_SECONDS)
 
+    def earlier_calls(self, attempt: Attempt) -> Sequence[Any]:
+        """See ``Recorder``."""
+        others = self._struck_attempts.get(_call_at(attempt.place), ())
+        return [call for other in others if other is not attempt for call in other.calls]
+
+    def is_harmless(self, what: str) -> bool:
+        """See ``Recorder``. The parentheses of a call are optional."""
+        names = what, what.removesuffix("()")
+        return any(x == each or fnmatchcase(x, each) for each in self._harmless for x in names)
+
     def note(self, text: str) -> None:
         """See ``Recorder``."""
         self.notes[text] = None
 
     def _passes(self, attempt: Attempt, kind: Any, what: str, line: str) -> bool:
-        place: Any = attempt.place
+        if self.steps[attempt.step] is AT_MOST_ONCE and attempt.is_direct:
+            return False  # only a workflow could handle its unknown outcome
+        place = attempt.place
         with self._lock:
             point = Point(place, kind, self._counts[place, kind])
             self._counts[place, kind] += 1
@@ -284,18 +384,11 @@ class Trial:
                 asyncio.run(terminate(client))
 
 
-@contextmanager
-def _living(attempt: Attempt) -> Iterator[None]:
-    """The outermost hook of a step."""
-    try:
-        for begin in ON_BEGIN:
-            begin(attempt)
-        with observing(attempt):
-            yield
-    finally:
-        attempt.end()
+def _call_at(place: Place) -> Place:
+    """What all attempts of a call have in common."""
+    return place._replace(attempt=0)
 
 
-def _definition(call: StepCall) -> str:
-    code = getattr(inspect.unwrap(call.function), "__code__", None)
-    return f"{code.co_filename}:{code.co_firstlineno}" if code else call.name
+def _definition(function: Any) -> str:
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    return f"{code.co_filename}:{code.co_firstlineno}" if code else ""

@@ -1,5 +1,6 @@
 """Compares a trial that had a fault with the trials that had none, and words the report."""
 
+import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from fnmatch import fnmatchcase
@@ -9,12 +10,20 @@ from typing import Final
 from attrs import evolve, frozen
 
 from flowactor.simulation.real_steps import states
-from flowactor.testing.crashes.observers.files import GeneratedFiles, is_file, is_leftover
-from flowactor.testing.crashes.observers.smtp import EMAIL
-from flowactor.testing.crashes.trial import Point, Site, Trial
+from flowactor.testing.crashes.advice import STEP, Advice, ignore
+from flowactor.testing.crashes.effects import Uncertain
+from flowactor.testing.crashes.observers.files import GeneratedFiles, is_leftover
+from flowactor.testing.crashes.trial import Point, Sent, Site, Trial
 
-_KEY: Final = "fa.step_info().idempotency_key"
 SYMPTOMS_SHOWN_MAX: Final = 4
+_FIX_OF_WAITING: Final = (
+    "let the workflow continue when the step raises fa.StepOutcomeUnknown, or limit its wait"
+)
+_COUNTS_WORK: Final = re.compile(
+    r"(?i)caplog|capsys|capfd|assert_?(no_?)?logs|\.(output|records|stdout)\b|num_?queries"
+    r"|queries executed|Expected to perform|no logs of level"
+)
+"""Assertions about logs and the number of queries, which every retry changes."""
 
 _Describe = Callable[[states.State, states.State], str]
 
@@ -27,12 +36,14 @@ class Symptom:
         subject: equal for the same fault.
         text, fixes: for the report.
         is_doubtful: only a value differs, which may also come from a clock or from chance.
+        is_surplus: a message was repeated, which is a fault however the test went on.
     """
 
     subject: str
     text: str
     fixes: tuple[str, ...] = ()
     is_doubtful: bool = False
+    is_surplus: bool = False
 
 
 class NotRepeatableError(Exception):
@@ -44,21 +55,23 @@ class Judge:
 
     Args:
         first: the trial that the user would have run anyway.
-        harmless: patterns for the messages, tables and files that may be repeated.
         ignored: patterns for ``table.column``.
 
     Attributes:
         notes: what is left out of the comparison.
+        uncertain: notes about calls of stand-ins, which are the same for every test.
     """
 
-    def __init__(self, first: Trial, harmless: Collection[str], ignored: Collection[str]) -> None:
+    def __init__(self, first: Trial, ignored: Collection[str]) -> None:
         self.notes: Final[list[str]] = []
+        self.uncertain: Final[dict[str, None]] = {}
         self._first: Final = first
-        self._harmless: Final = harmless
+        self._is_harmless: Final = first.is_harmless
         self._previous = first.state
         self._files: Final = GeneratedFiles()
         self._has_learned = False
         self._unsteady: Final[set[str]] = set()
+        self._uncounted: Final[set[str]] = set()
         self._growing: dict[str, int] = {}
         self._ignored = frozenset(
             (table, column)
@@ -75,14 +88,17 @@ class Judge:
         first = self._first
         if second.error:
             raise NotRepeatableError(f"it fails when it runs again: {second.error}")
-        if differing := first.steps ^ second.steps:
+        if differing := first.steps.keys() ^ second.steps.keys():
             raise NotRepeatableError(f"only one of two runs calls the step `{min(differing)}`")
         before, after = _counts(first), _counts(second)
         for what in sorted(before.keys() | after.keys()):
-            if before[what] != after[what] and not self._is_harmless(what):
+            if before[what] == after[what] or self._is_harmless(what):
+                continue
+            if not isinstance(_first_sent(what, first, second).effect, Uncertain):
                 raise NotRepeatableError(
-                    f"{what} was sent {_times(before[what])}, and then {_times(after[what])}"
+                    f"{_sent(what, before[what])}, and then {_times(after[what])}"
                 )
+            self._uncounted.add(what)
         self._learn_stores(second.state)
         self._ignored = self._ignored.union(
             *states.varying_columns(first.contents, second.contents)
@@ -120,12 +136,33 @@ class Judge:
             # It may have had its effect or not, and its workflow gets an error.
             is_waiting = trial.stuck.startswith("a run")
             return [Symptom("stuck", trial.stuck, (_FIX_OF_WAITING,))] if is_waiting else []
-        if trial.stuck:  # whatever is missing is only a consequence
-            return [Symptom("stuck", trial.stuck, (_FIX_OF_FAILING,))]
-        if trial.error:
-            fixes = () if found else (_FIX_OF_ASSERTION, _FIX_OF_MOCK)
+        advice, surplus = _advice(trial), [each for each in found if each.is_surplus]
+        outcome = self._other_outcome(trial)
+        stuck = trial.stuck or (outcome if advice is STEP and "` then raises" in outcome else "")
+        if stuck:  # whatever is missing is only a consequence
+            return [*surplus, Symptom("stuck", stuck, advice.for_failure())]
+        counts_work = not trial.is_on_node and _COUNTS_WORK.search(trial.statement + trial.error)
+        if trial.error and ((outcome and advice is not STEP) or counts_work):
+            # Nobody may ever see a task's result. The test may have stopped before other calls.
+            found = found if trial.outcomes.keys() >= self._first.outcomes.keys() else surplus
+            if not found:
+                reason = "it counts logs or queries" if counts_work else outcome
+                reason = re.sub("` then returns .*", "` then returns another value", reason)
+                self.notes.append(f"after a crash, the test stops early, because {reason}")
+        elif trial.error:
+            fixes = () if found else (advice.for_result(),)
             found.append(Symptom("" if found else "test", f"the test failed: {trial.error}", fixes))
         return self._by_cause(trial, found)
+
+    def _other_outcome(self, trial: Trial) -> str:
+        """Describe how the retry of a direct call has ended, if that is not as usual."""
+        for point in trial.struck:
+            call = point.place._replace(attempt=0)
+            usual, found = self._first.outcomes.get(call, ""), trial.outcomes.get(call, "")
+            is_same_error = usual.startswith("raises") and found.startswith(usual.partition(":")[0])
+            if found and found != usual and not is_same_error:
+                return f"{_advice(trial).noun} `{call.step}` then {found}"
+        return ""
 
     def differences(self, trial: Trial) -> list[Symptom]:
         """The symptoms in stores and in the contents of messages. Ask for them again
@@ -141,10 +178,6 @@ class Judge:
         own = [each for each in symptoms if each.subject in subjects]
         others = [each for each in symptoms if each.subject not in subjects]
         return [*own, *(evolve(each, fixes=()) for each in others)] if own else others
-
-    def _is_harmless(self, what: str) -> bool:
-        patterns = "DELETE /*", *self._harmless
-        return any(what == each or fnmatchcase(what, each) for each in patterns)
 
     def _describe(
         self, describe: _Describe, trial: Trial, name: str, *compared: states.State
@@ -170,22 +203,31 @@ class Judge:
 
     def _messages(self, trial: Trial) -> Iterator[Symptom]:
         expected, found = _counts(self._first), _counts(trial)
-        for what in sorted(expected.keys() | found.keys()):
+        advice = _advice(trial)
+        for what in sorted((expected.keys() | found.keys()) - self._uncounted):
             is_lost = found[what] < expected[what]
-            if is_lost or (found[what] > expected[what] and not self._is_harmless(what)):
-                sent = [x for x in (*trial.sent, *self._first.sent) if x.effect.what == what]
-                text = f"{what} was sent {_times(found[what])} instead of {expected[what]}"
-                fixes = (_FIX_OF_LOSS,) if is_lost else _fixes_of_repeated(sent[0].effect.key, what)
-                yield Symptom(what, f"{sent[0].line.partition(', called')[0]}: {text}", fixes)
+            if not is_lost and (found[what] == expected[what] or self._is_harmless(what)):
+                continue
+            sent = _first_sent(what, trial, self._first)
+            line, effect = sent.line.partition(", called")[0], sent.effect
+            if isinstance(effect, Uncertain) and not (is_lost and effect.is_write):
+                self.uncertain[
+                    f"{line}: after a crash, {what} is {'skipped' if is_lost else 'repeated'}, and"
+                    " its name does not tell whether that does harm"
+                ] = None
+                continue
+            text = f"{line}: {_sent(what, found[what])} instead of {expected[what]}"
+            fixes = advice.for_loss(_cause(trial)) if is_lost else advice.for_repetition(effect)
+            yield Symptom(what, text, fixes, is_surplus=not is_lost)
 
     def _contents(self, trial: Trial) -> Iterator[Symptom]:
         first = self._first
         expected, found = _counts(first), _counts(trial)
-        for what in sorted(first.contents.keys() - self._unsteady):
+        for what in sorted(first.contents.keys() - self._unsteady - first.real_code):
             describe = partial(states.describe_missing, table=what, ignored=self._ignored)
             text = self._describe(describe, trial, what, first.contents, trial.contents)
             if text and found[what] == expected[what]:
-                fixes = _FIX_OF_ASSERTION, _ignore(f"{what}.*")
+                fixes = _advice(trial).for_result(), ignore(f"{what}.*")
                 yield Symptom(what, f"{what} has other content; {text}", fixes, is_doubtful=True)
 
     def _growth(self, trial: Trial) -> Iterator[Symptom]:
@@ -194,7 +236,8 @@ class Judge:
             found = states.size_of(state, name) - states.size_of(previous, name)
             if found < expected or (found > expected and not self._is_harmless(name)):
                 text = f"{name} gained {found} rows instead of {expected}"
-                yield Symptom(name, text, _fixes_of_store(name, found - expected))
+                fixes = _advice(trial).for_store(name, found - expected, _cause(trial))
+                yield Symptom(name, text, fixes)
 
     def _stores(self, trial: Trial) -> Iterator[Symptom]:
         expected, found = self._comparable(self._first.state), self._comparable(trial.state)
@@ -205,7 +248,24 @@ class Judge:
             text = self._describe(describe, trial, name, one, other)
             is_excused = gain >= 0 and self._is_harmless(name)
             if text and not is_excused and not is_leftover(name, expected):
-                yield Symptom(name, text, _fixes_of_store(name, gain), is_doubtful=not gain)
+                fixes = _advice(trial).for_store(name, gain, _cause(trial))
+                yield Symptom(name, text, fixes, is_doubtful=not gain)
+
+
+def _advice(trial: Trial) -> Advice:
+    return next((trial.steps[point.place.step] for point in trial.struck), STEP)
+
+
+def _cause(trial: Trial) -> str:
+    return next((site.what for site in trial.struck.values()), "")
+
+
+def _first_sent(what: str, *trials: Trial) -> Sent:
+    return next(each for trial in trials for each in trial.sent if each.effect.what == what)
+
+
+def _sent(what: str, count: int) -> str:
+    return f"{what} was {'called' if what.endswith('()') else 'sent'} {_times(count)}"
 
 
 def _counts(trial: Trial) -> Counter[str]:
@@ -213,6 +273,7 @@ def _counts(trial: Trial) -> Counter[str]:
     keys = {
         (each.effect.what, (index,) if each.effect.key is None else each.effect.key)
         for index, each in enumerate(trial.sent)
+        if each.effect.what not in trial.real_code
     }
     return Counter(what for what, _ in keys)
 
@@ -221,73 +282,17 @@ def _times(count: int) -> str:
     return "1 time" if count == 1 else f"{count} times"
 
 
-def _may_repeat(what: str) -> str:
-    marker = f'@pytest.mark.crash_test(may_repeat=["{what}"])'
-    return f"if a repetition is harmless, mark the test with {marker}"
-
-
-def _ignore(columns: str) -> str:
-    marker = f'@pytest.mark.crash_test(ignore=["{columns}"])'
-    return f"if the difference is harmless, mark the test with {marker}"
-
-
-_AT_MOST_ONCE: Final = "if losing it is better than repeating it, use @fa.step(at_most_once=True)"
-_FIX_OF_LOSS: Final = (
-    "the second attempt believes that the work is done. Record that only after the work, or make"
-    " each part a step of its own"
-)
-_FIX_OF_FAILING: Final = (
-    "let the step accept that an earlier attempt has done part of its work, or make each part a"
-    " step of its own"
-)
-_FIX_OF_WAITING: Final = (
-    "let the workflow continue when the step raises fa.StepOutcomeUnknown, or limit its wait"
-)
-_FIX_OF_ASSERTION: Final = (
-    f"the step runs again after a crash. Let it recognize its earlier attempt by {_KEY}, and return"
-    " the same result"
-)
-_FIX_OF_MOCK: Final = (
-    "if the test only counts the calls of a mock, mark it with @pytest.mark.crash_test(skip=True)"
-)
-
-
-def _fixes_of_repeated(key: object, what: str) -> tuple[str, ...]:
-    if what.startswith("PUT /"):
-        return f"its path differs in each attempt. Derive it from {_KEY}", _may_repeat(what)
-    if key is not None:
-        return (f"its key differs in each attempt. Derive it from {_KEY}",)
-    if what == EMAIL:
-        return _AT_MOST_ONCE, _may_repeat(what)
-    where = "in the header Idempotency-Key" if what.startswith(("POST", "PATCH")) else "as its id"
-    return f"if the receiver supports it, send {_KEY} {where}", _AT_MOST_ONCE, _may_repeat(what)
-
-
-def _fixes_of_store(name: str, gain: int) -> tuple[str, ...]:
-    if is_file(name):
-        fix = "write a temporary file, and rename it when it is complete"
-    elif name.startswith("Redis"):
-        fix = f"set values instead of changing them, or check and store {_KEY} in the same script"
-    else:
-        fix = (
-            "put @once (Django) or @db.once (SQLAlchemy) below @fa.step, or do all writes in one"
-            f" transaction that stores {_KEY} in a unique column"
-        )
-    if gain < 0:
-        return fix, _FIX_OF_LOSS
-    return fix, _may_repeat(name) if gain else _ignore(f"{name}.COLUMN")
-
-
-def title_of(point: Point, site: Site) -> str:
+def title_of(trial: Trial, point: Point, site: Site) -> str:
     """Say which fault has struck where."""
-    step = f"step `{point.place.step}`"
+    step = f"{trial.steps[point.place.step].noun} `{point.place.step}`"
     if point.kind == "overlap":
         return f"overlap in {step}: a second attempt ran before {site.what} ({site.line})"
     return f"crash in {step} after {site.what} ({site.line})"
 
 
-def report(point: Point, site: Site, symptoms: list[Symptom], command: str) -> str:
-    """Describe a fault, how to fix it, and how to see it again."""
+def report(trial: Trial, symptoms: list[Symptom], command: str) -> str:
+    """Describe the fault of a trial, how to fix it, and how to see it again."""
+    [(point, site)] = trial.struck.items()
     fixes = next((each.fixes for each in symptoms if each.fixes), ())
     if point.kind == "overlap":
         fixes = ("let the database decide: use a unique constraint, a row lock or `once`",)
@@ -296,6 +301,7 @@ def report(point: Point, site: Site, symptoms: list[Symptom], command: str) -> s
         *(each.text for each in symptoms[:SYMPTOMS_SHOWN_MAX]),
         *[f"and {hidden} more"] * (hidden > 0),
         *(f"{'or:' if index else 'fix:':4} {fix}" for index, fix in enumerate(fixes)),
+        *(f"note: {each}" for each in [_advice(trial).caveat] if each),
         f"to repeat it: {command}",
     ]
-    return "\n  ".join((title_of(point, site), *lines))
+    return "\n  ".join((title_of(trial, point, site), *lines))

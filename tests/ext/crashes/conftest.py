@@ -22,6 +22,7 @@ def crash_test(tmp_path):
     def run(*words, app=None, plugins=(), **variables):
         if app is not None:
             shutil.copy(APPS / "fixtures.py", tmp_path / "conftest.py")
+            shutil.copy(APPS / "jobs.py", tmp_path)
             shutil.copy(APPS / f"{app}.py", tmp_path / f"test_{app}.py")
         names = (word for name in ("flowactor", "timeout", *plugins) for word in ("-p", name))
         command = [

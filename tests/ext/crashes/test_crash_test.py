@@ -15,7 +15,7 @@ def check(result, others=()):
     bugs = {name for name in result.names if re.search(r"\bbug\b", name)}
     assert bugs
     assert result.failed.keys() == bugs | set(others), result.output
-    assert all(result.failed[name].startswith("crash in step") for name in bugs), result.output
+    assert all(result.failed[name].startswith("crash in ") for name in bugs), result.output
     assert "not reached" not in result.output
     return re.findall(r"^not checked: (.*)", result.output, re.MULTILINE)
 
@@ -101,6 +101,46 @@ def test_features_and_runners(crash_test):
     assert "after a heartbeat" in result.failed["test_heartbeats[bug]"]
     assert "the signal add was sent 2 times" in result.failed["test_step_client[bug]"]
     assert result.failed["test_steps_without_effects[bug]"].count("crash in step") == 1
+
+
+def test_stand_ins_and_direct_calls(crash_test):
+    """Mocks, fakes and cassettes. The advice fits, and the summary lists each crash point."""
+    result = crash_test("--crash-test", "-v", app="stand_ins", plugins=["asyncio"])
+    notes = [
+        note.partition(", and its name")[0].split()[4:] for note in check(result, ["test_result"])
+    ]
+    assert result.failed["test_result"].startswith("crash in step `first_time`")
+    assert notes == [["frobnicate()", "is", "repeated"], ["gateway.frobnicate()", "is", "repeated"]]
+    charge = result.failed["test_autospec_on_a_node[bug]"]
+    assert "gateway.charge() was called 2 times instead of 1" in charge
+    assert "mailer.upload() was called 0 times" in result.failed["test_loss[bug]"]
+    assert "visits=2" in result.failed["test_mongomock[bug]"]
+    assert "Remove or rename it last" in result.failed["test_removed_file[bug]"]
+    assert "once" not in result.failed["test_removed_file[bug]"]
+    assert "skip=True" not in result.output
+    for kind, verdict in ("bug", "FAILED"), ("twin", "ok"):
+        line = rf"test_fake\[{kind}\] pay:1 after gateway.charge\(\) \(jobs.py:\d+\) {verdict}\n"
+        assert re.search(line, result.output)
+    assert ", 1 test ran no step\n" in result.output
+
+
+def test_tasks_of_other_systems(crash_test):
+    """They are tested only on request, and their reports do not mention flowactor's API."""
+    result = crash_test("--crash-tasks", "--crash-function", "jobs:bill", app="tasks")
+    early, unrepeatable = check(result)
+    assert early.endswith("the test stops early, because task `store` then returns another value")
+    assert "the test is not repeatable" in unrepeatable
+    assert not re.search(r"fa\.|@once|\bstep\b", "".join(result.failed.values()))
+    assert "turn acks_late off" in result.failed["test_task[bug-call]"]
+    assert "this task has acks_late off" in result.failed["test_nested[bug]"]
+    assert "crash in task `store` after the commit" in result.failed["test_nested[bug]"]
+    assert "1 test left out, 1 test ran no step" in result.output
+    repeat = result.failed["test_task[bug-function]"].partition(": pytest ")[2]
+    assert len(crash_test(*shlex.split(repeat)).failed) == 1
+    without = crash_test("--crash-function", "nowhere:job")
+    assert without.failed == {}
+    assert "not checked: nowhere:job was not crashed in any test" in without.output
+    assert f"0 steps, {len(result.names)} tests ran no step" in without.output
 
 
 def test_without_the_flag_nothing_is_patched(crash_test, tmp_path):

@@ -6,11 +6,11 @@ from functools import cache
 from importlib import import_module
 from typing import Final
 
-from flowactor.testing.crashes import hosts, patching
+from flowactor.testing.crashes import hosts, patching, stopping
 from flowactor.testing.crashes.effects import UNOBSERVED
 
 _OBSERVERS: Final = (
-    *("aiohttp", "httpx", "requests", "urllib", "smtp", "redis"),
+    *("http_clients", "smtp", "redis", "fakes", "services"),
     *("sqlite", "aiosqlite", "psycopg", "psycopg2", "asyncpg", "sqlalchemy", "django"),
     *("files", "programs", "sockets", "threads", "engine"),
 )
@@ -26,6 +26,7 @@ _NATIVE: Final = (
 def install() -> None:
     """Observe for the rest of the process. Call this before the application is imported."""
     hosts.install()
+    stopping.install()
     for name in _OBSERVERS:
         import_module(f"{__name__}.{name}").install()
     patching.activate()

@@ -51,7 +51,7 @@ def _observing(describe: Callable[..., tuple[Any, str]]) -> Callable[[Any], Any]
             attempt.kept(("end", id(db)), lambda: attempt.after_death.append(end))
             in_transaction = lambda: not db.is_closed() and db.is_in_transaction()  # noqa: E731
             connection = sql.Connection(
-                db, in_transaction, bool, undone.append, partial(_store, db)
+                db, in_transaction, bool, undone.append, partial(_store, db), can_save=False
             )
             try:
                 with sql.statements(attempt, connection, text):

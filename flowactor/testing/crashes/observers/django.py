@@ -4,16 +4,19 @@ In that transaction, steps never really commit. A write outside ``atomic`` count
 and so does the end of the step's outermost ``atomic`` block.
 """
 
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from importlib import import_module
-from typing import Any
+from typing import Any, Final
 
 from flowactor.testing.crashes.effects import Attempt
 from flowactor.testing.crashes.observers import sql
 from flowactor.testing.crashes.observers.smtp import EMAIL, an_email
 from flowactor.testing.crashes.patching import surround
+
+_CACHES: Final = "django.core.cache.backends.locmem"
 
 
 @contextmanager
@@ -50,6 +53,22 @@ def _entering(_attempt: Attempt, block: Any) -> Iterator[None]:
         yield
     finally:
         block.savepoint = wanted
+
+
+def cached_keys() -> set[tuple[str, str]]:
+    """The keys of the caches in memory, which tests do not reset."""
+    return {(name, key) for name, cache in _caches().items() for key in list(cache)}
+
+
+def forget_keys(kept: set[tuple[str, str]]) -> None:
+    """Remove what a dead attempt has left in those caches, such as a lock."""
+    for name, key in cached_keys() - kept:
+        _caches()[name].pop(key, None)
+        sys.modules[_CACHES]._expire_info[name].pop(key, None)  # noqa: SLF001
+
+
+def _caches() -> dict[str, Any]:
+    return dict(getattr(sys.modules.get(_CACHES), "_caches", {}))
 
 
 def install() -> None:

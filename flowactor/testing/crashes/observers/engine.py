@@ -44,10 +44,10 @@ def _request(_sender: Any, *args: Any, **_: Any) -> Effect | None:
 
 def install() -> None:
     """Register the patches."""
-    reports = "flowactor.steps.reports:AttemptReports"
-    surround(f"{reports}.heartbeat", _reporting("a heartbeat"))
-    surround(f"{reports}.send", _reporting("a stream value"))
-    surround(f"{reports}.save_checkpoint", _reporting("a checkpoint"))
+    for reports in ("steps.reports:AttemptReports", "testing.step_attempts:_Reports"):
+        surround(f"flowactor.{reports}.heartbeat", _reporting("a heartbeat"))
+        surround(f"flowactor.{reports}.send", _reporting("a stream value"))
+        surround(f"flowactor.{reports}.save_checkpoint", _reporting("a checkpoint"))
     observe("flowactor.client.connection.request_sender:RequestSender.change", _request)
     observe("flowactor.client.connection.request_sender:RequestSender.run", _request)
     observe("flowactor.sync.request_sender:BlockingSender.run", _request)

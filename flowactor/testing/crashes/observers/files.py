@@ -17,11 +17,12 @@ from flowactor.testing.crashes.effects import (
     Attempt,
     Effect,
     Store,
+    begins_step,
     callers,
     current_attempt,
-    is_users_file,
 )
 from flowactor.testing.crashes.patching import replace
+from flowactor.testing.crashes.sources import is_users_file
 
 _PREFIX: Final = "the file "
 _TEXT_BYTES_MAX: Final = 1 << 20
@@ -133,7 +134,7 @@ def _store(path: Path) -> Store:
 def _is_own_business() -> bool:
     for frame in callers():
         module = f"{frame.f_globals.get('__name__')}."
-        if module == "flowactor.workflow.steps.calls.":
+        if begins_step(frame):
             break
         if module.startswith(_OWN_BUSINESS) or frame.f_code.co_name == "_get_default_tempdir":
             return True

@@ -40,7 +40,7 @@ def request(method: Any, url: Any, headers: Any, body: Any) -> Effect | None:
     pairs: Iterable[Any] = headers.items() if isinstance(headers, Mapping) else headers or ()
     fields = {_text(name): _text(value) for name, value in pairs}
     key = next((value for name, value in fields.items() if _KEY_HEADER.search(name)), None)
-    key = key or _own_key(f"{_text(url)} {' '.join(fields.values())} {_text(body)}")
+    key = key or own_key(f"{_text(url)} {' '.join(fields.values())} {_text(body)}")
     return Effect(f"{method} {path}", is_message=True, key=key, content=content)
 
 
@@ -62,7 +62,7 @@ def _only_reads(path: str, content: Mapping[str, Any]) -> bool:
     return bool(is_query) or content.get("grant_type") == "client_credentials"
 
 
-def _own_key(text: str) -> str | None:
+def own_key(text: str) -> str | None:
     """Many APIs take the key in a field. Return the value that contains the step's own key."""
     if (step := current_step()) is None:
         return None

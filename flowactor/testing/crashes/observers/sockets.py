@@ -13,10 +13,10 @@ from flowactor.testing.crashes.effects import (
     Effect,
     callers,
     current_attempt,
-    is_users_file,
 )
 from flowactor.testing.crashes.hosts import HOSTS
 from flowactor.testing.crashes.patching import replace
+from flowactor.testing.crashes.sources import is_users_file
 
 UNKNOWN: Final = Effect(
     "a write to a socket",

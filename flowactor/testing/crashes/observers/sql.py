@@ -2,10 +2,11 @@
 
 An effect is a commit of writes, or a write outside a transaction. A test may wrap everything in a
 transaction that it rolls back at its end. The step's outermost savepoint then counts as its
-transaction.
+transaction. If the step writes without one, the observer sets a savepoint to roll back to.
 """
 
 import re
+import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cache
@@ -33,6 +34,8 @@ _BUILT_IN: Final = re.compile(
 _TABLE: Final = re.compile(r"(?i)\b(?:into|update|from|table|copy)\s+(?:\"?\w+\"?\.)?\"?(\w+)")
 OWN_TABLES: Final = ("flowactor_", "sqlite_", "django_migrations", "alembic_version")
 """The beginnings of the names of tables that are not compared."""
+
+_OWN_SAVEPOINT: Final = "SAVEPOINT flowactor_crash"
 
 SERIAL: Final = "<id>"
 """Replaces a number from a sequence, which a repeated insert may use up."""
@@ -73,7 +76,7 @@ class Connection:
         raw: the driver's object.
         in_transaction: tells whether a transaction is open.
         autocommits: tells whether a statement outside a transaction takes effect at once.
-        undo: executes a statement that rolls back.
+        undo: executes a statement that rolls back, or that sets a savepoint if it ``can_save``.
         store: creates the ``Store``. Its argument is true if only this connection sees the writes.
         is_always_open: the driver keeps a transaction open, so that says nothing about its owner.
         has_functions: a statement that looks like a query may write, by calling a function.
@@ -86,6 +89,7 @@ class Connection:
     store: Callable[[bool], Store]
     is_always_open: bool = False
     has_functions: bool = True
+    can_save: bool = True
 
 
 class _Transaction:
@@ -95,6 +99,7 @@ class _Transaction:
         is_inherited: the transaction was open before the attempt began to use the connection.
         savepoints: those that the attempt has in an inherited transaction.
         tables: the tables that it has written to.
+        has_own_savepoint: the observer has set a savepoint before those writes.
     """
 
     def __init__(self, attempt: Attempt, connection: Connection) -> None:
@@ -102,7 +107,9 @@ class _Transaction:
         self.is_inherited = connection.in_transaction() and not connection.is_always_open
         self.savepoints: Final[list[str]] = []
         self.tables: Final[dict[str, None]] = {}
+        self.has_own_savepoint = False
         attempt.after_death.append(self.abort)
+        attempt.kept(_Transaction, list[_Transaction]).append(self)
 
     def forget(self) -> None:
         self.is_inherited = False
@@ -111,7 +118,9 @@ class _Transaction:
 
     def abort(self) -> None:
         """Do what the database does when its client dies."""
-        if self.is_inherited and self.savepoints:
+        if self.is_inherited and self.has_own_savepoint and self.tables:
+            self.connection.undo(f"ROLLBACK TO {_OWN_SAVEPOINT}")
+        elif self.is_inherited and self.savepoints:
             self.connection.undo(f"ROLLBACK TO SAVEPOINT {self.savepoints[0]}")
         elif not self.is_inherited and self.connection.in_transaction():
             self.connection.undo("ROLLBACK")
@@ -145,15 +154,46 @@ def statements(attempt: Attempt, connection: Connection, text: str) -> Iterator[
                 watch = lambda: attempt.recorder.watch(attempt, connection.store(False))  # noqa: E731
                 attempt.kept(("watched", id(connection.raw)), watch)
         return
+    with _committing(attempt, work):
+        yield
+
+
+def commit_in_test(attempt: Attempt) -> None:
+    """An ORM has committed, but sent nothing, because the transaction belongs to the test."""
+    for work in attempt.kept(_Transaction, list[_Transaction]):
+        if work.is_inherited and work.tables and not work.savepoints:
+            with _committing(attempt, work):
+                pass
+
+
+@contextmanager
+def _committing(attempt: Attempt, work: _Transaction) -> Iterator[None]:
+    attempt.check()
     tables = [name for name in work.tables if name and not name.startswith(OWN_TABLES)]
     what = f"the commit to {', '.join(tables)}" if tables else "a commit"
     work.tables.clear()
+    work.has_own_savepoint = False
+    # The connection of a test stays open, so one snapshot at the end of the call is enough.
+    is_deferred = (
+        attempt.is_direct and work.is_inherited and attempt.thread == threading.get_ident()
+    )
     with covered():
-        store = connection.store(work.is_inherited)
+        if is_deferred:
+            store = attempt.kept((Store, work), lambda: _read_at_end(attempt, work))
+        else:
+            store = work.connection.store(work.is_inherited)
     with attempt.happening(Effect(what, store=store)):
         yield
-        if isinstance(store.read, Snapshot):
+        if isinstance(store.read, Snapshot) and not is_deferred:
             store.read.take()
+
+
+def _read_at_end(attempt: Attempt, work: _Transaction) -> Store:
+    store = work.connection.store(True)
+    if isinstance(snapshot := store.read, Snapshot):
+        attempt.at_end.append(lambda: None if attempt.is_dead else snapshot.take())
+        attempt.after_death.insert(0, snapshot.take)  # after the rollback
+    return store
 
 
 def _is_write(sql: str, connection: Connection) -> bool:
@@ -176,9 +216,13 @@ def _write(attempt: Attempt, work: _Transaction, sql: str) -> bool:
         attempt.here()
     else:
         attempt.before_write(f"the write to {table}" if table else "a write")
-    work.tables[table] = None
+    is_first, work.tables[table] = not work.tables, None
     if connection.in_transaction():
-        if work.is_inherited and not work.savepoints and not is_shared:
+        if work.is_inherited and not work.savepoints and not is_shared and is_first:
+            if attempt.may_repeat and connection.can_save:
+                with covered():
+                    connection.undo(_OWN_SAVEPOINT)
+                work.has_own_savepoint = True
             attempt.at_end.append(lambda: _note_uncommitted(attempt, work))
         return is_shared and not work.savepoints
     return connection.autocommits(sql)
@@ -188,7 +232,7 @@ def _note_uncommitted(attempt: Attempt, work: _Transaction) -> None:
     if work.is_inherited and work.tables and not attempt.is_dead:
         attempt.recorder.note(
             f"{attempt.line}: step `{attempt.step}` writes in a transaction of the test, and never"
-            " commits. With SQLAlchemy, use join_transaction_mode='create_savepoint'"
+            " commits, so its rows were not compared"
         )
 
 
@@ -207,11 +251,14 @@ def _control(attempt: Attempt, work: _Transaction, sql: str) -> bool:
     elif words[0] in ("rollback", "abort"):
         if "to" not in words:
             work.forget()
-        elif work.savepoints[:1] == [name]:
+        elif work.savepoints[:1] == [name] or (work.is_inherited and name not in work.savepoints):
             work.tables.clear()
         return False
-    elif words[0] != "release" or name not in work.savepoints:
+    elif words[0] != "release":
         return False
+    elif name not in work.savepoints:  # a session that the test has used before the step commits
+        if not work.is_inherited:
+            return False
     elif (depth := work.savepoints.index(name)) or not work.tables:
         del work.savepoints[depth:]
         return False

@@ -14,10 +14,10 @@ from flowactor.testing.crashes.effects import (
     Store,
     callers,
     current_attempt,
-    is_users_file,
 )
 from flowactor.testing.crashes.observers import sql
 from flowactor.testing.crashes.patching import replace, when_imported
+from flowactor.testing.crashes.sources import is_users_file
 
 _BEGINS_IMPLICITLY: Final = re.compile(r"(insert|update|delete|replace)\b", re.IGNORECASE)
 _FACTORY_INDEX: Final = 5

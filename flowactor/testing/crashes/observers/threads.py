@@ -1,12 +1,19 @@
 """Follows an attempt into the threads that it starts, and into thread pools."""
 
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from threading import Thread
 from typing import Any
 
-from flowactor.testing.crashes.effects import Crash, current_attempt, observing
+from flowactor.testing.crashes.effects import Attempt, Crash, current_attempt, observing
 from flowactor.testing.crashes.patching import replace
+from flowactor.testing.crashes.stopping import stopped_when_dead
+
+
+def _stopped(attempt: Attempt) -> AbstractContextManager[None]:
+    return stopped_when_dead(
+        attempt, may_die_elsewhere=attempt.may_repeat and not attempt.has_ended
+    )
 
 
 def _submitting(submit: Callable[..., Any]) -> Callable[..., Any]:
@@ -15,7 +22,7 @@ def _submitting(submit: Callable[..., Any]) -> Callable[..., Any]:
             return submit(pool, function, *args, **kwargs)
 
         def call() -> Any:
-            with observing(attempt):
+            with observing(attempt), _stopped(attempt):
                 return function(*args, **kwargs)
 
         with observing(None):  # a new thread of the pool serves others too
@@ -30,7 +37,7 @@ def _starting(start: Callable[..., Any]) -> Callable[..., Any]:
             run = thread.run
 
             def observed_run() -> None:
-                with observing(attempt), suppress(Crash):
+                with observing(attempt), suppress(Crash), _stopped(attempt):
                     run()
 
             thread.run = observed_run  # type: ignore[method-assign]

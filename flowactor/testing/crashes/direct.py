@@ -1,0 +1,251 @@
+"""Crashes the steps, tasks and other functions that a test calls without a node.
+
+The call dies at its crash point and is made again at once, as a retry would be. The test gets the
+outcome of the second attempt, and its transaction, patches and event loop stay the same.
+
+A task that another task enqueues runs inside it in eager mode, but on a worker of its own in
+production. So it has its own attempts, and enqueuing it is a crash point of the other task.
+"""
+
+import functools
+import inspect
+import sys
+from collections.abc import Callable, Collection, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextvars import ContextVar
+from random import Random
+from types import ModuleType
+from typing import Any, Final
+
+from flowactor.cluster.attempts.step_probe import PROBES
+from flowactor.errors import InvalidInput
+from flowactor.testing.crashes import stand_ins
+from flowactor.testing.crashes.advice import (
+    AT_MOST_ONCE,
+    CELERY_TASK,
+    DJANGO_TASK,
+    EARLY_CELERY_TASK,
+    FUNCTION,
+    STEP,
+    Advice,
+)
+from flowactor.testing.crashes.answers import duplicate, steady
+from flowactor.testing.crashes.effects import IS_COVERED, Attempt, Effect, current_attempt
+from flowactor.testing.crashes.observers.fakes import as_argument
+from flowactor.testing.crashes.patching import replace, surround, when_imported
+from flowactor.testing.crashes.trial import Trial
+from flowactor.testing.step_attempts import is_in_step_attempt, next_attempt, step_attempt
+from flowactor.workflow.engine.context import ACTIVE
+from flowactor.workflow.engine.signatures import looks_async
+from flowactor.workflow.steps.calls import current_step
+from flowactor.workflow.steps.definition import Step
+
+_IS_ENQUEUED: Final = ContextVar("a step has enqueued this task", default=False)
+
+
+def _trial() -> Trial | None:
+    """The trial, unless the call is a part of a step, of a workflow or of a simulation."""
+    trial = PROBES.active
+    if not isinstance(trial, Trial) or trial.is_in_wide_fixture or current_attempt() is not None:
+        return None
+    is_in_step = current_step() is not None and not is_in_step_attempt()
+    is_part = ACTIVE.scheduler is not None or is_in_step or IS_COVERED.get()
+    return trial if _IS_ENQUEUED.get() or not is_part else None
+
+
+class _DirectCall:
+    """The attempts of one call."""
+
+    def __init__(self, trial: Trial, name: str, function: Any, advice: Advice) -> None:
+        self.has_ended = False
+        self.result: Any = None
+        self._trial: Final = trial
+        self._function: Final = function
+        self._attempts: Final = trial.direct_attempts(name, function, advice)
+        self._has_step_info: Final = advice in (STEP, AT_MOST_ONCE, DJANGO_TASK)
+        self._contexts: Final = ExitStack()
+
+    @contextmanager
+    def attempt(self, args: Any, kwargs: Any) -> Iterator[tuple[Any, Any]]:
+        """Surround the next attempt. A retry gets its arguments as they were at the start."""
+        __tracebackhide__ = True
+        attempt, error = next(self._attempts), None
+        args, kwargs = map(as_argument, args), {x: as_argument(kwargs[x]) for x in kwargs}
+        token = _IS_ENQUEUED.set(False)
+        try:
+            if attempt.may_repeat:
+                self._prepare_retry()
+            with self._trial.living(attempt, self._function):
+                given = tuple(args), kwargs
+                yield duplicate(given) if attempt.may_repeat else given
+        except BaseException as raised:
+            error = raised
+            if not attempt.is_dead or isinstance(raised, KeyboardInterrupt):
+                self._end(attempt, f"raises {type(raised).__name__}: {raised}".splitlines()[0])
+                raise
+        finally:
+            _IS_ENQUEUED.reset(token)
+        if error is None:
+            self._trial.reach_end(attempt, self._function)
+        if not attempt.is_dead:
+            self._end(attempt, f"returns {stand_ins.plain(self.result)!r:.200}")
+        elif self._has_step_info:
+            self._contexts.enter_context(self._retry)
+
+    def _prepare_retry(self) -> None:
+        """In production, a step has its ``step_info``, without which ``once`` does nothing."""
+        if self._has_step_info:
+            if not is_in_step_attempt():
+                key = f"{Random().getrandbits(128):032x}"
+                self._contexts.enter_context(step_attempt(idempotency_key=key))
+            self._retry = next_attempt()
+
+    def _end(self, attempt: Attempt, outcome: str) -> None:
+        self.has_ended = True
+        self._contexts.close()
+        self._trial.outcomes[attempt.place._replace(attempt=0)] = steady(outcome)
+
+
+def repeatable(function: Any, name: str, advice: Advice) -> Any:
+    """Wrap a function, so that the calls of a test are crash-tested."""
+    if getattr(function, "flowactor_repeatable", None) is function:
+        return function
+
+    def plain(*args: Any, **kwargs: Any) -> Any:
+        __tracebackhide__ = True
+        if (trial := _trial()) is None:
+            return function(*args, **kwargs)
+        call = _DirectCall(trial, name, function, advice)
+        while not call.has_ended:
+            with call.attempt(args, kwargs) as (given, named):
+                call.result = function(*given, **named)
+        return call.result
+
+    async def awaited(*args: Any, **kwargs: Any) -> Any:
+        __tracebackhide__ = True
+        if (trial := _trial()) is None:
+            return await function(*args, **kwargs)
+        call = _DirectCall(trial, name, function, advice)
+        while not call.has_ended:
+            with call.attempt(args, kwargs) as (given, named):
+                call.result = await function(*given, **named)
+        return call.result
+
+    is_async = (
+        looks_async(function) if advice.noun == "step" else inspect.iscoroutinefunction(function)
+    )
+    wrapper: Any = functools.wraps(function)(awaited if is_async else plain)
+    wrapper.flowactor_repeatable = wrapper
+    return wrapper
+
+
+# -- steps ----------------------------------------------------------------------------------------
+
+
+def _observe_steps() -> None:
+    """Flowactor itself still gets the plain function, except for a direct call of the step."""
+    usual: Any = vars(Step)["function"]
+    wrap = functools.cache(repeatable)
+
+    def get(step: Any) -> Any:
+        function, plan = usual.fget(step), step._plan  # noqa: SLF001
+        caller = str(sys._getframe(1).f_globals.get("__name__"))  # noqa: SLF001
+        is_internal = caller.startswith("flowactor.") and caller != Step.__module__
+        is_users = function is step._declared[0] and not _is_built_in(function)  # noqa: SLF001
+        if is_internal or not is_users:
+            return function
+        return wrap(function, step.name, AT_MOST_ONCE if plan.retry.at_most_once else STEP)
+
+    def put(step: Any, function: Any) -> None:
+        is_ours = getattr(function, "flowactor_repeatable", None) is function
+        usual.fset(step, function.__wrapped__ if is_ours else function)
+
+    Step.function = property(get, put, doc=usual.__doc__)  # type: ignore[method-assign, assignment]
+
+
+def _is_built_in(function: Any) -> bool:
+    return str(function.__module__).startswith(("flowactor.", "celery."))
+
+
+# -- Celery, Django and other systems -------------------------------------------------------------
+
+
+def _wrap_attribute(owner: Any, attribute: str, name: str, advice: Advice) -> bool:
+    """Return False if the attribute is not a function."""
+    value: Any = (inspect.getattr_static if isinstance(owner, type) else getattr)(
+        owner, attribute, None
+    )
+    kind = type(value) if isinstance(value, staticmethod | classmethod) else None
+    function = value.__func__ if kind else value
+    if not inspect.isfunction(function):
+        return False
+    if not _is_built_in(function):
+        wrapper = repeatable(function, name, advice)
+        assign = (
+            setattr if isinstance(owner, type | ModuleType) else object.__setattr__
+        )  # it may be frozen
+        assign(owner, attribute, kind(wrapper) if kind else wrapper)
+    return True
+
+
+def _observe_celery(module: Any) -> None:
+    bind = module.Task.bind.__func__
+
+    def bound(cls: Any, app: Any) -> Any:
+        result = bind(cls, app)  # it reads acks_late from the settings
+        advice = CELERY_TASK if cls.acks_late else EARLY_CELERY_TASK
+        _wrap_attribute(cls, "run", str(cls.name or cls.__name__).rpartition(".")[2], advice)
+        return result
+
+    module.Task.bind = classmethod(bound)
+
+
+def _creating_django_task(check: Callable[[Any], None]) -> Callable[[Any], None]:
+    def created(task: Any) -> None:
+        check(task)
+        _wrap_attribute(task, "func", task.func.__name__, DJANGO_TASK)
+
+    return created
+
+
+@contextmanager
+def _enqueuing(attempt: Attempt, name: str) -> Iterator[None]:
+    token = _IS_ENQUEUED.set(True)
+    try:
+        with attempt.happening(Effect(f"enqueuing {name.rpartition('.')[2]}")):
+            yield
+    finally:
+        _IS_ENQUEUED.reset(token)
+
+
+def _of_celery(attempt: Attempt, task: Any, *_: Any, **__: Any) -> AbstractContextManager[None]:
+    return _enqueuing(attempt, task.name)
+
+
+def _of_django(attempt: Attempt, _: Any, result: Any) -> AbstractContextManager[None]:
+    return _enqueuing(attempt, result.task.name)
+
+
+def _observe_function(target: str, module: Any) -> None:
+    *parents, attribute = (path := target.partition(":")[2]).split(".")
+    owner = functools.reduce(lambda found, name: getattr(found, name, None), parents, module)
+    if not _wrap_attribute(owner, attribute, path, FUNCTION):
+        raise InvalidInput(
+            f"--crash-function {target}: {module.__name__} has no function {path}. If a decorator"
+            f" has replaced it with an object, name the attribute with the function, such as"
+            f" {target}.fn"
+        )
+
+
+@functools.cache
+def install(*, tasks: bool, functions: Collection[str]) -> None:
+    """Observe direct calls of steps, of tasks if ``tasks`` is set, and of the named functions."""
+    _observe_steps()
+    for target in functions:
+        when_imported(target.partition(":")[0], functools.partial(_observe_function, target))
+    if tasks:
+        when_imported("celery.app.task", _observe_celery)
+        surround("celery.app.task:Task.apply", _of_celery)
+        for package in ("django.tasks", "django_tasks"):
+            replace(f"{package}.base:Task.__post_init__", _creating_django_task)
+            surround(f"{package}.backends.immediate:ImmediateBackend._execute_task", _of_django)

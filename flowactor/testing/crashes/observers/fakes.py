@@ -1,0 +1,242 @@
+"""Mocks, and the fakes that a test suite defines or patches in.
+
+A mock is observed where it is called. A fake has to be wrapped, because a hook could not answer a
+call in its place. That happens when a test patches an attribute, and when a step begins. Then the
+classes of the test suite are wrapped, and the step's arguments, its resources and the globals of
+its module are searched for functions of the tests.
+"""
+
+import functools
+import inspect
+import sys
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from itertools import takewhile
+from types import BuiltinMethodType, FunctionType, MethodType, ModuleType
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+from flowactor.testing.crashes import stand_ins
+from flowactor.testing.crashes.patching import replace
+from flowactor.testing.crashes.sources import is_test_file, is_users_file
+from flowactor.workflow.definition import DEFINITION
+
+_PROTOCOLS: Final = ("__call__", "__enter__", "__exit__", "__aenter__", "__aexit__")
+"""Other special methods are left alone, because ``repr`` and ``==`` use them."""
+_NOT_FAKES: Final = (DEFINITION, "_meta", "__table__", "model_fields", "acks_late", "subTest")
+"""The marks of workflows, models, Celery tasks and test cases."""
+_OPAQUE: Final = ("builtins", "flowactor.", "unittest.", "mock.", "logging", "functools", "typing")
+_SEARCH_DEPTH: Final = 3
+_SEEN_MODULES: Final[set[str]] = set()
+_SEEN_CLASSES: Final[WeakValueDictionary[int, type]] = WeakValueDictionary()
+
+
+def _is_special(name: str) -> bool:
+    return name.startswith("__") and name.endswith("__") and name not in _PROTOCOLS
+
+
+def _file_of(function: Any) -> str:
+    """Where a function is defined, regardless of the decorators of libraries. Else ``"<>"``."""
+    function = function.func if type(function) is functools.partial else function
+    while type(function) in (FunctionType, MethodType):
+        if is_users_file(
+            file := str(getattr(getattr(function, "__code__", 0), "co_filename", "<"))
+        ):
+            return file
+        function = getattr(function, "__wrapped__", None)
+    return "<>"
+
+
+# -- unittest.mock --------------------------------------------------------------------------------
+
+
+def _calling_mock(original: Callable[..., Any]) -> Callable[..., Any]:
+    def called(mock: Any, /, *args: Any, **kwargs: Any) -> Any:
+        __tracebackhide__ = True
+        name = mock._extract_mock_name()  # noqa: SLF001  # mocks have no public name
+        if _is_special(name.rpartition(".")[2]):
+            return original(mock, *args, **kwargs)
+        effect = mock.side_effect
+        is_code = callable(effect) and not isinstance(effect, type)
+        inner: Any = effect if is_code else mock._mock_wraps if effect is None else None  # noqa: SLF001
+        file = _file_of(inner)
+        signature = lambda: mock._spec_signature or inspect.signature(inner)  # noqa: E731, SLF001
+        begun = stand_ins.begin(
+            "get" if "PropertyMock" in type(mock).__name__ and not args else name,
+            lambda: stand_ins.arguments_of(signature, args, kwargs),
+            is_fixed=inner is None,
+            is_spy=is_users_file(file) and not is_test_file(file),
+        )
+        if begun is None:
+            return original(mock, *args, **kwargs)
+        call, around = begun
+        is_async = inspect.iscoroutinefunction(mock._execute_mock_call)  # noqa: SLF001
+        function = functools.partial(original, mock, *args, **kwargs)
+        if call.earlier is not None and inner is not None:
+            uncounted = _uncounted_async if is_async else _uncounted
+            function = functools.partial(uncounted, mock, functools.partial(inner, *args, **kwargs))
+        if not is_async:
+            return call.make(around, function)
+        coroutine = None if call.is_answered else function()  # the mock counts the call now
+        return call.make_async(around, lambda: coroutine or function())
+
+    return called
+
+
+def _uncounted(mock: Any, function: Callable[[], Any]) -> Any:
+    """Run the code behind a mock again, but leave the mock's record of its calls as it is."""
+    result = function()
+    return mock.return_value if repr(type(result)).endswith("._SentinelObject'>") else result
+
+
+async def _uncounted_async(mock: Any, function: Callable[[], Any]) -> Any:
+    result = function()
+    result = await result if inspect.iscoroutine(result) else result
+    return _uncounted(mock, lambda: result)
+
+
+# -- functions and classes of the test suite ------------------------------------------------------
+
+
+def _observed(function: Any, name: str) -> Any:
+    def begin(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        signature = functools.partial(inspect.signature, function)
+        arguments = functools.partial(stand_ins.arguments_of, signature, args, kwargs)
+        return stand_ins.begin(name, arguments, is_fixed=False)
+
+    def plain(*args: Any, **kwargs: Any) -> Any:
+        __tracebackhide__ = True
+        if (begun := begin(args, kwargs)) is None:
+            return function(*args, **kwargs)
+        return begun[0].make(begun[1], lambda: function(*args, **kwargs))
+
+    async def awaited(*args: Any, **kwargs: Any) -> Any:
+        __tracebackhide__ = True
+        if (begun := begin(args, kwargs)) is None:
+            return await function(*args, **kwargs)
+        return await begun[0].make_async(begun[1], lambda: function(*args, **kwargs))
+
+    wrapper: Any = awaited if inspect.iscoroutinefunction(function) else plain
+    if not isinstance(function, FunctionType):  # in a class, it must not become a method
+        wrapper = functools.partial(wrapper)
+    functools.update_wrapper(wrapper, function)
+    wrapper.flowactor_stand_in = True
+    return wrapper
+
+
+def _wrapped(value: Any, name: str) -> Any:
+    """An observed version of a function of the tests, or of a method such as ``sent.append``."""
+    if type(value) in (staticmethod, classmethod):
+        inner = _wrapped(value.__func__, name)
+        return value if inner is value.__func__ else type(value)(inner)
+    is_recorder = type(value) is BuiltinMethodType and value.__qualname__ == "list.append"
+    is_fake = is_recorder or is_test_file(_file_of(value))
+    if not is_fake or _is_special(name) or hasattr(value, "flowactor_stand_in"):
+        return value
+    return _observed(value, name)
+
+
+def _replace(owner: Any, name: str, value: Any, prefix: str = "") -> bool:
+    is_step = type(owner).__module__.startswith("flowactor.")
+    if is_step or (wrapper := _wrapped(value, prefix + name)) is value:
+        return False
+    setattr(owner, name, wrapper)
+    return True
+
+
+def _file_of_module(module: Any) -> str:
+    return str(getattr(module, "__dict__", {}).get("__file__") or "<>")
+
+
+def _wrap_class(cls: type) -> bool:
+    """Wrap the methods that the class has from the test suite. True if there were new ones."""
+    if _SEEN_CLASSES.get(id(cls)) is cls:
+        return False
+    _SEEN_CLASSES[id(cls)] = cls  # a metaclass may have made it unhashable
+    if any(name in vars(base) for base in cls.__mro__ for name in _NOT_FAKES):
+        return False
+    found = False
+    for base in cls.__mro__[:-1]:
+        module = sys.modules.get(str(vars(base).get("__module__")))
+        if module is not None and not is_test_file(_file_of_module(module)):
+            continue
+        for name, value in list(vars(base).items()):
+            is_method = type(value) in (FunctionType, staticmethod, classmethod)
+            if is_method and not name.startswith(("test", "setup", "teardown", "__e", "__a")):
+                prefix = f"{base.__name__[:1].lower()}{base.__name__[1:]}."
+                found |= _replace(base, name, value, prefix)
+    return found
+
+
+def find_fake_classes() -> bool:
+    """Wrap the classes of the test modules that are new, and those that tests have defined in
+    functions. True if there were any.
+    """
+    found: list[Any] = []
+    if len(sys.modules) != len(_SEEN_MODULES):
+        for name in sys.modules.keys() - _SEEN_MODULES:
+            if is_test_file(_file_of_module(module := sys.modules.get(name))):
+                found += (each for each in vars(module).values() if issubclass(type(each), type))
+        _SEEN_MODULES.clear()
+        _SEEN_MODULES.update(sys.modules)
+    found += takewhile(lambda x: id(x) not in _SEEN_CLASSES, reversed(object.__subclasses__()))
+    return sum(map(_wrap_class, found)) > 0
+
+
+def find_fakes(values: Iterable[Any], depth: int = _SEARCH_DEPTH) -> None:
+    """Wrap the fakes that these objects are or hold, as in ``SimpleNamespace(send=f)``. The
+    functions of a test module itself are its helpers.
+    """
+    for value in values if depth else ():
+        kind = type(value)
+        if issubclass(kind, ModuleType):
+            if not is_users_file(file := _file_of_module(value)) or is_test_file(file):
+                continue
+        elif issubclass(kind, type):
+            _wrap_class(value)
+            continue
+        elif str(kind.__module__).startswith(_OPAQUE):
+            continue
+        _wrap_class(kind)
+        with suppress(AttributeError):
+            fields = object.__getattribute__(value, "__dict__")  # a lazy proxy stays lazy
+            for name, item in list(fields.items()):
+                if (wrapper := _wrapped(item, name)) is not item:
+                    fields[name] = wrapper
+            find_fakes(list(fields.values()), depth - 1)
+
+
+def as_argument(value: Any) -> Any:
+    """The value that a step gets for an argument of a direct call."""
+    find_fakes([value])
+    return _wrapped(value, "callback")
+
+
+def _patching(enter: Callable[..., Any]) -> Callable[..., Any]:
+    def entered(patch: Any) -> Any:
+        result = enter(patch)
+        _replace(patch.target, patch.attribute, patch.new)
+        find_fakes([patch.new])
+        return result
+
+    return entered
+
+
+def _monkeypatching(set_attribute: Callable[..., Any]) -> Callable[..., Any]:
+    def patched(monkeypatch: Any, /, *args: Any, **kwargs: Any) -> None:
+        __tracebackhide__ = True
+        set_attribute(monkeypatch, *args, **kwargs)
+        owner, name, _ = monkeypatch._setattr[-1]  # noqa: SLF001  # it has resolved the target
+        value = inspect.getattr_static(owner, name, None)
+        _replace(owner, name, value)
+        find_fakes([value])
+
+    return patched
+
+
+def install() -> None:
+    """Register the patches."""
+    for module in ("unittest.mock", "mock.mock"):
+        replace(f"{module}:CallableMixin.__call__", _calling_mock)
+        replace(f"{module}:_patch.__enter__", _patching)
+    replace("_pytest.monkeypatch:MonkeyPatch.setattr", _monkeypatching)

@@ -1,0 +1,143 @@
+"""HTTP clients, with any transport, and the libraries that answer their requests in tests."""
+
+import copy
+import inspect
+import io
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from flowactor.testing.crashes.answers import Call, answered_by, steady
+from flowactor.testing.crashes.effects import Attempt, Effect, covered, current_attempt
+from flowactor.testing.crashes.observers import http, sockets
+from flowactor.testing.crashes.observers.services import answering
+from flowactor.testing.crashes.patching import cover, observe, replace
+from flowactor.testing.crashes.sources import is_users_file
+
+Request = tuple[Any, Any, Any, Any]
+"""The method, the URL, the headers and the body."""
+
+
+def _of_requests(_session: Any, request: Any, **_: Any) -> Request:
+    return request.method, request.url, request.headers, request.body
+
+
+def _of_httpx(_client: Any, request: Any, **_: Any) -> Request:
+    try:
+        body = request.content
+    except RuntimeError:  # it is streamed
+        body = b""
+    return request.method, request.url, request.headers, body
+
+
+def _of_aiohttp(session: Any, method: str, str_or_url: Any, **options: Any) -> Effect | None:
+    headers = {**session.headers, **dict(options.get("headers") or {})}
+    url = f"{str_or_url}?{options['params']}" if options.get("params") else str_or_url
+    return http.request(method, url, headers, options.get("json") or options.get("data"))
+
+
+def _of_urllib(
+    _connection: Any, method: str, url: str, body: Any = None, headers: Any = None, **_: Any
+) -> Effect | None:
+    return http.request(method, url, headers, body)
+
+
+def _duplicate(response: Any) -> Any:
+    """A streamed response of requests can be read only once."""
+    if not hasattr(response, "raw"):
+        return response
+    content, other = response.content, copy.copy(response)
+    response.raw, other.raw = io.BytesIO(content), io.BytesIO(content)
+    return other
+
+
+def _begin(attempt: Attempt, request: Request) -> tuple[Call, Any]:
+    method, url, _, body = request
+    effect = http.request(*request)
+    has_key = effect is not None and isinstance(effect.key, str)
+    text = repr(body) if isinstance(body, str | bytes) else ""
+    identity = method, steady(str(url)), effect.key if effect and has_key else steady(text)
+    call = Call(attempt, identity, "service", is_read=effect is None, keep=_duplicate)
+    if effect is None:
+        return call, covered()
+    attempt.before_write(effect.what)
+    call.is_recognized = has_key or attempt.recorder.is_harmless(effect.what)
+    return call, attempt.happening(effect)
+
+
+def _sending(describe: Callable[..., Request], send: Callable[..., Any]) -> Callable[..., Any]:
+    def plain(*args: Any, **kwargs: Any) -> Any:
+        if (attempt := current_attempt()) is None:
+            return send(*args, **kwargs)
+        call, effect = _begin(attempt, describe(*args, **kwargs))
+        return call.make(effect, partial(send, *args, **kwargs))
+
+    async def awaited(*args: Any, **kwargs: Any) -> Any:
+        if (attempt := current_attempt()) is None:
+            return await send(*args, **kwargs)
+        call, effect = _begin(attempt, describe(*args, **kwargs))
+        return await call.make_async(effect, partial(send, *args, **kwargs))
+
+    return awaited if inspect.iscoroutinefunction(send) else plain
+
+
+def _playing(play: Callable[..., Any]) -> Callable[..., Any]:
+    """VCR replaces the observed functions of the other clients. Its cassette is rewound instead."""
+
+    def played(cassette: Any, request: Any) -> Any:
+        answered_by(is_fixed=True)
+        if (attempt := current_attempt()) is None:
+            return play(cassette, request)
+        before = cassette.play_counts.copy()
+        if effect := http.request(request.method, request.uri, request.headers, request.body):
+            attempt.happens(effect)
+        response = play(cassette, request)
+        attempt.after_death.append(
+            partial(cassette.play_counts.subtract, cassette.play_counts - before)
+        )
+        return response
+
+    return played
+
+
+def _choosing(choose: Callable[..., Any]) -> Callable[..., Any]:
+    """pytest-httpx turns each prepared response into a callback of its own."""
+
+    def chosen(*args: Any, **kwargs: Any) -> Any:
+        code = getattr(callback := choose(*args, **kwargs), "__code__", None)
+        answered_by(is_fixed=code is not None and not is_users_file(code.co_filename))
+        return callback
+
+    return chosen
+
+
+def install() -> None:
+    """Register the patches. All methods of aiohttp call ``_request``, and no public one does."""
+    replace("requests.sessions:Session.send", partial(_sending, _of_requests))
+    # Its pytest plugin has usually saved the original before this runs.
+    replace(
+        "requests_mock.mocker:_original_send", partial(_sending, _of_requests), is_optional=True
+    )
+    for module in ("httpx", "httpx2"):
+        replace(f"{module}:Client.send", partial(_sending, _of_httpx))
+        replace(f"{module}:AsyncClient.send", partial(_sending, _of_httpx))
+        answering(f"{module}:MockTransport.handle_request", lambda *_: False)
+        answering(f"{module}:MockTransport.handle_async_request", lambda *_: False)
+    observe("aiohttp.client:ClientSession._request", _of_aiohttp)
+    for name in ("send_str", "send_bytes"):  # their socket is known, since it began with a request
+        target = f"aiohttp.client_ws:ClientWebSocketResponse.{name}"
+        observe(target, lambda *_, **__: sockets.UNKNOWN)
+    observe("http.client:HTTPConnection.request", _of_urllib)
+    observe("urllib3.connection:HTTPConnection.request", _of_urllib)
+    cover("http.client:HTTPConnection._tunnel", "urllib3.connection:HTTPSConnection.connect")
+
+    replace("vcr.cassette:Cassette.play_response", _playing)
+    replace("pytest_httpx._httpx_mock:HTTPXMock._get_callback", _choosing, is_optional=True)
+    answering("responses:Response.get_response", lambda *_: True)
+    answering("responses:CallbackResponse.get_response", lambda *_: False)
+    answering("respx.models:Route.resolve", lambda route, *_: not route.is_pass_through)
+    answering("respx.models:Route._call_side_effect", lambda *_: False)
+    answering(
+        "requests_mock.response:_MatcherResponse.get_response",
+        lambda own, *_: not any(map(callable, own._params.values())),  # noqa: SLF001
+    )

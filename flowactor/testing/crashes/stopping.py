@@ -1,0 +1,157 @@
+"""Stops a dead attempt at the next call that its own code makes into a library or a fake.
+
+A profile hook sees every call, including those of C functions, on all versions of Python. It is
+separate from the trace hook, which coverage tools, debuggers and the node's line hook use. It
+slows a thread down, so it is normally set only when the attempt dies.
+
+A real crash also frees the locks and connections of the process. The test's process lives on, so a
+dead attempt may still leave its ``with`` blocks, and call ``close``, ``release`` and the like. If
+such a call has an effect or reaches a stand-in, its observer stops it.
+"""
+
+import asyncio
+import dis
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from types import FrameType
+from typing import Any, Final
+
+from flowactor.testing.crashes.effects import (
+    ENCLOSING,
+    UNOBSERVED,
+    Attempt,
+    Crash,
+    covered,
+    current_attempt,
+    is_users_task,
+)
+from flowactor.testing.crashes.sources import called_name, is_test_file, is_users_file
+
+SUSPENDED_SECONDS: Final = 1.5
+"""A dead asyncio task that has not resumed by then is cancelled. It may be waiting for a task that
+has already stopped.
+"""
+
+_CLEANUP: Final = frozenset(
+    {"close", "aclose", "close_all", "dispose", "putconn", "rollback", "remove", "shutdown"}
+    | {"release", "reset", "discard", "cancel", "task_done"}
+)
+_IMPLICIT_CLEANUP: Final = frozenset({"__exit__", "__aexit__", "__del__"})
+_RESUME: Final = dis.opmap["RESUME"]
+
+
+class _Hook(threading.local):
+    """The profile hook of a thread, which the attempts in an event loop share."""
+
+    users = 0
+    has_raised = False
+
+    def acquire(self) -> Callable[[], None]:
+        """Set the hook, and return a function that releases it."""
+        if not self.users and sys.getprofile() is not None:
+            UNOBSERVED["a profiler is active, so crashed steps ran until their next effect"] = None
+            return lambda: None
+        self.users += 1
+        sys.setprofile(_stop)
+        return self._release
+
+    def _release(self) -> None:
+        self.users -= 1
+        if not self.users:
+            sys.setprofile(None)
+
+
+_HOOK: Final = _Hook()
+
+
+def _keep_hook(event: str, _: object) -> None:
+    """Python removes a hook that has raised. An audit hook can refuse that, so that the calls in
+    ``except`` and ``finally`` blocks are stopped too.
+    """
+    if event == "sys.setprofile" and _HOOK.has_raised:
+        _HOOK.has_raised = False
+        raise Crash
+
+
+def install() -> None:
+    """Register the audit hook."""
+    sys.addaudithook(_keep_hook)
+
+
+def _stop(frame: FrameType, event: str, function: Any) -> None:
+    if event not in ("call", "c_call") or (attempt := current_attempt()) is None:
+        return
+    caller = frame.f_back if event == "call" else frame
+    if not attempt.is_dead or caller is None or not is_users_file(caller.f_code.co_filename):
+        return
+    if any(each.is_atomic for each in ENCLOSING.get()):
+        return  # a service finishes the request that it has received
+    with covered():
+        if event == "call" and not _enters_other_code(frame, caller):
+            return
+        callee = frame.f_code.co_name if event == "call" else function.__name__
+        name = called_name(caller).rpartition(".")[2]
+    is_call = bool(name) or callee in ("__setitem__", "__delitem__")
+    if is_call and name not in _CLEANUP and callee not in _IMPLICIT_CLEANUP:
+        _HOOK.has_raised = True
+        raise Crash
+
+
+def _enters_other_code(frame: FrameType, caller: FrameType) -> bool:
+    """False for the app's own functions, and for a coroutine that continues what it has begun."""
+    code, file = frame.f_code.co_code, frame.f_code.co_filename
+    if code[frame.f_lasti] != _RESUME or code[frame.f_lasti + 1] & 3:
+        return False
+    is_fake = is_test_file(file) and not is_test_file(caller.f_code.co_filename)
+    return is_fake or not is_users_file(file)
+
+
+@contextmanager
+def stopped_when_dead(attempt: Attempt, *, may_die_elsewhere: bool) -> Iterator[None]:
+    """Surround code of an attempt in one thread. Only that thread can set its hook, so this happens
+    at once if the attempt may die in another thread.
+    """
+    with ExitStack() as stack:
+        threads = {threading.get_ident()}
+        stack.callback(threads.clear)
+
+        def hook() -> None:
+            if threading.get_ident() in threads:
+                stack.callback(_HOOK.acquire())
+
+        if may_die_elsewhere:
+            hook()
+        else:
+            attempt.on_death.append(hook)
+        yield
+
+
+@contextmanager
+def tasks_stopped_when_dead(attempt: Attempt) -> Iterator[None]:
+    """Surround an async body. Under asyncio, its tasks can outlive it or wait for each other."""
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:  # Trio's nurseries pass a crash on
+        task = None
+    if task is None:
+        yield
+        return
+    loop, before, cancelled = task.get_loop(), asyncio.all_tasks(), list[bool]()
+
+    def cancel() -> None:
+        if not attempt.has_ended:
+            cancelled.append(task.cancel())
+
+    attempt.on_death.append(
+        partial(loop.call_soon_threadsafe, loop.call_later, SUSPENDED_SECONDS, cancel)
+    )
+    try:
+        yield
+    finally:
+        if cancelled:
+            task.uncancel()
+        for left in filter(is_users_task, asyncio.all_tasks() - before if attempt.is_dead else ()):
+            left.add_done_callback(partial(lambda release, _: release(), _HOOK.acquire()))
