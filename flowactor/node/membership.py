@@ -30,7 +30,7 @@ from flowactor.node_config import World
 from flowactor.observability.events import Observer, StorageFailed
 from flowactor.placement.state import NodeState, Topology
 from flowactor.ports import Disk
-from flowactor.protocol.peer_messages import MARKS_LEVEL
+from flowactor.protocol.peer_messages import MARKS_LEVEL, Marked
 from flowactor.protocol.views import ClusterView
 from flowactor.storage import OUTDATED, Mark, remember
 from flowactor.transport.hello import OLD_COPY, PEER, Hello, with_facts
@@ -80,6 +80,7 @@ class Membership:
         self._sealer: Final = sealer
         self._bootstrap: Final = Bootstrap(identity, self._store_founders)
         self.has_groups: Final[Promise[None]] = Promise()
+        self._topology: Topology | None = None
         self.gone: NodeState | None = None
         self.leaving: trio.CancelScope | None = None
 
@@ -90,10 +91,20 @@ class Membership:
             node=self.identity.node,
             disk=self.disk,
             word=self._incarnation[:MARK_DIGITS],
-            send=links.send_marks,
+            send=self._send_marks,
             on_outdated=self._on_outdated,
             on_failure=self.on_storage_error,
         )
+
+    def _send_marks(self, marked: Marked) -> None:
+        """An old copy can harm only the groups in which it votes. If all processes told each other
+        about all others, each would pay for the square of their number.
+        """
+        topology = self._topology
+        partners = None if topology is None else topology.partners_of(self.identity.node)
+        if partners is not None:
+            marked = Marked(tuple(each for each in marked.marks if each[0] in partners))
+        self._links.send_marks(marked, partners)
 
     # -- the handshake with a peer ----------------------------------------------------------------
 
@@ -179,6 +190,7 @@ class Membership:
         own = topology.nodes.get(self.identity.node)
         if own is None:
             return  # The topology is older than this node, which knows more from its seed.
+        self._topology = topology
         if topology.feature_level > self._world.level:
             self._failure.fail(
                 StorageRefused(

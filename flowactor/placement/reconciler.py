@@ -10,9 +10,9 @@ harmless.
 The arguments must describe committed state. On a leader, they must be as of an index in its own
 term, so that they include everything committed before it was elected.
 
-A group reports its number of runs when the number changes by more than half, and once it has been
-stable for ``SETTLED_SECONDS``. The number is therefore exact for a quiet group, and reports stay
-rare. Fencing reports by term alone would not be enough: a new leader may not know yet that its
+A group reports its number of runs when a large number changes by more than half, and once it has
+been stable for ``SETTLED_SECONDS``. The number is therefore exact for a quiet group, and reports
+stay rare. Fencing reports by term alone would not be enough: a new leader may not know yet that its
 predecessor's configuration is committed.
 
 ``CloseReplica`` deletes everything except the group's term, vote and end of log. A node that still
@@ -52,6 +52,8 @@ from flowactor.placement.state import (
 )
 from flowactor.placement.terms import MoveId, MovePhase
 from flowactor.placement.voter_selection import desired_management_configuration, next_membership
+
+_REPORTED_SIZE_MIN: Final = 1000
 
 # -- input ----------------------------------------------------------------------------------------
 
@@ -369,10 +371,10 @@ def _report_steps(
 
 
 def _is_significant(known: int, actual: int, settled: bool) -> bool:
-    """Return True if a size must be reported: it changed by half, or it has settled. Sizes change
-    all the time, and each report is a log entry.
+    """Return True if a size must be reported: it is large and changed by half, or it has settled.
+    Sizes change all the time, and each report is a log entry on every node.
     """
-    return actual != known and (settled or abs(actual - known) * 2 > max(known, 1))
+    return actual != known and (settled or abs(actual - known) * 2 > max(known, _REPORTED_SIZE_MIN))
 
 
 # -- the leader of the management group -----------------------------------------------------------

@@ -7,6 +7,7 @@ restored from rows: sort before emitting.
 
 import enum
 from collections import Counter
+from functools import cached_property
 from itertools import groupby
 from typing import Final
 
@@ -103,24 +104,24 @@ class NodeRecord:
         """True if the node may get replicas."""
         return self.state is NodeState.MEMBER and self.liveness is Liveness.ALIVE
 
-    @property
+    @cached_property
     def machine(self) -> NodeId:
         """The first process of its ``flowactor node`` command, which is usually the node itself."""
         return NodeId(self._number(MACHINE_LABEL) or self.id)
 
-    @property
+    @cached_property
     def core(self) -> int:
         """Its position among the processes of its machine, from 0."""
         return self._number(CORE_LABEL)
 
-    @property
+    @cached_property
     def zone(self) -> str:
         """The zone that it has named, if any."""
         return self.label(ZONE_LABEL)
 
     def label(self, name: str) -> str:
         """Return the value of a label, or an empty string."""
-        return dict(self.labels).get(name, "") if self.labels else ""
+        return dict(self.labels).get(name, "")
 
     def _number(self, name: str) -> int:
         return int(value) if (value := self.label(name)).isdecimal() else 0
@@ -249,6 +250,20 @@ class Topology:
         machine = self.nodes[node].machine if node in self.nodes else 0
         nodes = self.nodes_in_order()
         return [each for each in nodes if each.machine == machine and not each.state.is_gone]
+
+    def partners_of(self, node: NodeId) -> frozenset[NodeId]:
+        """Return the nodes that may vote together with a node, and the processes of its machine."""
+        own = self.nodes[node]
+        groups = (
+            self.actual_members(group).members.union(group.members)
+            for group in self.groups.values()
+        )
+        others = (
+            other.id
+            for other in self.nodes.values()
+            if other.machine == own.machine or not (other.core or own.core)
+        )
+        return frozenset(others).union(*(members for members in groups if node in members))
 
     def node_of_disk(self, disk: str) -> NodeRecord | None:
         """Return the node with this data directory, present or removed."""

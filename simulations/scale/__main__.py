@@ -19,6 +19,8 @@ SHAPES = (
     Shape(25, 15, 3),
     Shape(25, 15, 5),
     Shape(50, 30, 3),
+    Shape(20, 4, 5, cores=4),
+    Shape(80, 16, 5, cores=16),
 )
 
 
@@ -40,7 +42,7 @@ def main() -> int:
         found.append(measure(shape, chosen.seed))
         off = deviations(costs_of(shape), found[-1])
         wrong += [f"{shape}: {cost} is off by {share:+.1%}" for cost, share in off.items()]
-    Console(width=110).print(_table(shapes, found))
+    Console(width=160).print(_table(shapes, found))
     for complaint in wrong:
         print(complaint)
     return 1 if wrong else 0
@@ -59,7 +61,7 @@ def _table(shapes: Sequence[Shape], found: Sequence[Costs]) -> Table:
             (getattr(measured, field.name), getattr(expected, field.name))
             for measured, expected in zip(found, predicted, strict=True)
         ]
-        cells = [f"{measured:,.4g} / {expected:,.4g}" for measured, expected in pairs]
+        cells = [f"{measured:,.5g} / {expected:,.5g}" for measured, expected in pairs]
         table.add_row(field.name.replace("_", " "), *cells)
     return table
 

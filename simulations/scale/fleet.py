@@ -9,6 +9,8 @@ import trio
 
 import flowactor as fa
 from flowactor.identity import GroupId, NodeId, Slot, slot_of
+from flowactor.limits import SLOTS
+from flowactor.node_config import Core
 from flowactor.placement.operations import ChangeSettings, CreateGroup
 from flowactor.placement.state import Topology
 from flowactor.simulation.disk.device import Device
@@ -77,6 +79,11 @@ class Fleet:
             node for node in self._nodes.values() if (at := node.groups.get(group)) and at.is_leader
         )
 
+    @property
+    def management_index(self) -> int:
+        """The length of the management group's log."""
+        return self._nodes[1]._replicas.management.applied  # noqa: SLF001
+
     def pairs(self) -> set[frozenset[NodeId]]:
         """Pairs of nodes of which one leads a group with the other as a member."""
         leads = [
@@ -106,6 +113,9 @@ class Fleet:
             self._start(number, ())
         await self._until(lambda: len(self._nodes) == shape.replicas)
         await self._until(lambda: len(self._present()) == shape.replicas)
+        if shape.cores > 1:
+            await self._add_cores()
+            return
         await self.client.manage(ChangeSettings((("automatic", 0), ("balanced", 0))))
         for number in range(shape.replicas + 1, shape.nodes + 1):
             self._start(number, (1 + number % shape.replicas,))
@@ -117,6 +127,24 @@ class Fleet:
             slots = (Slot(SLOTS_EACH * group + number) for number in range(SLOTS_EACH))
             await self.client.cluster.move(slots, group + 1)
         await self._until(lambda: not self.topology.moves)
+
+    async def _add_cores(self) -> None:
+        """Start the further processes of all machines at once, as their supervisors do."""
+        shape = self.shape
+        for number in range(shape.replicas + 1, shape.nodes + 1):
+            core, machine = divmod(number - 1, shape.replicas)
+            self._start(number, (1 + machine,), Core(core, shape.cores))
+        await self._until(lambda: len(self._present()) == shape.nodes)
+        await self._until(self._is_balanced)
+
+    def _is_balanced(self) -> bool:
+        topology = self.topology
+        groups, counts = topology.groups.values(), topology.slot_counts()
+        return not topology.moves and all(
+            topology.actual_members(group).voters == group.members
+            and counts[group.id] >= SLOTS // len(groups)
+            for group in groups
+        )
 
     def _members(self, group: int) -> tuple[NodeId, ...]:
         """Choose the nodes of a group: equal load for each node, different groups if possible."""
@@ -142,11 +170,11 @@ class Fleet:
 
     # -- nodes ------------------------------------------------------------------------------------
 
-    def _start(self, number: int, seeds: Sequence[int]) -> None:
+    def _start(self, number: int, seeds: Sequence[int], core: Core | None = None) -> None:
         with self._runtime.processes.of(number):
-            self._nursery.start_soon(self._live, number, seeds, name=f"node {number}")
+            self._nursery.start_soon(self._live, number, seeds, core, name=f"node {number}")
 
-    async def _live(self, number: int, seeds: Sequence[int]) -> None:
+    async def _live(self, number: int, seeds: Sequence[int], core: Core | None) -> None:
         runtime = self._runtime
         clock, where = NodeClock(runtime.time), f"disk {number}"
         device = self.census.device(Device(runtime.random(where)))
@@ -156,6 +184,7 @@ class Fleet:
             peers=() if seeds else tuple(map(address_of, range(1, self.shape.replicas + 1))),
             join=tuple(map(address_of, seeds)),
             insecure=True,
+            core=core,
         )
         world = fa.World(
             clock=clock,

@@ -25,6 +25,7 @@ MOMENT_SECONDS: Final = 0.02
 REPORTED_SECONDS: Final = 5.0
 """Time after which the number of runs has been reported to the management group."""
 WINDOW_SECONDS: Final = 2.0
+BUSY_SECONDS: Final = 10
 REST_SECONDS: Final = 15.0
 """Time after which all groups of an idle cluster are quiet."""
 
@@ -47,6 +48,7 @@ async def _costs(fleet: Fleet, runtime: Runtime) -> Costs:
     groups = [GroupId(number) for number in range(1, fleet.shape.groups + 1)]
     counts = [(group, await _commands(fleet, group)) for group in groups[:GROUPS_MEASURED]]
     commands = COMMANDS * len(counts)
+    await _change(fleet)  # the first request also opens a session
     changed = await _each(fleet, partial(_change, fleet))
     for number in range(OPEN_RUNS):
         await fleet.client.start(Waits.run, id=fleet.name_in(groups[number % len(groups)], number))
@@ -59,7 +61,10 @@ async def _costs(fleet: Fleet, runtime: Runtime) -> Costs:
     state = rows_of(fleet.topology, runtime.time.now_ns)
     await trio.sleep(REST_SECONDS)
     resting = await _passing(fleet, WINDOW_SECONDS)
+    entries = fleet.management_index
+    await _come_and_go(fleet, groups)
     return Costs(
+        busy_entries=(fleet.management_index - entries) / BUSY_SECONDS,
         command_messages=sum(count.replication(group) for group, count in counts) / commands,
         command_bytes=sum(count.append_bytes[group] for group, count in counts) / commands,
         command_syncs=sum(count.syncs for _, count in counts) / commands,
@@ -70,6 +75,24 @@ async def _costs(fleet: Fleet, runtime: Runtime) -> Costs:
         rest_frames=resting.frames / WINDOW_SECONDS / len(fleet.pairs()),
         state_bytes=sum(len(encode_plain(row[1:])) for row in state),
     )
+
+
+async def _come_and_go(fleet: Fleet, groups: list[GroupId]) -> None:
+    """Start four runs in each group and end them, once a second."""
+
+    async def keep_busy(group: GroupId) -> None:
+        client = fleet.leader(group).client
+        for number in range(BUSY_SECONDS):
+            names = (fleet.name_in(group, OPEN_RUNS + 10 * number + more) for more in range(4))
+            runs = [await client.start(Waits.run, id=name) for name in names]
+            await trio.sleep(0.5)
+            for run in runs:
+                await run.terminate()
+            await trio.sleep(0.5)
+
+    async with trio.open_nursery() as nursery:
+        for group in groups:
+            nursery.start_soon(keep_busy, group)
 
 
 async def _commands(fleet: Fleet, group: GroupId) -> Count:

@@ -16,6 +16,8 @@ APPEND_BYTES: Final = 25
 STATE_BYTES: Final = 280
 """Fixed part of the management state: settings and clock."""
 NODE_BYTES: Final = 76
+CORE_BYTES: Final = 52
+"""What a further process of a machine adds to ``NODE_BYTES``: its labels."""
 GROUP_BYTES: Final = 38
 PLACE_BYTES: Final = 9
 """Size of one group member in the management state: planned member, founder and voter."""
@@ -23,11 +25,15 @@ PLACE_BYTES: Final = 9
 
 @frozen
 class Shape:
-    """Number of nodes, execution groups, and replicas of each group."""
+    """Number of nodes, execution groups, and replicas of each group. With several ``cores``, the
+    nodes are the processes of as many machines as a group has replicas, and the cluster places the
+    groups itself.
+    """
 
     nodes: int
     groups: int
     replicas: int
+    cores: int = 1
 
 
 @frozen
@@ -44,6 +50,8 @@ class Costs:
         rest_frames: frames per second when all groups are quiet, for each pair of nodes of which
             one leads a group with the other as a member.
         state_bytes: size of the management group's state.
+        busy_entries: entries per second in the management group's log, while runs come and go in
+            all groups. Each one costs all nodes a sync.
     """
 
     command_messages: float
@@ -55,6 +63,7 @@ class Costs:
     lead_messages: float
     rest_frames: float
     state_bytes: float
+    busy_entries: float
 
 
 TOLERANCES: Final = Costs(
@@ -67,6 +76,7 @@ TOLERANCES: Final = Costs(
     lead_messages=0.1,
     rest_frames=0.02,
     state_bytes=0.1,
+    busy_entries=0.1,
 )
 """Permitted relative deviation from the prediction. Costs of a command follow from the protocol.
 For periodic messages, a measuring window may contain one heartbeat more or less. Sizes depend on
@@ -79,6 +89,7 @@ def costs_of(shape: Shape) -> Costs:
     nodes, groups, followers = shape.nodes, shape.groups, shape.replicas - 1
     round_trips = (nodes - 1) + groups * followers
     places = groups * shape.replicas
+    node_bytes = nodes * NODE_BYTES + (nodes - nodes // shape.cores) * CORE_BYTES
     return Costs(
         command_messages=2 * followers,
         command_bytes=followers * APPEND_BYTES,
@@ -88,7 +99,8 @@ def costs_of(shape: Shape) -> Costs:
         awake_messages=2 * round_trips * BEATS_PER_SECOND,
         lead_messages=(nodes - 1) * BEATS_PER_SECOND,
         rest_frames=2 / BEAT_SECONDS,
-        state_bytes=STATE_BYTES + nodes * NODE_BYTES + groups * GROUP_BYTES + places * PLACE_BYTES,
+        state_bytes=STATE_BYTES + node_bytes + groups * GROUP_BYTES + places * PLACE_BYTES,
+        busy_entries=0,
     )
 
 
@@ -98,5 +110,7 @@ def deviations(predicted: Costs, measured: Costs) -> dict[str, float]:
         field.name: (getattr(predicted, field.name), getattr(measured, field.name))
         for field in attrs.fields(Costs)
     }
-    shares = {name: (found - expected) / expected for name, (expected, found) in pairs.items()}
+    shares = {
+        name: (found - expected) / (expected or 1) for name, (expected, found) in pairs.items()
+    }
     return {name: off for name, off in shares.items() if abs(off) > getattr(TOLERANCES, name)}

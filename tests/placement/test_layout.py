@@ -289,3 +289,10 @@ def test_the_setting_does_not_exist_below_its_level():
     assert "no setting" in cluster.request(ChangeSettings((("failures", 1),))).message
     cluster.flush()
     assert "failures" not in dict(cluster.rows.scan("settings"))
+
+
+def test_a_process_has_few_partners():
+    """It exchanges the marks of data directories only with its machine and its fellow voters."""
+    topology = cluster_of(2, 2, 2).topology
+    assert [group.members for group in topology.groups_in_order()] == [(1, 4, 6), (2, 3, 5)]
+    assert topology.partners_of(4) == {1, 3, 4, 6}

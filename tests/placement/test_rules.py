@@ -429,11 +429,11 @@ def test_a_leader_reports_nothing_while_a_configuration_changes(settled):
 
 @pytest.mark.parametrize(
     ("known", "actual", "at_once"),
-    [(0, 1, True), (2, 1, False), (2, 3, False), (10, 5, False), (1000, 501, False), (2, 0, True)],
+    [(0, 501, True), (0, 48, False), (2, 0, False), (2000, 1001, False), (2000, 999, True)],
 )
 def test_the_size_of_a_group_is_reported_once_it_settles(settled, known, actual, at_once):
-    """A change by more than half is reported at once, a smaller one when the size has settled, and
-    none twice.
+    """A large change by more than half is reported at once, another one when the size has settled,
+    and none twice.
     """
     settled.report(1, configuration_index=9, runs=known)
 

@@ -8,13 +8,11 @@ import pytest
 from simulations.scale.measuring import measure
 from simulations.scale.model import Shape, costs_of, deviations
 
-SHAPES = (Shape(4, 2, 3), Shape(6, 3, 5))
+SHAPES = (Shape(4, 2, 3), Shape(6, 3, 5), Shape(6, 2, 3, cores=2))
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "shape", [SHAPES[0], pytest.param(SHAPES[1], marks=pytest.mark.long)], ids=str
-)
+@pytest.mark.parametrize("shape", SHAPES, ids=str)
 def test_a_cluster_costs_what_the_model_says(shape):
     """Messages, syncs and bytes per command, per cluster change and per second, and the size of the
     management state, match the model.

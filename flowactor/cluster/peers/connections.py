@@ -15,7 +15,7 @@ listener cannot replace a dead connection until the other side notices, which TC
 bounds.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from functools import partial
 from math import inf
 from random import Random
@@ -176,11 +176,12 @@ class PeerConnections:
             else:
                 link.outbox.put(self._last_encoded)
 
-    def send_marks(self, marked: Marked) -> None:
-        """Send marks to all connected peers that support them."""
+    def send_marks(self, marked: Marked, to: Container[NodeId] | None = None) -> None:
+        """Send marks to these peers or to all, if they are connected and support them."""
         encoded = encode(marked)
         for link in self._links.values():
-            if link.connection is not None and link.level >= MARKS_LEVEL:
+            is_chosen = to is None or link.peer in to
+            if is_chosen and link.connection is not None and link.level >= MARKS_LEVEL:
                 link.outbox.put(encoded)
 
     def connected(self, peer: NodeId) -> bool:

@@ -6,11 +6,11 @@ elect a leader that lacks committed entries.
 
 So a node writes a mark into its directory at each start, and every ``MARK_SECONDS`` if it has
 synced anything since. A mark is an increasing count and a random word chosen at each start. The
-node states its mark in every hello and sends each new one to its connected peers, which store the
-latest. A node with a lower count, or with the same count and another word, is refused before any
-Raft message. It is told the expected mark, and stops permanently if it has never had that one. A
-copy passes if no mark was written after it was taken. A hello that the network has delayed is
-refused in the same way, so only the node itself ever reports an old copy.
+node states its mark in every hello and sends each new one to the peers that it votes with, which
+store the latest. A node with a lower count, or with the same count and another word, is refused
+before any Raft message. It is told the expected mark, and stops permanently if it has never had
+that one. A copy passes if no mark was written after it was taken. A hello that the network has
+delayed is refused in the same way, so only the node itself ever reports an old copy.
 
 The peers that know the latest mark may be down when an old copy starts, and others let it in. So
 each new mark is sent together with all known marks of other nodes. A node that finds a mark of its
