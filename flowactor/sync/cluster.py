@@ -94,8 +94,9 @@ class Cluster:
     # -- nodes ------------------------------------------------------------------------------------
 
     def remove(self, node: int) -> bool:
-        """Remove a node permanently. A live node first hands over everything it has, then shuts
-        down. A dead node is removed at once, and is rejected if it returns.
+        """Remove a node permanently, with all processes of its machine. A live node first hands
+        over everything it has, then shuts down. A dead node is removed at once, and is rejected if
+        it returns.
         """
         return self._change(RemoveNode(NodeId(node)))
 
@@ -167,7 +168,7 @@ class Cluster:
 
     def configure(self, **settings: int) -> bool:
         """Change settings of the cluster (``flowactor.placement.settings.Settings``).
-        ``view().settings`` contains all of them.
+        ``view().settings`` contains all of them. ``failures=-1`` restores that setting's default.
         """
         return self._change(ChangeSettings(tuple(settings.items())))
 

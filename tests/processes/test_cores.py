@@ -128,7 +128,8 @@ async def test_slots_and_metrics_belong_to_the_machine(machine):
     node = machine("--bootstrap", "--slots", "2", "--metrics", "127.0.0.1:0", "--drain", "5")
     await node.run(2)
     async with fa.connect(node.listen) as client:
-        await settled(client, processes=2, groups=2, voters=1)
+        view = await client.cluster.view()
+        assert [each.slots for each in view.placements] == [512, 512], "before the ready line"
         handles = [await client.start(exclusive, id=f"run-{n}") for n in range(20)]
         spans = sorted([await each.result() for each in handles], key=lambda span: span[1])
     assert {pid for pid, _, _ in spans} == set(node.processes())
@@ -161,7 +162,7 @@ async def test_further_processes_wait_for_the_cluster(machine):
     for node in nodes:
         node.more = ("--peers", ",".join(each.listen for each in nodes))
     await nodes[0].run(2)
-    assert "JoinDelayed" in nodes[0].log_text()
+    nodes[0].wait_log("JoinDelayed")
     await nodes[1].run(1)
     async with fa.connect(nodes[0].listen) as client:
         await settled(client, processes=3, groups=2, voters=2)

@@ -417,6 +417,8 @@ async def serve(
                 async with node as running:
                     settle_garbage_collector()
                     serving.set()
+                    if supervised is not None:
+                        await supervised.wait_for_slots(running, stop)
                     # Keep serving even if stdout is closed.
                     with suppress(BrokenPipeError, Unavailable):
                         on_ready(running)

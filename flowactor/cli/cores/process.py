@@ -10,12 +10,15 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final
 
+import trio
 from attrs import evolve
 
 from flowactor.cli.cores import supervisor
 from flowactor.cli.early_signals import hold_signals
 from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.errors import ConfigurationError
+from flowactor.limits import LOOK_SECONDS
+from flowactor.node import Node
 from flowactor.node.directories import core_directories, core_directory, discard_if_unused
 from flowactor.node_config import Core, NodeConfig
 from flowactor.observability.events import JoinDelayed, ObservedEvent
@@ -23,6 +26,7 @@ from flowactor.storage import IDENTITY_FILE
 from flowactor.transport.addresses import format_address, parse_address, shifted
 
 _PORT_ATTEMPTS: Final = 100
+_SLOTS_SECONDS: Final = 10.0
 
 
 def find_supervisor() -> "Supervised | None":
@@ -41,9 +45,15 @@ def supervise_if_needed(config: NodeConfig, cores: int, *, as_json: bool) -> Non
     if cores == 1 and not earlier:
         return
     _check(config, cores, earlier)
-    joined = [0, *earlier]
-    listen = _with_port(config.listen, max(cores, 1 + max(joined)))
-    plan = {"count": cores, "joined": joined, "listen": listen, "as_json": as_json}
+    indexes = {*range(cores), *earlier}
+    joined = [0, *(index for index, data in earlier.items() if (data / IDENTITY_FILE).exists())]
+    plan = {
+        "count": cores,
+        "joined": joined,
+        "new": sorted(indexes.difference(joined)),
+        "listen": _with_port(config.listen, 1 + max(indexes)),
+        "as_json": as_json,
+    }
     program = [sys.executable, "-I", "-S", supervisor.__file__, sys.executable, *sys.orig_argv[1:]]
     environment = {**os.environ, supervisor.VARIABLE: json.dumps(plan)}
     hold_signals()
@@ -152,6 +162,20 @@ class Supervised:
             metrics=None,
         )
 
+    async def wait_for_slots(self, node: Node, stop: trio.Event) -> None:
+        """Delay the ready line until a new process has its share of the hash slots, because a run
+        that moves repeats its current step. That is quick unless there is much data to move.
+        """
+        with trio.move_on_after(_SLOTS_SECONDS if self._core.index else 0):
+            while not (stop.is_set() or self._core.is_retired or _has_slots(node)):  # noqa: ASYNC110
+                await trio.sleep(LOOK_SECONDS)
+
     def _on_event(self, event: ObservedEvent) -> None:
         if isinstance(event, JoinDelayed):
             self.report("waiting")
+
+
+def _has_slots(node: Node) -> bool:
+    topology = node.controller.topology
+    own = {group.id for group in topology.groups.values() if node.node_id in group.members}
+    return not topology.moves and not own.isdisjoint(topology.slots)

@@ -63,18 +63,18 @@ class Supervisor:
 
     Args:
         command: the command line of each process.
-        plan: has the ``count`` of processes, the indexes of those that have ``joined`` before, and
-            whether to log ``as_json``.
+        plan: has the indexes of the processes that have ``joined`` before and of those that are
+            ``new``, and whether to log ``as_json``.
     """
 
     def __init__(self, command: list[str], plan: dict[str, Any]) -> None:
         self._command: Final = command
         self._plan: Final = plan
-        self._new = sorted(set(range(1, plan["count"])).difference(plan["joined"]))
+        self._new = list(plan["new"])
         self._running: Final[dict[int, Process]] = {}
         self._failures: Final = Counter[int]()
         self._table_file: Final = tempfile.TemporaryFile()  # noqa: SIM115  # as long as the process
-        self._table_file.truncate(SHARED_BYTES * max(plan["count"], 1 + max(plan["joined"])))
+        self._table_file.truncate(SHARED_BYTES * (1 + max(plan["joined"] + plan["new"])))
         self._table: Final = mmap.mmap(self._table_file.fileno(), 0)
         self._ready_lines: list[str] | None = None
         self._is_announced = False
