@@ -352,7 +352,9 @@ BALANCED_OWNERS: Final = 8
 """From this level on, a run that starts or wakes up goes to a less busy voter."""
 
 CHILDREN_IN_TURN: Final = 8
-"""From this level on, the children of a run reach a queue in order, also from several groups."""
+"""From this level on, the children of a run reach a queue in order, also from several groups.
+A queue finds a deadlock even if the runs that wait for each other are in different groups.
+"""
 
 
 def version_in_reply(version: int, level: int) -> str:

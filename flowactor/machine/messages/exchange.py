@@ -12,6 +12,7 @@ from flowactor.machine.events import MessageAnswered
 from flowactor.machine.level import CHILDREN_IN_TURN
 from flowactor.machine.messages.kinds import (
     Address,
+    ParentClose,
     QueueTurn,
     StartChild,
     TellQueue,
@@ -64,6 +65,8 @@ class Exchange:
             lane, number, send = outbox.new.popleft()
             if isinstance(send.message, StartChild) and send.message.place:
                 send = self._with_turn(lane, number, send, send.message)
+            if isinstance(send.message, StartChild) and not self._slots.serves_all:
+                send = self._with_holders(lane, send, send.message)
             self._live.notices.append(MessageSent(lane, number, send))
             answer = None
             is_here = self._slots.elsewhere(lane.target) is None
@@ -83,6 +86,15 @@ class Exchange:
             if isinstance(start := posted.send.message, StartChild) and start.turn:
                 self._skip_unused(posted.send, start.turn)
         return answer
+
+    def _with_holders(self, lane: Lane, send: Send, start: StartChild) -> Send:
+        """Name the ancestors that hold slots of queues, as the child's group cannot see them."""
+        parent = self._live.open.get(lane.run_id)
+        is_awaited = start.on_parent_close is not ParentClose.ABANDON
+        if parent is None or not is_awaited or self._live.level < CHILDREN_IN_TURN:
+            return send
+        holders = tuple(self._live.queued.holders(parent).values())
+        return evolve(send, message=evolve(start, holders=holders)) if holders else send
 
     # -- the order of children in a queue (``queues.turns``) --------------------------------------
 

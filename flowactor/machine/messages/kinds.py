@@ -82,11 +82,22 @@ class QueueTurn:
     name: str
 
 
+@record(1903)
+@frozen
+class SlotHolder:
+    """An ancestor that holds a slot of a queue while it waits, and the shard that admitted it."""
+
+    queue: str
+    actor: str
+    workflow_id: str
+    run_id: RunId
+
+
 @record(505)
 @frozen
 class StartChild:
     """Start a run, as ``StartRun`` does. Its outcome is the reply. The machine adds ``trace``,
-    ``of_fork``, ``rerun`` and ``turn``.
+    ``of_fork``, ``rerun``, ``turn`` and ``holders``.
     """
 
     workflow_type: str
@@ -104,6 +115,7 @@ class StartChild:
     rerun: Rerun | None = since(6, default=None)  # noqa: RUF009  # a field
     digest: InputDigest = since(6, default=b"")  # noqa: RUF009
     turn: QueueTurn | None = since(8, default=None)  # noqa: RUF009
+    holders: tuple[SlotHolder, ...] = since(8, default=())
 
     @property
     def level(self) -> int:

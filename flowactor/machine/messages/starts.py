@@ -57,6 +57,8 @@ def start_child(state: MachineState, parent: Address, send: Send, start: StartCh
     ).apply(state, time_of_new_run(parent.workflow_id, send.target, live.level), cause, start.turn)
     if not isinstance(reply, Rejected):
         live.outbox.relations.set_parent((slot_of(send.target), run_id), parent)
+        if run_id in live.open:
+            live.queued.inherit(run_id, start)
         if rerun := start.rerun:
             live.lineage.set_starter(run_id, Starter(parent.run_id, rerun.original, send.key))
             live.lineage.set_rerun(run_id, _rerun_of_child(state, parent, start, rerun, other))

@@ -27,7 +27,7 @@ from flowactor.identity import RunId
 from flowactor.limits import QUEUE_ANCESTORS_MAX
 from flowactor.machine.commands import Send
 from flowactor.machine.forks.plan import ForkStart
-from flowactor.machine.messages.kinds import ParentClose, StartChild, TellQueue, Wanted
+from flowactor.machine.messages.kinds import ParentClose, SlotHolder, StartChild, TellQueue, Wanted
 from flowactor.machine.messages.outbox import Outbox
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords
 from flowactor.machine.start_policy import QueuePlace
@@ -58,6 +58,8 @@ class QueuedRun:
 
 
 QUEUED_RUNS: Final = ResidentTable[QueuedRun]("queued_runs", order=29)
+SLOT_HOLDERS: Final = ResidentTable[SlotHolder]("slot_holders")
+"""A child's nearest waiting ancestor in each queue, if there are several groups. Since level 8."""
 
 
 class QueuedRuns:
@@ -65,6 +67,7 @@ class QueuedRuns:
 
     def __init__(self, records: RunRecords, outbox: Outbox) -> None:
         self._runs: Final = records.table(QUEUED_RUNS)
+        self._holders: Final = records.table(SLOT_HOLDERS)
         self._outbox: Final = outbox
 
     def of(self, run: RunState) -> QueuedRun | None:
@@ -91,9 +94,22 @@ class QueuedRuns:
         if self._runs.by_run and (queued := self.of(run)):
             self._tell(run, queued, TellQueue("left"))
 
+    def holders(self, run: RunState) -> dict[str, SlotHolder]:
+        """By queue: the run itself if it has a slot, or else the ancestor that it was told of."""
+        found = dict(sorted(self._holders.of(run.run_id).items()))
+        if queued := self.of(run):
+            name = queued.place.queue
+            found[name] = SlotHolder(name, queued.actor, run.workflow_id, run.run_id)
+        return found
+
+    def inherit(self, child: RunId, start: StartChild) -> None:
+        """Keep the holders that the start of a new child has brought."""
+        for holder in start.holders:
+            self._holders.put(child, holder.queue, holder)
+
     def sent(self, run: RunState, send: Send, open_runs: Mapping[RunId, RunState]) -> None:
-        """Tell a queue if the message starts a child in it while the sender, or an ancestor in this
-        group, holds a slot of the same queue and waits for that child.
+        """Tell a queue if the message starts a child in it while the sender, or an ancestor, holds
+        a slot of the same queue and waits for that child.
         """
         start = send.message
         if not isinstance(start, StartChild) or start.place is None:
@@ -104,11 +120,11 @@ class QueuedRuns:
         for _ in range(QUEUE_ANCESTORS_MAX):
             if holder is None:
                 return
-            if (queued := self.of(holder)) and queued.place.queue == start.place.queue:
-                ids = (holder.workflow_id, holder.run_id)
+            if found := self.holders(holder).get(start.place.queue):
+                ids = (found.workflow_id, found.run_id)
                 message = TellQueue("waits", parent=ids, child=send.run_id)
                 key = ((), f"queue waits {send.run_id}", 0)
-                self._outbox.send(run, Send(key, queued.actor, "", message, Wanted.NONE))
+                self._outbox.send(run, Send(key, found.actor, "", message, Wanted.NONE))
                 return
             holder = self._waiting_parent(holder, open_runs)
 

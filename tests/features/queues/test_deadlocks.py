@@ -71,6 +71,17 @@ async def test_only_a_deadlock_is_reported(autojump_clock, tmp_path, caplog, lim
 
 
 @pytest.mark.long
+async def test_a_deadlock_is_found_through_children_in_other_groups(autojump_clock, tmp_path):
+    """Each slot is held by a run whose grandchild waits for one."""
+    async with start_cluster(tmp_path, concurrency=8) as c:
+        await add_group(c)
+        for _ in range(8):
+            await c.client(1).start(Boss.run, "", "through a child", queue="q")
+        await trio.sleep(8)
+        assert (await c.client(1).queues.describe("q")).deadlocked == 8
+
+
+@pytest.mark.long
 async def test_a_deadlock_is_found_across_groups_and_shards(autojump_clock, tmp_path):
     """The parents, their children and the shards of the queue are spread over two groups."""
     async with start_cluster(tmp_path, per_key=1, shards=3) as c:
