@@ -35,5 +35,6 @@ def _applies(item):
     if not item.nodeid.startswith("tests/features/"):
         return False
     name, source = item.nodeid.removeprefix("tests/features/"), inspect.getsource(item.function)
-    is_about_one_group = _LOOKS_INSIDE.search(source) or name.partition("[")[0] in _listed()
+    is_listed = not _listed().isdisjoint({name.partition("[")[0], name.partition("::")[0]})
+    is_about_one_group = is_listed or _LOOKS_INSIDE.search(source)
     return "autojump_clock" in item.fixturenames and not is_about_one_group
