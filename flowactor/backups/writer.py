@@ -134,13 +134,15 @@ class BackupWriter:
 
     def group(self, group: GroupId, start: Snapshot) -> "GroupWriter":
         """Begin a group whose state was copied at the log position ``start``."""
-        assert group not in self._groups, f"group {group} is written twice"
+        if group in self._groups:
+            raise AssertionError(f"group {group} is written twice")
         self._groups[group] = GroupWriter(self._folder, group, start)
         return self._groups[group]
 
     def draft(self) -> Backup:
         """Return the backup whose groups are all finished, without committing it."""
-        assert MANAGEMENT_GROUP in self._groups, "a backup needs the management group"
+        if MANAGEMENT_GROUP not in self._groups:
+            raise AssertionError("a backup needs the management group")
         copies = tuple(writer.copy for _, writer in sorted(self._groups.items()))
         return evolve(self._empty, groups=copies)
 
@@ -223,7 +225,8 @@ class GroupWriter:
     async def add_entries(self, entries: Sequence[Entry]) -> None:
         """Append the next log entries after the copy of the state."""
         for entry in entries:
-            assert entry.index == self._last_index + 1, f"group {self._group}: a gap in the entries"
+            if entry.index != self._last_index + 1:
+                raise AssertionError(f"group {self._group}: a gap in the entries")
             self._last_index = entry.index
         await self._entries.add(b"".join(map(parts.encode_entry, entries)))
 
@@ -233,8 +236,10 @@ class GroupWriter:
         Raises:
             Unavailable: the state was damaged on its way here.
         """
-        assert image.index == self._start.index, f"group {self._group}: another copy"
-        assert last_index == self._last_index, f"group {self._group}: entries are missing"
+        if image.index != self._start.index:
+            raise AssertionError(f"group {self._group}: another copy")
+        if last_index != self._last_index:
+            raise AssertionError(f"group {self._group}: entries are missing")
         state, entries = await self._state.finish(), await self._entries.finish()
         if self._state.digest.digest() != image.digest:
             raise Unavailable(

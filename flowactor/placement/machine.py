@@ -121,7 +121,8 @@ class ManagementMachine:
         """Apply the committed log entry at ``index``, proposed in ``term``. Timeouts that expired
         by its timestamp come first, then its operations in order, then the planner.
         """
-        assert index > 0
+        if index <= 0:
+            raise AssertionError(f"{index} is not an index of the log")
         overdue = overdue_moves(self.topology, self._clock_ns)
         self._clock_ns = max(self._clock_ns, batch.stamp_ns)
         self._changed = True

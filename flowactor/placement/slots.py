@@ -75,7 +75,8 @@ def abort_move(topology: Topology, move: SlotMove) -> None:
     """Abort a move. First the source serves the slots again, then the target deletes its copy. The
     order matters, as a broken target may be the reason for the abort.
     """
-    assert move.can_abort
+    if not move.can_abort:
+        raise AssertionError("the move can no longer be aborted")
     topology.moves[move.id] = evolve(move, phase=MovePhase.THAW)
 
 

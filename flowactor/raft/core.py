@@ -268,7 +268,8 @@ class Raft:
         if last > state.emitted:
             state.effects.committed.extend(state.log.between(state.emitted + 1, last))
             state.emitted = last
-        assert state.emitted <= state.commit <= state.log.last_index
+        if not state.emitted <= state.commit <= state.log.last_index:
+            raise AssertionError(f"commit {state.commit} is outside the log, or has gone back")
 
     @property
     def commit_index(self) -> int:

@@ -111,7 +111,8 @@ class Durability:
 
     def persisted(self, number: int) -> None:
         """The writes up to ``number`` are durable."""
-        assert number <= self.number, f"write {number} was never handed out"
+        if number > self.number:
+            raise AssertionError(f"write {number} was never handed out")
         while self.pending and self.pending[0].number <= number:
             write = self.pending.popleft()
             if write.last_index > self.index:

@@ -64,7 +64,8 @@ def _follow_sender(state: RaftState, sender: NodeId, message: Append | InstallSn
     if message.term > state.term:
         state.adopt(message.term)
     role = state.role
-    assert not isinstance(role, Leader), f"{sender} and this node both lead term {state.term}"
+    if isinstance(role, Leader):
+        raise AssertionError(f"{sender} and this node both lead term {state.term}")  # noqa: TRY004
     if not isinstance(role, Follower) or state.leader != sender:
         state.follow(sender)
         assert isinstance(state.role, Follower)
@@ -83,7 +84,8 @@ def _matches(state: RaftState, append: Append) -> bool:
     if index > log.last_index:
         return False
     matches = index < log.previous_index or log.term_at(index) == append.previous_term
-    assert matches or index > state.commit, f"the leader of term {append.term} lacks entry {index}"
+    if not (matches or index > state.commit):
+        raise AssertionError(f"the leader of term {append.term} lacks entry {index}")
     return matches
 
 
@@ -100,7 +102,8 @@ def _append_new(state: RaftState, entries: tuple[Entry, ...]) -> bool:
             state.append(entries[position:])
             return True
         if entry.index > log.previous_index and log.term_at(entry.index) != entry.term:
-            assert entry.index > state.commit, f"committed entry {entry.index} contradicted"
+            if entry.index <= state.commit:
+                raise AssertionError(f"committed entry {entry.index} contradicted")
             state.cut_from(entry.index)
             state.append(entries[position:])
             return True

@@ -55,7 +55,8 @@ class RaftLog:
         offset = index - self.first_index
         if offset == -1:
             return self.previous_term
-        assert 0 <= offset < len(self._entries), f"{index} is outside the window"
+        if not 0 <= offset < len(self._entries):
+            raise AssertionError(f"{index} is outside the window")
         return self._entries[offset].term
 
     def append(self, entries: Sequence[Entry]) -> None:
@@ -65,8 +66,10 @@ class RaftLog:
         size = 0
         for entry in entries:
             index += 1
-            assert entry.index == index, f"entry {entry.index} where {index} is next"
-            assert entry.term >= term, "terms in a log never fall"
+            if entry.index != index:
+                raise AssertionError(f"entry {entry.index} where {index} is next")
+            if entry.term < term:
+                raise AssertionError("terms in a log never fall")
             term = entry.term
             size += len(entry.data) + ENTRY_OVERHEAD_BYTES
         self._entries.extend(entries)
@@ -76,21 +79,25 @@ class RaftLog:
     def cut_from(self, first: int) -> None:
         """Remove the entries from ``first`` on."""
         offset = first - self.first_index
-        assert 0 <= offset < len(self._entries), f"{first} is outside the window"
+        if not 0 <= offset < len(self._entries):
+            raise AssertionError(f"{first} is outside the window")
         self.bytes -= sum(map(size_bytes, self._entries[offset:]))
         del self._entries[offset:]
         self.last_index = first - 1
 
     def between(self, first: int, last: int) -> list[Entry]:
         """The entries from ``first`` to ``last``, inclusive. All must be in the window."""
-        assert first >= self.first_index, f"{first} is below the window"
-        assert last <= self.last_index, f"{last} is beyond the end"
+        if first < self.first_index:
+            raise AssertionError(f"{first} is below the window")
+        if last > self.last_index:
+            raise AssertionError(f"{last} is beyond the end")
         return self._entries[first - self.first_index : last - self.first_index + 1]
 
     def batch(self, first: int, bytes_max: int) -> tuple[tuple[Entry, ...], int]:
         """Entries from ``first`` on within ``bytes_max``, but at least one, and their size."""
         offset = first - self.first_index
-        assert 0 <= offset < len(self._entries), f"{first} is outside the window"
+        if not 0 <= offset < len(self._entries):
+            raise AssertionError(f"{first} is outside the window")
         end = offset + 1
         total = size_bytes(self._entries[offset])
         while end < len(self._entries):

@@ -30,7 +30,8 @@ def reached(configuration: Configuration, values: Mapping[NodeId, int]) -> int:
 
 
 def _reached(voters: Sequence[NodeId], values: Mapping[NodeId, int]) -> int:
-    assert voters, "a quorum of nobody agrees to everything"
+    if not voters:
+        raise AssertionError("a quorum of nobody agrees to everything")
     if len(voters) == 1:
         return values.get(voters[0], 0)
     return sorted(map(values.get, voters, repeat(0)))[-majority(len(voters))]
@@ -45,7 +46,8 @@ def verdict(configuration: Configuration, answers: Mapping[NodeId, bool]) -> Vot
 
 
 def _verdict(voters: Sequence[NodeId], answers: Mapping[NodeId, bool]) -> VoteResult:
-    assert voters, "a vote of nobody"
+    if not voters:
+        raise AssertionError("a vote of nobody")
     yes = sum(answers.get(voter, False) for voter in voters)
     no = sum(not answers.get(voter, True) for voter in voters)
     if yes >= majority(len(voters)):

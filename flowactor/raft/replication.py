@@ -161,7 +161,8 @@ def on_append_reply(state: RaftState, sender: NodeId, reply: AppendReply) -> Non
         progress.round_acked = reply.round
     progress.quiet_round = reply.round if reply.quiet else 0
     if reply.success:
-        assert reply.index <= state.log.last_index, f"{sender} acknowledges what was never sent"
+        if reply.index > state.log.last_index:
+            raise AssertionError(f"{sender} acknowledges what was never sent")
         progress.accepted(reply.index, reply.round)
     elif progress.has_lost_entries(reply.rejected_index, reply.round):
         reset_progress(state, role, [sender])
@@ -285,7 +286,8 @@ def _advance_commit(state: RaftState, role: Leader) -> None:
         return  # the usual case when an entry has just been appended
     index = reached(state.membership.current, match)
     if index > state.commit and index >= role.first_index:  # rule commit_only_own_term
-        assert state.log.term_at(index) == state.term, "the own term's entries come last"
+        if state.log.term_at(index) != state.term:
+            raise AssertionError("the own term's entries come last")
         state.commit_to(index)
 
 

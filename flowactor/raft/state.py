@@ -95,7 +95,8 @@ class RaftState:
 
     def adopt(self, term: int) -> None:
         """Enter a later term as a follower, without a vote."""
-        assert term > self.term, f"term {self.term} cannot become {term}"
+        if term <= self.term:
+            raise AssertionError(f"term {self.term} cannot become {term}")
         self.term, self.vote = term, NOBODY
         self.follow(NOBODY)
 
@@ -146,7 +147,8 @@ class RaftState:
 
     def commit_to(self, index: int) -> None:
         """Advance the commit index."""
-        assert self.commit < index <= self.log.last_index, f"commit {self.commit} to {index}"
+        if not self.commit < index <= self.log.last_index:
+            raise AssertionError(f"commit {self.commit} to {index}")
         if isinstance(self.role, Leader):
             newly = self.log.bytes_between(self.commit + 1, index)
             self.role.uncommitted_bytes -= newly
@@ -168,7 +170,8 @@ class RaftState:
         """Replace the whole log by a snapshot and its configuration (rule
         *snapshot_carries_config*). Entries above the commit index are dropped.
         """
-        assert snapshot.index > self.commit, "a snapshot of what is known here"
+        if snapshot.index <= self.commit:
+            raise AssertionError("a snapshot of what is known here")
         self.durable.replace(snapshot, self.commit)
         self.log = RaftLog(snapshot.index, snapshot.term, ())
         self.membership = ConfigurationHistory(

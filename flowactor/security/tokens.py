@@ -40,7 +40,8 @@ def without_tokens(text: str) -> str:
 
 def new_token(random_hex: str) -> str:
     """A token of ``TOKEN_BYTES`` random bytes, given as hexadecimal digits."""
-    assert len(random_hex) == 2 * TOKEN_BYTES, "too little randomness for a secret"
+    if len(random_hex) != 2 * TOKEN_BYTES:
+        raise AssertionError("too little randomness for a secret")
     return PREFIX + random_hex
 
 

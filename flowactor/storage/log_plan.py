@@ -53,17 +53,19 @@ class WritePlan:
         if (state := write.hard_state) is not None:
             self._set_hard_state(group, tail, state)
         term_max, index = tail.hard_state.term, tail.last_index
-        assert tail.start.term <= term_max, f"group {group}: a snapshot of a term not yet durable"
+        if tail.start.term > term_max:
+            raise AssertionError(f"group {group}: a snapshot of a term not yet durable")
         for entry in write.entries:
             index += 1
-            assert entry.index == index, f"group {group}: entry {entry.index} where {index} is next"
-            assert entry.term <= term_max, (
-                f"group {group}: entry {index} is of a term not yet durable"
-            )
+            if entry.index != index:
+                raise AssertionError(f"group {group}: entry {entry.index} where {index} is next")
+            if entry.term > term_max:
+                raise AssertionError(f"group {group}: entry {index} is of a term not yet durable")
             self.rows[group, index] = entry_row(group, entry)
             tail.data_bytes += len(entry.data)
         tail.last_index = index
-        assert tail.hard_state.commit <= index, f"group {group}: commit beyond the end of the log"
+        if tail.hard_state.commit > index:
+            raise AssertionError(f"group {group}: commit beyond the end of the log")
 
     def _install(self, group: GroupId, tail: Tail, snapshot: Snapshot) -> None:
         """Begin the log after ``snapshot``. Rows up to there are marked as doomed and deleted
@@ -72,8 +74,10 @@ class WritePlan:
         durable, index = self._tail_of(group), snapshot.index
         before = durable.start
         kept = max(tail.hard_state.commit, before.index)
-        assert kept <= index, f"group {group}: a snapshot at {index}, but {kept} is committed"
-        assert group not in self.starts, f"group {group}: two snapshots in one group commit"
+        if kept > index:
+            raise AssertionError(f"group {group}: a snapshot at {index}, but {kept} is committed")
+        if group in self.starts:
+            raise AssertionError(f"group {group}: two snapshots in one group commit")
         self._drop_planned(group, tail, 1)
         last = min(durable.last_index, self.cuts.pop(group, durable.last_index + 1) - 1)
         first, doomed_last = before.doomed_first, before.doomed_last
@@ -97,7 +101,8 @@ class WritePlan:
 
     def _cut(self, group: GroupId, tail: Tail, index: int) -> None:
         kept = max(tail.hard_state.commit, tail.start.index)
-        assert kept < index, f"group {group}: cut at {index}, but {kept} is committed"
+        if kept >= index:
+            raise AssertionError(f"group {group}: cut at {index}, but {kept} is committed")
         self._drop_planned(group, tail, index)
         if index <= self._tail_of(group).last_index:
             self.cuts[group] = min(index, self.cuts.get(group, index))
@@ -110,10 +115,11 @@ class WritePlan:
 
     def _set_hard_state(self, group: GroupId, tail: Tail, state: HardState) -> None:
         before = tail.hard_state
-        assert state.term >= before.term, f"group {group}: term {state.term} after {before.term}"
-        assert state.commit >= before.commit, f"group {group}: the commit index went back"
-        assert state.term > before.term or before.vote in (0, state.vote), (
-            f"group {group}: a second vote in term {state.term}"
-        )
+        if state.term < before.term:
+            raise AssertionError(f"group {group}: term {state.term} after {before.term}")
+        if state.commit < before.commit:
+            raise AssertionError(f"group {group}: the commit index went back")
+        if not (state.term > before.term or before.vote in (0, state.vote)):
+            raise AssertionError(f"group {group}: a second vote in term {state.term}")
         tail.hard_state = state
         self.rows[group, HARD_STATE_ROW] = hard_state_row(group, state)

@@ -344,7 +344,8 @@ class LogStore:
             plan.add(group, write)
         for group, start in plan.starts.items():
             name = state_file(group, start.generation)
-            assert self._disk.exists(name), f"group {group}: {name} was not received"
+            if not self._disk.exists(name):
+                raise AssertionError(f"group {group}: {name} was not received")
         with self._guarded():
             self._commit(plan)
         self._tails.update(plan.tails)
@@ -361,7 +362,8 @@ class LogStore:
         Raises: as ``persist``.
         """
         tail = self._tail(group)
-        assert index <= tail.last_index, f"group {group}: compaction beyond the end of the log"
+        if index > tail.last_index:
+            raise AssertionError(f"group {group}: compaction beyond the end of the log")
         before = start = tail.start
         # Rows that a snapshot has doomed may not adjoin the new range. Then they are deleted first.
         if index > start.index and (start.is_clear or start.doomed_last == start.index):

@@ -91,7 +91,8 @@ class MarksFile:
             StoragePoisoned: the device has failed.
         """
         data = _encoded(self._writes + 1, marks)
-        assert len(data) <= PLACE_BYTES, "more nodes than a cluster has"
+        if len(data) > PLACE_BYTES:
+            raise AssertionError("more nodes than a cluster has")
         self._file.write(self._next_place * PLACE_BYTES, data)
         self._file.sync()
         self.marks, self.next_count = marks, max(self.next_count, _count(marks) + 1)

@@ -59,7 +59,8 @@ class IncomingSnapshot:
     """
 
     def __init__(self, disk: Disk, group: GroupId, generation: int, worker: Worker) -> None:
-        assert generation > 0, "generation 0 began with an empty log"
+        if generation <= 0:
+            raise AssertionError("generation 0 began with an empty log")
         self._disk: Final = disk
         self._name: Final = state_file(group, generation)
         self._receipt_name: Final = receipt_file(group, generation)
@@ -201,7 +202,8 @@ class IncomingSnapshot:
 
     def _finish(self) -> Work[None]:
         image, receipt, state = self._begun()
-        assert self._offset == image.size_bytes, "finish was called before all data had arrived"
+        if self._offset != image.size_bytes:
+            raise AssertionError("finish was called before all data had arrived")
         state.sync()
         receipt.sync()
         try:

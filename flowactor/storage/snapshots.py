@@ -81,7 +81,8 @@ class SnapshotFile:
         self, offset: int, bytes_max: int, done: Callable[[Chunk | WorldError], None]
     ) -> None:
         """Read at most ``bytes_max`` from ``offset`` on, then call ``done`` on the event loop."""
-        assert not self._discarded, f"{self.name} was discarded"
+        if self._discarded:
+            raise AssertionError(f"{self.name} was discarded")
         ask(self._worker, lambda: self._read(offset, bytes_max), done)
 
     def discard(self) -> None:

@@ -243,7 +243,8 @@ class StateStore:
         All entries up to there must be durable in this node's log. Otherwise the state could be
         ahead of the log after a crash.
         """
-        assert applied_index >= self._written_index, "the applied index never goes back"
+        if applied_index < self._written_index:
+            raise AssertionError("the applied index never goes back")
         self._written_index = applied_index
         waiting = self._waiting
         for row in rows:
@@ -303,7 +304,8 @@ class StateStore:
         """
         if self._discarded:
             return
-        assert not self._busy, "close the worker first"
+        if self._busy:
+            raise AssertionError("close the worker first")
         for copying in self._copying:
             copying.end()
         try:
@@ -536,7 +538,8 @@ class StateStore:
             elif schema.get("applied_index") != _APPLIED_INDEX:
                 raise StorageCorrupt(f"{self._where} does not have the tables of a state: {KEEP}")
             for table in tables:
-                assert table.name != "applied_index", "the name applied_index is reserved"
+                if table.name == "applied_index":
+                    raise AssertionError("the name applied_index is reserved")
                 create(connection, table, self._where)
         return applied_index_of(connection, self._where)
 

@@ -114,9 +114,12 @@ def conversion(
     """The conversion that gives a rowid to a table with large rows that an older version has
     created.
     """
-    assert not table.rare, "these indexes would stay with the old table"
-    assert not table.tallies, "their triggers would stay with the old table"
-    assert not table.derived, "their triggers would stay with the old table"
+    if table.rare:
+        raise AssertionError("these indexes would stay with the old table")
+    if table.tallies:
+        raise AssertionError("their triggers would stay with the old table")
+    if table.derived:
+        raise AssertionError("their triggers would stay with the old table")
 
     def create_new(name: str) -> None:
         _create_table(connection, table, name)

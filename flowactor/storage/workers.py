@@ -46,7 +46,8 @@ class ThreadWorker:
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """See ``ports.Worker``."""
-        assert not self._closed, f"the worker {self._thread.name} is closed"
+        if self._closed:
+            raise AssertionError(f"the worker {self._thread.name} is closed")
         if not self._started:
             try:
                 self._thread.start()

@@ -13,7 +13,7 @@ import pytest
 
 from flowactor import errors
 from flowactor.cli import main
-from flowactor.cli.commands.node import fix_hash_seed, load_app, refuse_optimized
+from flowactor.cli.commands.node import fix_hash_seed, load_app
 from flowactor.cli.exit_codes import Exit, exit_of
 from flowactor.cli.options import only_error
 from flowactor.cli.output import Output
@@ -204,13 +204,6 @@ def test_hash_seed_is_fixed_once(environment, restarts):
     for _, arguments, fixed in calls:
         assert fixed == {"HOME": "/", "PYTHONHASHSEED": "0"}
         assert len(arguments) >= 1
-
-
-def test_optimized_python_is_refused():
-    """Without assertions a node would continue after a broken invariant."""
-    refuse_optimized(0)
-    with pytest.raises(errors.ConfigurationError, match="-O"):
-        refuse_optimized(1)
 
 
 def test_node_refuses_addresses_that_others_can_reach(

@@ -238,7 +238,31 @@ def turns_the_clock(source: Source) -> bool:
     return any(CLOCKS.search(other.text) for other in tests)
 
 
+PURE_CALLS = frozenset(
+    {"EntryKind", "__subclasses__", "all", "cache_info", "callable", "crc32", "getattr", "hasattr"}
+    | {"isinstance", "issubclass", "len", "map", "sorted"}
+)
+PROTECT_DATA = ("backups", "cluster/group", "placement", "raft", "security", "storage")
+
+
+def nothing_depends_on_assert(source: Source) -> Iterator[str]:
+    """``python -O`` removes it. Where data is at stake, it may only narrow a type."""
+    if not source.within("flowactor") or source.within("flowactor/testing/conformance"):
+        return
+    protects_data = any(source.within(f"flowactor/{folder}") for folder in PROTECT_DATA)
+    for node in source.of(ast.Assert):
+        parts = list(ast.walk(node.test))
+        calls = {ast.unparse(x.func).rpartition(".")[2] for x in parts if isinstance(x, ast.Call)}
+        if calls - PURE_CALLS or any(isinstance(x, ast.Await | ast.NamedExpr) for x in parts):
+            yield at(source, node, "an assert may have a side effect")
+        is_narrowing = re.search(r"\bis (not )?None$|\bisinstance\(", ast.unparse(node.test))
+        if protects_data and node.col_offset and not is_narrowing:
+            yield at(source, node, "a check that protects data must raise AssertionError itself")
+
+
 RULES: tuple[tuple[Rule, str, str, str], ...] = (
+    (nothing_depends_on_assert, "flowactor/a.py", "assert a.pop()", "assert len(a)"),
+    (nothing_depends_on_assert, "flowactor/raft/a.py", "if a: assert b", "if a: assert b is None"),
     (
         a_function_fits_a_screen,
         "a.py",

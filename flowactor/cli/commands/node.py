@@ -3,8 +3,7 @@
 The process goes through these stages:
 
 1. The hash seed is fixed, if necessary by restarting the same command line.
-2. ``python -O`` is refused. The app is imported; an error is reported in one line with file and
-   line number.
+2. The app is imported; an error is reported in one line with file and line number.
 3. ``Node`` is entered. The ready line on stdout tells supervisors, tests and the demo the address.
 4. SIGTERM or Ctrl-C ends the node cleanly. A second signal, or one before the node serves, cancels
    it at once.
@@ -303,8 +302,6 @@ def node(
     When stopped, the node hands its runs and the leadership of its groups to other nodes, for up to
     5 seconds, and remains a member of the cluster. A second signal stops it immediately, which is
     also safe. If it cannot shut down cleanly, it exits by force after 10 seconds, with code 5.
-
-    A node does not run under 'python -O'.
     """
     if join and (bootstrap or peers):
         raise click.UsageError(
@@ -367,7 +364,6 @@ def run_node(
         # The app is imported before Trio starts: libraries such as anyio would bind the objects
         # that it creates at module level to the node's own event loop.
         with ended_by_signals():
-            refuse_optimized(sys.flags.optimize)
             app, config = prepare()
             refuse_green_threads()
         reset_signals_in_forks()
@@ -504,12 +500,6 @@ def fix_hash_seed(
     if environment.get("PYTHONHASHSEED", "random") == "random":
         fixed = {**environment, "PYTHONHASHSEED": HASH_SEED}
         replace_process(sys.executable, [sys.executable, *sys.orig_argv[1:]], fixed)
-
-
-def refuse_optimized(level: int) -> None:
-    """Refuse ``python -O``, which removes the assertions that stop a node at a broken invariant."""
-    if level:
-        raise ConfigurationError("a node does not run under python -O: it relies on assertions")
 
 
 def load_app(path: str, option: str = "--app") -> App:

@@ -586,7 +586,8 @@ class GroupActor(Generic[M]):
         self.machine = self._restore(self.state)
         self.applied = self.state.applied_index
         self._deferred_entries.take()  # the snapshot includes them
-        assert self.applied == snapshot.index, "the state is the one that was installed"
+        if self.applied != snapshot.index:
+            raise AssertionError("the state is the one that was installed")
         self.clock.follow(self.machine.clock_ns)
         if self._probe is not None:
             self._probe.restored(snapshot, cast("AnyMachine", self.machine))
@@ -602,7 +603,8 @@ class GroupActor(Generic[M]):
         """Return the peers that should learn of this commit at once."""
         share: dict[NodeId, None] = {}
         for entry in entries:
-            assert entry.index == self.applied + 1, "entries are applied in order, each once"
+            if entry.index != self.applied + 1:
+                raise AssertionError("entries are applied in order, each once")
             outcome = apply_entry(self.machine, entry, self.known)
             if outcome is not None:
                 if self._probe is not None:

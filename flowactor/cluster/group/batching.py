@@ -239,7 +239,8 @@ class DeferredEntries:
 
     def keep(self, entries: list[Entry], batches: int) -> None:
         """Defer entries until this number of batches has ended, including the current batch."""
-        assert not self.entries, "entries are deferred only once"
+        if self.entries:
+            raise AssertionError("entries are deferred only once")
         self.entries, self._batches = entries, batches
 
     def batch_ended(self) -> None:

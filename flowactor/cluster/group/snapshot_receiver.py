@@ -91,7 +91,8 @@ class SnapshotReceiver:
 
     def installing(self) -> None:
         """The core has decided to install the held snapshot."""
-        assert self._phase is _Phase.HELD, "only a complete and durable snapshot is installed"
+        if self._phase is not _Phase.HELD:
+            raise AssertionError("only a complete and durable snapshot is installed")
         self._phase = _Phase.INSTALLING
 
     def installed(self) -> None:

@@ -519,7 +519,8 @@ class RunActor:
 
     def _activate(self, run: RunState) -> None:
         """Activate the code with all that is new."""
-        assert self._followed == run.position, "an interpreter behind its history must not continue"
+        if self._followed != run.position:
+            raise AssertionError("an interpreter behind its history must not continue")
         singly = bool(self._blocked or run.suspicion)
         request = next_activation(
             self._group,
@@ -586,7 +587,8 @@ class RunActor:
         would be refused forever, which is a broken invariant.
         """
         owning = self._proposed is not None and refused.operation == Advance.__name__
-        assert refused.stale or not owning, refused.reason
+        if owning and not refused.stale:
+            raise AssertionError(refused.reason)
         self._advance_refused |= owning
 
     # -- steps ------------------------------------------------------------------------------------

@@ -427,7 +427,8 @@ def handler_table(*handlers: Handler[T]) -> dict[type, Handler[T]]:
         hints = get_type_hints(handler)
         hint = hints.get("body") or hints["_body"]
         for kind in get_args(hint) or (hint,):
-            assert table.setdefault(kind, handler) is handler, f"{kind.__name__} has two handlers"
+            if table.setdefault(kind, handler) is not handler:
+                raise AssertionError(f"{kind.__name__} has two handlers")
     return table
 
 
