@@ -91,6 +91,12 @@ ATTEMPT_SECONDS_MAX: Final = 100.0
 """If a call has no deadline, another node is tried after this time."""
 PAUSE_SECONDS_MIN: Final = 0.05
 PAUSE_SECONDS_MAX: Final = 1.0
+STANDSTILL_SECONDS: Final = 1.5
+"""A channel gives up an attempt within a second of its timeout. If an attempt ends this much later,
+the process has stood still, for example because it was suspended. The call's timeout then restarts.
+"""
+STANDSTILLS_MAX: Final = 3
+"""For each request, so that a process without enough CPU time still learns of an outage."""
 SESSION_IDLE_SECONDS_MAX: Final = SESSION_EXPIRY_SECONDS / 2
 """A session is replaced after this idle time, before it can expire in the cluster."""
 
@@ -453,7 +459,9 @@ class RequestSender:
         ``place`` in a window if its group is stopped.
         """
         unknown = False
-        pause = PAUSE_SECONDS_MIN
+        pause, pardons = PAUSE_SECONDS_MIN, STANDSTILLS_MAX
+        began = asked_at = trio.current_time()
+        original = request
         while True:
             is_busy = False
             try:
@@ -472,7 +480,10 @@ class RequestSender:
             except FlowactorError as error:
                 unknown = error.outcome_unknown = unknown or error.outcome_unknown
                 seconds = _pause_when_busy(request, pause) if is_busy else pause
-                left = deadline - trio.current_time() - seconds
+                now = trio.current_time()
+                if pardons and now > asked_at + request.timeout_ms / 1000 + STANDSTILL_SECONDS:
+                    pardons, deadline = pardons - 1, max(deadline, now + self.timeout)
+                left = deadline - now - seconds
                 if is_busy and left < self._reserve_seconds:
                     if unknown:  # ``Overloaded`` would say that nothing has happened
                         raise DeadlineExceeded(_BUSY_AND_UNKNOWN) from None
@@ -480,8 +491,8 @@ class RequestSender:
                 if left <= 0 or not (is_busy or isinstance(error, Unavailable | DeadlineExceeded)):
                     raise
             await trio.sleep(seconds)
-            pause = min(pause * 2, PAUSE_SECONDS_MAX)
-            request = _within(request, left)
+            pause, asked_at = min(pause * 2, PAUSE_SECONDS_MAX), now + seconds
+            request = _within(_after(original, asked_at - began), left)
 
 
 def _not_sent(earlier: FlowactorError | None) -> FlowactorError:
@@ -494,6 +505,19 @@ def _not_sent(earlier: FlowactorError | None) -> FlowactorError:
 
 def _is_small_write(body: Mutation) -> bool:
     return isinstance(body, _DIRECT) and len(body.value or b"") < LARGE_BYTES_MIN
+
+
+def _after(request: Request, seconds: float) -> Request:
+    """Return the request for an attempt so long after the first. A long poll waits only for the
+    rest of its time, or the node would not answer before the deadline.
+    """
+    body: Any = request.body
+    wait_ms = getattr(body, "wait_ms", 0)
+    if not 0 < wait_ms < request.timeout_ms:
+        return request
+    passed_ms = min(wait_ms, int(seconds * 1000))
+    body = attrs.evolve(body, wait_ms=wait_ms - passed_ms)
+    return attrs.evolve(request, body=body, timeout_ms=request.timeout_ms - passed_ms)
 
 
 def _within(request: Request, seconds: float) -> Request:

@@ -2,6 +2,8 @@
 end.
 """
 
+from contextlib import nullcontext
+
 import pytest
 import trio
 
@@ -23,7 +25,7 @@ from flowactor.errors import (
 from flowactor.machine.replies import Done, Rejected, Written
 from flowactor.machine.requests import CancelRun
 from flowactor.placement.operations import RemoveNode
-from flowactor.protocol.requests import ReadVariable, VariableView
+from flowactor.protocol.requests import ReadVariable, VariableView, WatchVariable
 
 CHANGE = CancelRun("w", "", "")
 READ = ReadVariable("v")
@@ -287,3 +289,22 @@ def test_answer_of_another_kind_is_malformed():
     assert expect(VALUE, VariableView) is VALUE
     with pytest.raises(MalformedDataError, match="Written instead of VariableView"):
         expect(Written(1), VariableView)
+
+
+@pytest.mark.parametrize(("standstills", "is_answered"), [(1, True), (3, True), (9, False)])
+async def test_a_standstill_does_not_use_up_the_timeout(autojump_clock, standstills, is_answered):
+    """A process that stands still in every attempt does learn that there is no answer."""
+    waits = []
+
+    class Suspended:
+        async def request(self, request):
+            waits.append(request.body.wait_ms)
+            if len(waits) > standstills:
+                return VALUE
+            await trio.sleep(600)
+            raise DeadlineExceeded("silence")
+
+    sender = RequestSender(Suspended(), SystemEntropy(), 30)
+    with nullcontext() if is_answered else pytest.raises(DeadlineExceeded):
+        assert await sender.read(WatchVariable("v", 1, 10_000), wait_seconds=10) == VALUE
+    assert waits[:2] == [10_000, 0]
