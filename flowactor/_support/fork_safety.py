@@ -4,13 +4,20 @@ A child of ``os.fork`` inherits every file descriptor, and may outlive its paren
 node's ports bound, and the other ends of the node's connections would not see them close. So each
 child replaces these descriptors with ``/dev/null``. It does not close them, because the objects
 that own them still exist and would later close an unrelated file with the same number.
+
+A server that forks from C, such as uWSGI, does not call Python's fork handlers. So modules register
+theirs with ``after_fork``, and ``notice_fork`` calls them late. Call it before anything that starts
+or waits for a thread of flowactor, and before creating anything that a handler would discard.
 """
 
 import _socket
 import os
 import stat
-from collections.abc import Iterator
+import sys
+from _thread import RLock
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from os import getpid
 from typing import Any, Final, Protocol, TypeVar
 from weakref import WeakSet
 
@@ -36,19 +43,41 @@ class _Forks:
         depth: the number of forks that led to this process. An object that stores this number can
             tell later whether it is a copy in a child.
         events: increases just before and just after this process forks.
+        process: the id of the last process in which the handlers have run.
     """
 
     depth = 0
     events = 0
+    process = getpid()
 
 
 FORKS: Final = _Forks()
 _FILES: Final[WeakSet[_File]] = WeakSet()
 _LISTENERS: Final[WeakSet[_Listener]] = WeakSet()
+_HANDLERS: Final[list[Callable[[], object]]] = []
+_NOTICING: Final = RLock()
+
+
+def after_fork(handler: Callable[[], object]) -> None:
+    """Call the handler in each child process, even if Python was not told about the fork."""
+    notice_fork()
+    _HANDLERS.append(handler)
+
+
+def notice_fork() -> None:
+    """Run the handlers if this process is a child in which they have not run yet."""
+    if FORKS.process != getpid():
+        with _NOTICING:
+            if FORKS.process != getpid():
+                # Trio would hand work to the idle threads of the parent.
+                cache = sys.modules.get("trio._core._thread_cache")
+                getattr(cache, "clear_worker_threads", tuple)()
+                _in_child()
 
 
 def hide_from_forks(file: F) -> F:
     """Keep a socket or pipe out of the children that are forked from now on, and return it."""
+    notice_fork()
     _FILES.add(file)
     return file
 
@@ -59,6 +88,7 @@ def hide_port_from_forks(listener: L) -> L:
     The child finds these connections by their local address. Registering each one would miss those
     that another thread is accepting at the moment of the fork.
     """
+    notice_fork()
     _LISTENERS.add(listener)
     return listener
 
@@ -69,6 +99,15 @@ def _count() -> None:
 
 def _in_child() -> None:
     FORKS.depth += 1
+    try:
+        _hide_descriptors()
+        for handler in _HANDLERS:
+            handler()
+    finally:
+        FORKS.process = getpid()
+
+
+def _hide_descriptors() -> None:
     hidden = set(map(_descriptor_of, _FILES)) - {-1}
     addresses = {each.getsockname()[:2] for each in _LISTENERS if each.fileno() != -1}
     _FILES.clear()

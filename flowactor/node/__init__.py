@@ -31,6 +31,7 @@ import trio
 from attrs import evolve
 
 from flowactor._support.conversions import to_optional_seconds
+from flowactor._support.fork_safety import notice_fork
 from flowactor._support.lazy_names import import_everything
 from flowactor.client import Client
 from flowactor.cluster.api.router import FIRST_GROUP
@@ -51,6 +52,7 @@ from flowactor.concurrency.bridge import (
     refuse_green_sockets,
 )
 from flowactor.concurrency.bridge.event_loops import shielded
+from flowactor.concurrency.bridge.green_threads import refuse_starved_threads
 from flowactor.concurrency.bridge.inherited_context import InheritedContext, copying_changes_to
 from flowactor.errors import (
     CallerError,
@@ -304,6 +306,8 @@ class Node:
     @asynccontextmanager
     async def serve(self, host: EventLoop | None) -> AsyncIterator[None]:
         """Run the node in this Trio event loop. ``host`` is the loop of the surrounding program."""
+        notice_fork()
+        refuse_starved_threads()
         with self._serving():
             await self._check_sockets()
             self._deliver_events_to(host)

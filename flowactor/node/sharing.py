@@ -41,6 +41,7 @@ from typing import Final
 
 import trio
 
+from flowactor._support.fork_safety import after_fork
 from flowactor.client import Client
 from flowactor.client.connection.connect import dial_one_cluster
 from flowactor.client.connection.remote import RemoteChannel
@@ -326,4 +327,4 @@ def _after_fork() -> None:
     _OPEN.clear()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+after_fork(_after_fork)

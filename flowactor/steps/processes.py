@@ -28,7 +28,7 @@ from contextlib import ExitStack, suppress
 from functools import cached_property
 from io import FileIO
 from itertools import groupby
-from multiprocessing import resource_tracker, spawn
+from multiprocessing import resource_tracker
 from pathlib import Path
 from typing import Final
 
@@ -39,6 +39,7 @@ from flowactor.concurrency import Promise, single_error
 from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.errors import Overloaded, Refused, Unavailable
 from flowactor.limits import EXIT_SECONDS, STEP_GRACE_SECONDS, WORKER_IDLE_SECONDS
+from flowactor.steps.interpreter_path import choose_interpreter
 from flowactor.steps.outcomes import Outcome
 from flowactor.steps.process_logs import handle_records
 from flowactor.steps.process_reports import Report, ReportReader
@@ -219,7 +220,7 @@ class _Worker:
                 event.set()
 
     async def _start(self) -> trio.Process:
-        data = preparation()
+        interpreter, data = choose_interpreter(), preparation()
         self._unsent = pickle.dumps(data)
         tracker = await trio.to_thread.run_sync(resource_tracker.getfd)
         assert tracker is not None, "it was started"
@@ -227,7 +228,7 @@ class _Worker:
         flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]  # noqa: SLF001
         paths = [path for path in data["sys_path"] if isinstance(path, str)]
         return await trio.lowlevel.open_process(
-            [spawn.get_executable(), *flags, _GUARD, *map(str, descriptors), *paths],
+            [interpreter, *flags, _GUARD, *map(str, descriptors), *paths],
             stdin=subprocess.DEVNULL,
             pass_fds=descriptors,
             start_new_session=True,

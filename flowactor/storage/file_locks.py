@@ -18,6 +18,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from flowactor._support.fork_safety import after_fork, notice_fork
+
 _F_OFD_SETLK: Final = 37
 """The same on all of Linux. ``fcntl`` lacks the name if Python was built with old C headers."""
 _held: Final[set[int]] = set()
@@ -46,6 +48,7 @@ class FileLock:
     """
 
     def __init__(self, path: Path, *, shared: bool = False, first: int = 0, size: int = 0) -> None:
+        notice_fork()
         self._descriptor: Final = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
         try:
             self.is_by_range: Final = _lock(self._descriptor, shared, first, size)
@@ -94,4 +97,4 @@ def _close_inherited() -> None:
     _held.clear()
 
 
-os.register_at_fork(after_in_child=_close_inherited)
+after_fork(_close_inherited)

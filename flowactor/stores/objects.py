@@ -24,7 +24,7 @@ from datetime import timedelta
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
-from flowactor._support.fork_safety import FORKS
+from flowactor._support.fork_safety import FORKS, notice_fork
 from flowactor.errors import ConfigurationError, FlowactorError, Unavailable
 from flowactor.limits import NANOSECONDS
 from flowactor.stores.store import CHUNK_BYTES, StoredObject, check_answers, checked_key, missing
@@ -244,6 +244,7 @@ class ObjectStore:
         raise translated
 
     def _import(self) -> Any:
+        notice_fork()
         if _Runtime.depth not in (None, FORKS.depth):
             raise ConfigurationError(
                 f"cannot use {self.where} in this process, because it was forked from a process"

@@ -1,6 +1,5 @@
 """``Connection``: a client of a cluster, for programs without an event loop."""
 
-import os
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from threading import Lock
@@ -8,6 +7,7 @@ from types import TracebackType
 from typing import Final, Self
 from weakref import WeakSet
 
+from flowactor._support.fork_safety import after_fork, notice_fork
 from flowactor.client import Client as AsyncClient
 from flowactor.client.connection.redirection import CLIENT_REDIRECTION
 from flowactor.client.connection.request_sender import RequestSender
@@ -34,6 +34,7 @@ class Connection(Client):
 
     def close(self) -> None:
         """Disconnect. Requests in progress fail."""
+        notice_fork()
         with self._lock:
             self._is_closed = True
             self._disconnect()
@@ -59,6 +60,7 @@ class Connection(Client):
         self._thread, self._lock = None, Lock()
 
     def _connected(self) -> RequestSender:
+        notice_fork()
         thread = self._thread
         is_current = self._redirection is CLIENT_REDIRECTION.active
         if thread is None or thread.ended.is_set or not is_current:
@@ -93,4 +95,4 @@ def _after_fork() -> None:
         connection.after_fork()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+after_fork(_after_fork)

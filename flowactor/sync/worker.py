@@ -1,7 +1,6 @@
 """``Worker``: a worker in a program without an event loop."""
 
 import atexit
-import os
 from collections.abc import Iterable
 from contextlib import suppress
 from contextvars import Context
@@ -12,6 +11,7 @@ from types import TracebackType
 from typing import Final, Self
 from weakref import WeakSet
 
+from flowactor._support.fork_safety import after_fork, notice_fork
 from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import Home, OwnThread
 from flowactor.concurrency.bridge.inherited_context import InheritedContext
@@ -86,6 +86,7 @@ class Worker:
         return self._start(self._inherited.for_start())
 
     def _start(self, context: Context) -> Self:
+        notice_fork()
         with self._lock:
             if self._thread is not None and not self._thread.ended.is_set:
                 return self
@@ -103,6 +104,7 @@ class Worker:
 
     def stop(self) -> None:
         """Drain the worker and stop it. Does nothing if it is not running."""
+        notice_fork()
         with self._lock:
             thread, self._thread = self._thread, None
             _STARTED.discard(self)
@@ -158,4 +160,4 @@ def _after_fork() -> None:
         worker._after_fork()  # noqa: SLF001
 
 
-os.register_at_fork(after_in_child=_after_fork)
+after_fork(_after_fork)

@@ -30,6 +30,7 @@ import trio
 from attrs import evolve
 
 from flowactor._support.conversions import to_seconds
+from flowactor._support.fork_safety import notice_fork
 from flowactor.client.client import Client
 from flowactor.client.connection.connect import dial_one_cluster
 from flowactor.client.connection.options import ConnectOptions, checked_options
@@ -49,6 +50,7 @@ from flowactor.concurrency.bridge import (
     refuse_green_sockets,
 )
 from flowactor.concurrency.bridge.event_loops import shielded
+from flowactor.concurrency.bridge.green_threads import refuse_starved_threads
 from flowactor.concurrency.bridge.inherited_context import InheritedContext, copying_changes_to
 from flowactor.errors import CallerError, ConfigurationError
 from flowactor.limits import (
@@ -229,6 +231,8 @@ class Worker:
             host: the event loop of the surrounding program, if steps may run there.
             resources: the value of the app's lifespan, if that is open already.
         """
+        notice_fork()
+        refuse_starved_threads()
         if self._links is not None:
             raise CallerError("this worker is already running: create another Worker")
         if isinstance(self._transport, WebSocketTransport):

@@ -1,4 +1,5 @@
-"""Detects the monkey patches of gevent and eventlet that Trio cannot run under.
+"""Detects processes without working threads: uWSGI with threads turned off, and the monkey patches
+of gevent and eventlet that Trio cannot run under.
 
 Other patches are allowed, such as those that ``grequests`` applies before flowactor is imported.
 """
@@ -33,6 +34,21 @@ def refuse_green_threads(*, needs_new_loop: bool = True) -> None:
             " it needs real threads and select.epoll. Use threads or processes instead of"
             " greenlets, such as gunicorn --worker-class gthread or celery --pool threads, and do"
             " not apply the patch"
+        )
+
+
+def refuse_starved_threads() -> None:
+    """Check that a node or a worker would also run between requests. A client needs no more than
+    the time in which its caller waits.
+
+    Raises:
+        ConfigurationError: uWSGI keeps the GIL while it is idle.
+    """
+    if not getattr(sys.modules.get("uwsgi"), "has_threads", True):
+        raise ConfigurationError(
+            "a node or a worker cannot run in this process, because uWSGI has turned off Python's"
+            " threads, so timers and steps would stop between requests. Start uWSGI with"
+            " --enable-threads, or set enable-threads = true in its configuration"
         )
 
 

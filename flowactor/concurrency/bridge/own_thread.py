@@ -2,7 +2,6 @@
 
 import asyncio
 import atexit
-import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from contextvars import Context, copy_context
@@ -13,6 +12,7 @@ from weakref import WeakSet
 
 import trio
 
+from flowactor._support.fork_safety import after_fork, notice_fork
 from flowactor.concurrency.bridge.event_loops import current_loop
 from flowactor.concurrency.bridge.green_threads import refuse_green_threads
 from flowactor.concurrency.bridge.latch import Latch
@@ -49,6 +49,7 @@ class OwnThread(Generic[T]):
         name: str,
         context: Context | None = None,
     ) -> None:
+        notice_fork()
         refuse_green_threads()
         self._manager: Final = manager
         self._scope: Final = trio.CancelScope()
@@ -133,12 +134,13 @@ def _after_fork() -> None:
     _RUNNING.clear()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+after_fork(_after_fork)
 
 
 @atexit.register
 def _end_all() -> None:
     """Cancel the threads that are still running when Python exits."""
+    notice_fork()
     running = [thread for thread in _RUNNING if not thread.ended.is_set]
     for thread in running:
         thread.cancel()

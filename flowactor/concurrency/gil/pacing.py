@@ -40,6 +40,7 @@ from typing import Final, NamedTuple
 
 import trio
 
+from flowactor._support.fork_safety import after_fork
 from flowactor._support.stack_frames import current_frames
 from flowactor.concurrency.gil.system import monotonic, process_time, sleep
 from flowactor.concurrency.gil.watch import GIL_WATCH, Enrolled
@@ -509,4 +510,4 @@ class _Pacer:
 
 
 PACER: Final = _Pacer()
-os.register_at_fork(after_in_child=PACER.reset)
+after_fork(PACER.reset)

@@ -15,6 +15,7 @@ from functools import cache
 from types import CodeType, FrameType
 from typing import Any, Final
 
+from flowactor._support.fork_safety import after_fork
 from flowactor.concurrency import system_clock
 from flowactor.concurrency.cpu_limit import throttling_statistics
 from flowactor.concurrency.gil.starvation import Usage
@@ -58,7 +59,7 @@ def _reset_after_fork(lock: Any) -> None:
     """Taking the lock before a fork instead could deadlock: the fork may then wait for a paused
     thread, and the pacer for this lock.
     """
-    os.register_at_fork(after_in_child=lock._at_fork_reinit)  # noqa: SLF001  # as ``logging`` does
+    after_fork(lock._at_fork_reinit)  # noqa: SLF001  # as ``logging`` does
 
 
 if sys.version_info >= (3, 12):

@@ -25,7 +25,6 @@ still blocks the node.
 """
 
 import logging
-import os
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterator
@@ -38,6 +37,7 @@ from typing import Final, NamedTuple, Self
 
 from attrs import define
 
+from flowactor._support.fork_safety import after_fork
 from flowactor._support.stack_frames import current_frames, user_line
 from flowactor.concurrency.gil.starvation import Starvation, starved_seconds
 from flowactor.concurrency.gil.system import LineHook, OnLine, monotonic, process_time, sleep, usage
@@ -349,4 +349,4 @@ def _warn(message: str, *arguments: object) -> None:
 
 
 GIL_WATCH: Final = _GilWatch()
-os.register_at_fork(after_in_child=GIL_WATCH.after_fork)
+after_fork(GIL_WATCH.after_fork)
