@@ -3,7 +3,7 @@
 It measures the transaction that a view pays for, the time from its commit until the run executes,
 and how fast a backlog is started. Each round has a process of its own. It needs SQLAlchemy.
 
-    python benchmarks/bench_outbox.py [--against COMMIT] [--rounds 5]
+    python benchmarks/bench_outbox.py [--against COMMIT] [--rounds 5] [--database URL]
 """
 
 import argparse
@@ -35,10 +35,11 @@ def ship(order: int) -> None:  # noqa: ARG001
     BEGUN.release()
 
 
-def measure(folder: str) -> dict[str, float]:
+def measure(folder: str, url: str) -> dict[str, float]:
     """One round."""
-    engine, metadata = sql.create_engine(f"sqlite:///{folder}/db?timeout=30"), sql.MetaData()
-    db = Database(engine, metadata)
+    engine = sql.create_engine(url or f"sqlite:///{folder}/db?timeout=30")
+    db = Database(engine, metadata := sql.MetaData())
+    metadata.drop_all(engine)
     metadata.create_all(engine)
     cpu = time.process_time()
     with engine.begin() as connection:
@@ -69,10 +70,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--against", metavar="COMMIT", help="compare with a commit or a checkout")
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--database", metavar="URL", default="", help="its outbox is deleted")
     parser.add_argument("--child", help=argparse.SUPPRESS)
     chosen, here = parser.parse_args(), Path(__file__).parents[1]
     if chosen.child:
-        print(json.dumps(measure(chosen.child)))
+        print(json.dumps(measure(chosen.child, chosen.database)))
         return
     with checkout(chosen.against or str(here)) as other:
         results: dict[Path, list[dict[str, float]]] = {here.resolve(): [], other: []}
@@ -80,6 +82,7 @@ def main() -> None:
             for code, rounds in results.items():
                 with tempfile.TemporaryDirectory() as folder:
                     command = [sys.executable, __file__, "--child", folder]
+                    command += ["--database", chosen.database]
                     environment = {**os.environ, "PYTHONPATH": str(code)}
                     rounds.append(json.loads(subprocess.check_output(command, env=environment)))
     print(f"{'':34}{'this code':>12}{chosen.against or '':>12}")

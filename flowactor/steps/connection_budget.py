@@ -18,7 +18,6 @@ for ten. Closing the idle connection of a waiting step would lose its session se
 
 import asyncio
 import math
-import os
 import sys
 from _queue import Empty, SimpleQueue  # gevent replaces the class in ``queue``
 from collections import deque
@@ -32,6 +31,7 @@ from weakref import WeakValueDictionary, ref
 
 from attrs import define, field
 
+from flowactor._support.fork_safety import after_fork
 from flowactor.concurrency.gil.system import monotonic
 from flowactor.limits import CONNECTIONS_LONG_SECONDS, CONNECTIONS_MIN, CONNECTIONS_RESERVED_SHARE
 from flowactor.steps.jobs import Job
@@ -44,7 +44,7 @@ _READING_SECONDS: Final = 1.0
 _PROBE_SECONDS: Final = 2.0
 """If no step has connected for this long while others wait, one of them connects just to ask."""
 _USUAL_LIMIT: Final = 100
-"""Assumed for a server that cannot be asked."""
+"""Assumed for a server that cannot be asked. It is also PgBouncer's default for its clients."""
 _USAGE_QUERIES: Final = {
     "postgresql": """
         SELECT max_connections, used FROM (
@@ -262,6 +262,10 @@ def _read_usage(connection: Any) -> tuple[int, int]:
                 limit, of_user = cursor.fetchone()
                 if 0 < of_user < limit - int(used):
                     return of_user, 0
+            elif limit - used > _USUAL_LIMIT:
+                cursor.execute("SELECT pg_backend_pid()")
+                if cursor.fetchone()[0] != connection.connection.info.backend_pid:
+                    return _USUAL_LIMIT, 0  # a pooler has a limit of its own
             return int(limit), int(used)
     return _USUAL_LIMIT, 0
 
@@ -270,8 +274,8 @@ _BUDGETS: Final[dict[str, _Budget]] = {}
 """By the alias of the database."""
 _JOBS: Final = WeakValueDictionary[int, Job]()
 """By the id of their reporter, which all parts of an attempt share."""
-os.register_at_fork(after_in_child=_BUDGETS.clear)
-os.register_at_fork(after_in_child=_JOBS.clear)
+after_fork(_BUDGETS.clear)
+after_fork(_JOBS.clear)
 
 
 def limit_connections(job: Job) -> None:

@@ -1,5 +1,7 @@
-"""A real PostgreSQL server for the tests of integrations. This file imports no other library than
-pytest, because some of these tests also run in a small environment.
+"""Real database servers for the tests of integrations. This file imports no other library than
+pytest at the top, because some of these tests also run in a small environment.
+
+The tests for MySQL use MariaDB. Set ``FLOWACTOR_TEST_MYSQL=1`` to use MySQL itself.
 """
 
 import itertools
@@ -9,6 +11,8 @@ import shutil
 import socket
 import subprocess
 import tempfile
+import time
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -64,15 +68,48 @@ def free_port():
         return probe.getsockname()[1]
 
 
+def without_root(folder):
+    """The options for a server's process in this folder. Servers refuse to run as root."""
+    if os.geteuid():
+        return {"cwd": folder}
+    nobody = pwd.getpwnam("nobody")
+    os.chown(folder, nobody.pw_uid, nobody.pw_gid)
+    return {"cwd": folder, "user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
+
+
+def program(name):
+    """The path of a server's program. Debian does not put all of them on a user's PATH."""
+    found = shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin")
+    if found is None:
+        pytest.fail(f"these tests need {name}: see docs/contributing.md")
+    return Path(found).resolve()
+
+
+@contextmanager
+def serving(command, port, folder):
+    """Run a server in the folder, and wait until it listens."""
+    log, deadline = Path(folder, "output"), time.monotonic() + 100
+    with log.open("w") as output:
+        server = subprocess.Popen(command, stdout=output, stderr=output, **without_root(folder))
+    try:
+        while True:
+            with socket.socket() as probe:
+                if probe.connect_ex((HOST, port)) == 0:
+                    break
+            assert server.poll() is None, log.read_text()
+            assert time.monotonic() < deadline, log.read_text()
+            time.sleep(0.05)
+        yield
+    finally:
+        server.kill()
+        server.wait()
+
+
 @pytest.fixture(scope="session")
 def postgres_port():
     """Starts one server for the session, and yields its port."""
     with tempfile.TemporaryDirectory(prefix="flowactor-postgres-") as folder:
-        options = {"cwd": folder}
-        if os.geteuid() == 0:  # PostgreSQL refuses to run as root
-            nobody = pwd.getpwnam("nobody")
-            os.chown(folder, nobody.pw_uid, nobody.pw_gid)
-            options |= {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
+        options = without_root(folder)
         data, log = Path(folder, "data"), Path(folder, "log")
         initial = ("--auth=trust", "--no-sync", "--encoding=UTF8", "--locale=C")
         run_postgres_program("initdb", "-D", data, "-U", USER, *initial, **options)
@@ -95,3 +132,79 @@ def postgres(postgres_port):
     name = f"test_{next(DATABASE_NUMBERS)}"
     run_postgres_program("createdb", "-h", HOST, "-p", postgres_port, "-U", USER, name)
     return PostgresDatabase(postgres_port, name)
+
+
+@contextmanager
+def pgbouncer(postgres_port, **settings):
+    """Start PgBouncer in transaction mode for all databases of the server, and yield its port."""
+    port = free_port()
+    own = {"listen_addr": HOST, "listen_port": port, "unix_socket_dir": "", "auth_type": "any"}
+    lines = [f"{k} = {v}" for k, v in (own | {"pool_mode": "transaction"} | settings).items()]
+    databases = f"[databases]\n* = host={HOST} port={postgres_port} user={USER}"
+    with tempfile.TemporaryDirectory(prefix="flowactor-pgbouncer-") as folder:
+        Path(folder, "pgbouncer.ini").write_text("\n".join([databases, "[pgbouncer]", *lines, ""]))
+        with serving([program("pgbouncer"), "pgbouncer.ini"], port, folder):
+            yield port
+
+
+@pytest.fixture
+def pgbouncer_port(postgres_port):
+    """It hands out the session that was returned last, so a setting that leaks is seen at once."""
+    with pgbouncer(postgres_port) as port:
+        yield port
+
+
+@dataclass(frozen=True)
+class MySQLDatabase:
+    """Where to find one database. The user has all rights and needs no password."""
+
+    port: int
+    name: str = ""
+    host: str = HOST
+    user: str = "root"
+
+    @property
+    def url(self) -> str:
+        """The URL for a sync engine of SQLAlchemy."""
+        return f"mysql+pymysql://{self.user}@{self.host}:{self.port}/{self.name}"
+
+    def execute(self, statement):
+        """Execute a statement on a connection of its own, and return the rows."""
+        import pymysql
+
+        address = {"host": self.host, "port": self.port, "database": self.name or None}
+        with pymysql.connect(user=self.user, autocommit=True, **address) as connection:
+            cursor = connection.cursor()
+            cursor.execute(statement)
+            return cursor.fetchall()
+
+
+@pytest.fixture(scope="session")
+def mysql_port():
+    """Starts one server for the session, with the default limits and collation."""
+    with tempfile.TemporaryDirectory(prefix="flowactor-mysql-") as folder:
+        port, options = free_port(), ["--no-defaults", f"--datadir={folder}/data"]
+        if os.environ.get("FLOWACTOR_TEST_MYSQL"):
+            options += ["--mysqlx=OFF", "--skip-log-bin", "--performance-schema=OFF"]
+            server = [program("mysqld"), *options]
+            install = [*server, "--initialize-insecure"]
+        else:
+            options += ["--innodb-log-file-size=32M", "--debug-no-sync"]
+            server = [program("mariadbd"), *options]
+            root = "--auth-root-authentication-method=normal"
+            install = [program("mariadb-install-db"), *options, root, "--skip-test-db", "--force"]
+        subprocess.run(install, capture_output=True, check=True, **without_root(folder))
+        server += [f"--bind-address={HOST}", f"--port={port}", f"--socket={folder}/socket"]
+        with serving(server, port, folder):
+            yield port
+
+
+def create_mysql_database(port, name, charset="utf8mb4"):
+    MySQLDatabase(port).execute(f"CREATE DATABASE {name} CHARACTER SET {charset}")
+    return MySQLDatabase(port, name)
+
+
+@pytest.fixture
+def mysql(mysql_port):
+    """A new, empty database."""
+    return create_mysql_database(mysql_port, f"test_{next(DATABASE_NUMBERS)}")

@@ -8,10 +8,10 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 from django.conf import settings
-from django.db import DEFAULT_DB_ALIAS
+from django.db import DEFAULT_DB_ALIAS, connections
 
 import flowactor as fa
-from flowactor.ext import outbox
+from flowactor.ext import databases, outbox
 from flowactor.ext.django import conf
 from flowactor.ext.django.hook import OwnConnections
 from flowactor.ext.django.tables import Tables
@@ -40,6 +40,7 @@ def make_app(
     workflows, queues = _listed("workflows", workflows), _listed("queues", queues)
     schedules, around = _listed("schedules", schedules), _listed("around", around)
     for alias in config.databases:
+        databases.warn_if_untested(connections[alias].vendor, repr(alias))
         name = "django_outbox" if alias == DEFAULT_DB_ALIAS else f"django_outbox_{alias}"
         relay, schedule = outbox.relay_of(name, Tables(alias).use, config.keep, "asyncio")
         workflows.append(relay)

@@ -83,8 +83,14 @@ def _visible_schema(connection: Any, table: str) -> str:
 
 
 def _query(connection: Any, sql: str, parameters: list[str] | None = None) -> list[str]:
-    """This bypasses Django's log of queries, where it would upset ``assertNumQueries``."""
+    return [name for (name,) in raw_query(connection, sql, parameters)]
+
+
+def raw_query(connection: Any, sql: str, parameters: list[str] | None = None) -> list[Any]:
+    """Execute a statement and return its rows. This bypasses django-tenants, and Django's log of
+    queries, where it would upset ``assertNumQueries``.
+    """
     connection.ensure_connection()
     with connection.wrap_database_errors, connection.connection.cursor() as cursor:
         cursor.execute(sql, parameters)
-        return [name for (name,) in cursor.fetchall()]
+        return list(cursor.fetchall()) if cursor.description else []

@@ -5,6 +5,7 @@ Django imports the package before it can load models, so this module imports the
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -12,9 +13,11 @@ from asgiref.sync import sync_to_async
 from attrs import frozen
 from django.apps import apps
 from django.db import connections, transaction
+from django.db.models import BinaryField, F, Func
+from django.db.models.functions import Length
 
-from flowactor.ext import outbox
-from flowactor.ext.django.schemas import at_home, table_names
+from flowactor.ext import databases, outbox
+from flowactor.ext.django.schemas import at_home, raw_query, table_names
 
 if TYPE_CHECKING:
     from django.db.models import QuerySet
@@ -30,6 +33,7 @@ _MODELS: Final[dict[outbox.Table, str]] = {
 }
 _SEEN: Final[WeakKeyDictionary[object, list[str]]] = WeakKeyDictionary()
 """The tables that each connection has seen."""
+_BYTES: Final = "CAST(CONVERT(%(expressions)s USING utf8mb4) AS BINARY)"
 
 
 @frozen
@@ -56,16 +60,31 @@ class Tables:
     def _call(self, function: Callable[[outbox.Tables], R]) -> R:
         """The transaction begins with the first write, so that polling never locks SQLite."""
         connection = connections[self.alias]
+        is_mysql, is_in_test_case = connection.vendor == "mysql", connection.in_atomic_block
 
         def begin() -> None:
             if not connection.in_atomic_block:
+                is_new = is_mysql and connection.get_autocommit()
                 stack.enter_context(transaction.atomic(self.alias))
+                if is_new:
+                    raw_query(connection, databases.READ_COMMITTED)
 
         with ExitStack() as stack:
+            self.check_server()
+            if is_mysql:
+                stack.enter_context(connection.execute_wrapper(_force_index))
+                if not (is_in_test_case or connection.get_autocommit()):
+                    connection.commit()
+                    raw_query(connection, databases.READ_COMMITTED)
             result = function(Tables(self.alias, begin))
         if not (connection.in_atomic_block or connection.get_autocommit()):
             connection.commit()
         return result
+
+    def check_server(self) -> None:
+        """See ``databases.check_server``."""
+        connection = connections[self.alias]
+        databases.check_server(connection.vendor, repr(self.alias), partial(raw_query, connection))
 
     def has(self, table: outbox.Table) -> bool:
         """See ``outbox.Tables``. Some databases, such as another system's, are never migrated."""
@@ -85,8 +104,11 @@ class Tables:
     ) -> Sequence[Sequence[Any]]:
         """See ``outbox.Tables``."""
         rows = self._rows(table, where).order_by(*order)
+        chosen = (
+            Length(outbox.PAYLOADS[table]) if x == outbox.SIZE else _field(x) for x in columns
+        )
         with at_home(self.alias):
-            return list(rows.values_list(*map(_field, columns))[:limit])
+            return list(rows.values_list(*chosen)[:limit])
 
     def count(self, table: outbox.Table, *where: outbox.Condition) -> int:
         """See ``outbox.Tables``."""
@@ -110,22 +132,42 @@ class Tables:
         with at_home(self.alias):
             return self._rows(table, where).update(**values)
 
-    def delete(self, table: outbox.Table, *where: outbox.Condition) -> None:
+    def delete(self, table: outbox.Table, keys: Sequence[str], *where: outbox.Condition) -> None:
         """See ``outbox.Tables``."""
         self._before_write()
+        is_mysql = connections[self.alias].vendor == "mysql"
         with at_home(self.alias):
-            self._rows(table, where).delete()
+            for some in [[key] for key in keys] if is_mysql else [keys]:
+                self._rows(table, where).filter(key__in=some).delete()
+
+    def commit_durably(self) -> None:
+        """See ``outbox.Tables``."""
+        self._before_write()
+        if (connection := connections[self.alias]).vendor == "postgresql":
+            raw_query(connection, databases.COMMIT_DURABLY)
 
     def _rows(self, table: outbox.Table, where: Sequence[outbox.Condition] = ()) -> "QuerySet[Any]":
         model = apps.get_model("flowactor", _MODELS[table])
         rows: QuerySet[Any] = model.objects.using(self.alias)
         for column, how, given in where:
-            value = given
+            value, field = given, _field(column)
+            compared: Any = field
+            if field == "workflow_id" and connections[self.alias].vendor == "mysql":
+                compared = Func(F(field), template=_BYTES, output_field=BinaryField())
+                rows, field = rows.alias(exact_id=compared), "exact_id"
+                if not isinstance(given, outbox.Subquery):
+                    value = (
+                        given.encode() if isinstance(given, str) else [x.encode() for x in given]
+                    )
             if isinstance(given, outbox.Subquery):
-                value = self._rows(given.table, given.where).values(_field(given.column))
-            lookup = {f"{_field(column)}__{how.removeprefix('not ')}": value}
+                value = self._rows(given.table, given.where).values_list(compared)
+            lookup = {f"{field}__{how.removeprefix('not ')}": value}
             rows = rows.exclude(**lookup) if how == "not in" else rows.filter(**lookup)
         return rows
+
+
+def _force_index(execute: Callable[..., Any], statement: str, *rest: object) -> Any:
+    return execute(databases.with_forced_index(statement, "`key`"), *rest)
 
 
 def _field(column: str) -> str:

@@ -3,15 +3,15 @@
 import functools
 import inspect
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Any, ParamSpec, Protocol, TypeVar, overload
 
 from django.db import DEFAULT_DB_ALIAS, Error, IntegrityError, connections, transaction
 
 import flowactor as fa
-from flowactor.ext import system
+from flowactor.ext import databases, system
 from flowactor.ext.django import routing
-from flowactor.ext.django.schemas import at_home
+from flowactor.ext.django.schemas import at_home, raw_query
 from flowactor.ext.django.tables import Tables
 from flowactor.ext.once import Once, OnceCall
 
@@ -90,8 +90,9 @@ def _is_in_step() -> bool:
 def _transact(tables: Tables, call: OnceCall, function: Callable[[], Any]) -> Any:
     alias, commits = tables.alias, list[bool]()
     is_in_test_case = connections[alias].in_atomic_block
+    tables.check_server()
     try:
-        with _real_transaction(alias):
+        with _real_transaction(alias), _durably(connections[alias]):
             if _claim(tables, call):
                 if not is_in_test_case:  # which never commits, and may count the callbacks
                     transaction.on_commit(lambda: commits.append(True), alias)
@@ -113,18 +114,50 @@ def _real_transaction(alias: str) -> Iterator[None]:
     """
     connection = connections[alias]
     is_manual = not connection.in_atomic_block and not connection.get_autocommit()
-    with transaction.atomic(alias, durable=True):
-        yield
+    connection.ensure_connection()
+    is_sqlite = connection.vendor == "sqlite"
+    with databases.syncing_sqlite(connection.connection) if is_sqlite else nullcontext():
+        with transaction.atomic(alias, durable=True):
+            yield
+        if is_manual:
+            try:
+                connection.commit()
+            except Error:
+                connection.rollback()  # this drops the callbacks
+                raise
     if is_manual:
-        try:
-            connection.commit()
-        except Error:
-            connection.rollback()  # this drops the callbacks
-            raise
         try:
             connection.set_autocommit(True)
         finally:
             connection.set_autocommit(False)
+
+
+@contextmanager
+def _durably(connection: Any) -> Iterator[None]:
+    """On PostgreSQL, make the commit durable. Behind a pooler, also undo the settings of the block.
+    Otherwise they stay for the callbacks of ``on_commit``, until the step closes its connection.
+    """
+    if connection.vendor != "postgresql":
+        yield
+        return
+    query = functools.partial(raw_query, connection)
+    if query("SELECT pg_backend_pid()")[0][0] == connection.connection.info.backend_pid:
+        yield
+        query(databases.COMMIT_DURABLY)
+        return
+
+    def notice(execute: Callable[..., Any], statement: Any, parameters: Any, *rest: Any) -> Any:
+        render = getattr(statement, "as_string", None)  # for the objects of ``psycopg.sql``
+        settings.notice(render(connection.connection) if render else str(statement), parameters)
+        return execute(statement, parameters, *rest)
+
+    settings = databases.SessionSettings(query)
+    settings.remember()
+    with connection.execute_wrapper(notice):
+        yield
+    settings.undo()
+    if hasattr(connection, "search_path_set_schemas"):  # django-tenants must select it again
+        connection.search_path_set_schemas = None
 
 
 def _row_of(call: OnceCall) -> dict[str, Any]:
@@ -139,8 +172,9 @@ def _claim(tables: Tables, call: OnceCall) -> bool:
             with transaction.atomic(tables.alias):
                 tables.steps.create(**_row_of(call))
         except IntegrityError:
-            others = tables.steps.filter(key=call.key).exclude(workflow_id=call.workflow_id)
-            others.update(workflow_id=call.workflow_id, run_id=call.run_id)
+            own = tables.steps.filter(key=call.key)
+            if call.workflow_id not in own.values_list("workflow_id", flat=True):
+                own.update(workflow_id=call.workflow_id, run_id=call.run_id)
             return False
     return True
 
@@ -159,5 +193,8 @@ def _store(tables: Tables, call: OnceCall, result: object) -> None:
             steps.bulk_create(
                 [row], update_conflicts=True, update_fields=["result"], unique_fields=["key"]
             )
-        else:
-            steps.filter(key=call.key).update(result=data)
+        elif not steps.filter(key=call.key).update(result=data):
+            raise fa.NonRetryableError(
+                f"step {call.step} returned, but the database has rolled back its transaction, so"
+                " nothing is committed. Do not catch the error of a deadlock inside the step"
+            )

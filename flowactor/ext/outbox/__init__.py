@@ -9,10 +9,12 @@ The application inserts a row in its own transaction (``rows``). The relay, a sc
 from flowactor.ext.outbox.delivery import has_cancellation
 from flowactor.ext.outbox.relay import KEEP, relay_of
 from flowactor.ext.outbox.rows import IfClosed, IfRunning, Message, Start, seconds_of
-from flowactor.ext.outbox.tables import Condition, Subquery, Table, Tables
+from flowactor.ext.outbox.tables import PAYLOADS, SIZE, Condition, Subquery, Table, Tables
 
 __all__ = [
     "KEEP",
+    "PAYLOADS",
+    "SIZE",
     "Condition",
     "IfClosed",
     "IfRunning",

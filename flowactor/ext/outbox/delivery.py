@@ -16,6 +16,7 @@ To learn a run's retention period, the relay creates a delayed run of the same c
 """
 
 import math
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
@@ -27,7 +28,16 @@ import flowactor as fa
 from flowactor.errors import MalformedDataError
 from flowactor.ext import system
 from flowactor.ext.outbox.rows import Message, Row, Start
-from flowactor.ext.outbox.tables import Condition, Subquery, Tables, load
+from flowactor.ext.outbox.tables import (
+    BATCH_BYTES,
+    SIZE,
+    Condition,
+    Subquery,
+    Tables,
+    fitting,
+    load,
+    load_batch,
+)
 from flowactor.extending import RunView, deliver
 
 T = TypeVar("T")
@@ -43,6 +53,8 @@ nodes may be waiting for a deploy. Much later, it could reach a new run with the
 """
 NEVER: Final = 1e18
 """The ``due`` of a message that the relay has given up. It no longer holds up later messages."""
+_ERROR_LENGTH_MAX: Final = 4000
+"""Even with escapes, the text fits into a column of MySQL's type TEXT."""
 _SEQUENCE_SECONDS: Final = 1
 """For how long a batch sends the messages of one run, each of which takes a commit."""
 _SIGNAL_ID_SECONDS: Final = 23 * 3600
@@ -125,7 +137,7 @@ def next_batch(
             row is then left out too, even if its retry is due.
     """
     is_due: Condition = ("due", "lte", now)
-    where, messages = [is_due], list[Message]()
+    where, messages, has_more_messages = [is_due], list[Message](), False
     if has_messages:
         after = now if overtaken is None else 0
         is_refused: list[Condition] = [("due", "gt", after), ("due", "lt", NEVER)]
@@ -134,19 +146,32 @@ def next_batch(
         where.append(("id", "not in", Subquery("messages", "id", is_refused)))
         is_free: Condition = ("id", "not in", Subquery("starts", "id", is_refused))
         # Messages are read first, so every start that was committed before one of them is visible.
-        messages = load(
+        messages, has_more_messages = load_batch(
             tables, "messages", Message, *where, is_free, order=["number"], limit=BATCH_ROWS
         )
-    starts = load(tables, "starts", Start, *where, order=["due", "created"], limit=BATCH_ROWS)
-    has_more = BATCH_ROWS in (len(starts), len(messages))
+    starts, has_more_starts = load_batch(
+        tables, "starts", Start, *where, order=["due", "created"], limit=BATCH_ROWS
+    )
+    if has_more_starts and messages:
+        count = _count_with_starts(tables, messages)
+        messages, has_more_messages = messages[:count], has_more_messages or count < len(messages)
     ids = {each.id for each in messages}
-    if len(starts) == BATCH_ROWS and ids:
+    if has_more_starts and ids:
         starts = [each for each in starts if each.id not in ids]
         starts += load(tables, "starts", Start, ("id", "in", sorted(ids)), order=["created"])
-    if len(messages) == BATCH_ROWS:  # an unread cancellation may precede a later start
+    if has_more_messages:  # an unread cancellation may precede a later start
         starts = [each for each in starts if each.id in ids or each.created <= messages[-1].created]
     sequences = in_order(starts, messages)
-    return Batch(sequences, has_more or sum(map(len, sequences)) < len(starts) + len(messages))
+    is_cut = sum(map(len, sequences)) < len(starts) + len(messages)
+    return Batch(sequences, has_more_starts or has_more_messages or is_cut)
+
+
+def _count_with_starts(tables: Tables, messages: Sequence[Message]) -> int:
+    """How many of the messages fit into a batch that must also have the starts of their runs."""
+    sizes, ids = Counter[str](), sorted({each.id for each in messages})
+    for workflow_id, size in tables.select("starts", ["id", SIZE], ("id", "in", ids)):
+        sizes[workflow_id] += size
+    return fitting((sizes.pop(each.id, 0) for each in messages), BATCH_BYTES)
 
 
 def in_order(starts: Iterable[Start], messages: Iterable[Message]) -> list[list[Row]]:
@@ -191,6 +216,7 @@ def mark(tables: Tables, batch: Batch, now: float) -> None:
     """Note that the delivery of these rows begins. A negative ``due`` names the latest relay that
     has begun it, since two relays of one cluster may overlap.
     """
+    tables.commit_durably()  # or a crash of the database could undo the transaction of a row
     rows = [row for sequence in batch.sequences for row in sequence]
     for table in sorted({row.table for row in rows}):
         keys = [row.key for row in rows if row.table == table]
@@ -220,7 +246,7 @@ def settle(tables: Tables, outcomes: Sequence[Outcome], began: float, now: float
     """Delete the rows that were delivered, and update the others."""
     delivered = [each.row for each in outcomes if each.is_delivered]
     for table in sorted({row.table for row in delivered}):
-        tables.delete(table, ("key", "in", [row.key for row in delivered if row.table == table]))
+        tables.delete(table, [row.key for row in delivered if row.table == table])
     for each in outcomes:
         row, values = each.row, dict[str, object]()
         is_it: Condition = ("key", "exact", row.key)
@@ -255,7 +281,7 @@ async def _send(client: fa.Client, row: Row) -> Outcome:
         is_refused = isinstance(row, Message) and _may_last(error)
         return Outcome(
             row,
-            reason.replace("\0", ""),
+            reason.replace("\0", "")[:_ERROR_LENGTH_MAX],
             due,
             is_unknown=error.outcome_unknown,
             is_refused=is_refused,

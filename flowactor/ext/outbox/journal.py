@@ -19,7 +19,16 @@ from typing import Any, Final
 from attrs import asdict, field, frozen
 
 from flowactor.ext.outbox.rows import Message, Row, Start
-from flowactor.ext.outbox.tables import Condition, Subquery, Tables, load
+from flowactor.ext.outbox.tables import (
+    BATCH_BYTES,
+    SIZE,
+    Condition,
+    Subquery,
+    Tables,
+    fitting,
+    insert_all,
+    load,
+)
 
 PAGE_ROWS: Final = 200
 
@@ -79,8 +88,7 @@ def record(tables: Tables, rows: Sequence[Row], span: Span) -> None:
             row[0]: row[1] for row in tables.select(table, ["key", "attempted"], is_listed)
         }
     new = [row for row in rows if row.key in attempts and row.key not in known]
-    if entries := [asdict(_entry(row, attempts[row.key], span)) for row in new]:
-        tables.insert("journal", entries)
+    insert_all(tables, "journal", [asdict(_entry(row, attempts[row.key], span)) for row in new])
 
 
 def _entry(row: Row, attempted: float, span: Span) -> Entry:
@@ -128,10 +136,11 @@ def requeue(tables: Tables, origin: str, missing: range, counter: int, now: floa
         ("last", "gt", missing.start - 1),
         ("last", "lt", missing.stop),
     ]
-    page = tables.select("journal", ["last"], *where, order=["last"], limit=PAGE_ROWS)
+    page = tables.select("journal", ["last", SIZE], *where, order=["last"], limit=PAGE_ROWS)
     if not page:
         return missing.stop
-    until: int = page[-1][0]  # whole batches, which share their counter
+    count = fitting((size for _, size in page), BATCH_BYTES)
+    until: int = page[count - 1][0]  # whole batches, which share their counter
     entries = load(tables, "journal", Entry, *where, ("last", "lte", until))
     # A run that starts over may need as long as before to reach a promise or to start a child.
     oldest = tables.select(
@@ -143,8 +152,7 @@ def requeue(tables: Tables, origin: str, missing: range, counter: int, now: floa
         keys = [row.key for row in rows if row.table == table]
         there = {key for (key,) in tables.select(table, ["key"], ("key", "in", keys))}
         absent: list[Any] = [asdict(x) for x in rows if x.table == table and x.key not in there]
-        if absent:
-            tables.insert(table, absent)
+        insert_all(tables, table, absent)
     return until + 1
 
 
@@ -163,5 +171,5 @@ def prune(tables: Tables, before: float) -> list[tuple[str, int]]:
     """Delete a page of old rows, and return the origin and ``last`` of each."""
     old = tables.select("journal", ["key", "origin", "last"], ("at", "lt", before), limit=PAGE_ROWS)
     if old:
-        tables.delete("journal", ("key", "in", [key for key, _, _ in old]), ("at", "lt", before))
+        tables.delete("journal", [key for key, _, _ in old], ("at", "lt", before))
     return [(origin, last) for _, origin, last in old]

@@ -39,7 +39,7 @@ async def prune_batch(client: fa.Client, use_tables: UseTables, before: float) -
         return [row.key for row in own if row.step in needed]
 
     def settle(tables: Tables) -> None:
-        tables.delete("steps", ("key", "in", [row.key for row in rows if row.key not in needed]))
+        tables.delete("steps", [row.key for row in rows if row.key not in needed])
         tables.update("steps", ("key", "in", sorted(needed)), at=system.now())
 
     is_old: Condition = ("at", "lt", before)

@@ -14,7 +14,8 @@ writes them during an upgrade, so their columns must not change.
 A new start or message has ``due`` 0. After a refusal, it is skipped until that time.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import accumulate
 from typing import Any, Final, Literal, Protocol, TypeVar
 
 import anyio
@@ -24,7 +25,15 @@ T = TypeVar("T")
 
 _CONFLICTS: Final = ("40001", "40P01")
 """The SQLSTATE codes of a serialization failure and a deadlock."""
+_MYSQL_CONFLICTS: Final = (1020, 1213)
 _RETRIES: Final = 10
+BATCH_BYTES: Final = 8 * 1024 * 1024
+"""The payloads that the relay reads from one table at a time."""
+_STATEMENT_BYTES: Final = 1024 * 1024
+"""The payloads in one INSERT. Escaping may double them, and MariaDB's default limit is 16 MiB."""
+SIZE: Final = "size"
+"""``select`` takes this as a column: the length of the row's payload."""
+PAYLOADS: Final = {"starts": "call", "messages": "message", "journal": "data"}
 
 Table = Literal["steps", "starts", "messages", "journal", "lease"]
 Condition = tuple[str, Literal["exact", "gt", "lt", "lte", "in", "not in"], Any]
@@ -33,7 +42,7 @@ Condition = tuple[str, Literal["exact", "gt", "lt", "lte", "in", "not in"], Any]
 
 @attrs.frozen
 class Subquery:
-    """The values of a column in the rows that meet all conditions."""
+    """The keys or the workflow ids of the rows that meet all conditions."""
 
     table: Table
     column: str
@@ -41,7 +50,11 @@ class Subquery:
 
 
 class Tables(Protocol):
-    """Simple statements within one transaction. Each affects the rows that meet all conditions."""
+    """Simple statements within one transaction. Each affects the rows that meet all conditions.
+
+    Workflow ids are compared exactly. Except for the lease, ``update`` needs a condition on
+    ``key``. No statement waits for a row with another key.
+    """
 
     def has(self, table: Table) -> bool:
         """True if the table exists."""
@@ -65,8 +78,11 @@ class Tables(Protocol):
     def update(self, table: Table, *where: Condition, **values: Any) -> int:
         """Set columns, and return the number of rows."""
 
-    def delete(self, table: Table, *where: Condition) -> None:
-        """Delete rows."""
+    def delete(self, table: Table, keys: Sequence[str], *where: Condition) -> None:
+        """Delete the rows with these keys."""
+
+    def commit_durably(self) -> None:
+        """Make the commit wait for the disk, and with it all commits that it has seen."""
 
 
 class UseTables(Protocol):
@@ -88,7 +104,8 @@ def retrying(use_tables: UseTables) -> UseTables:
                 return await use_tables(function)
             except Exception as error:  # both libraries chain the driver's error
                 codes = (getattr(error.__cause__, name, None) for name in ("sqlstate", "pgcode"))
-                if not any(code in _CONFLICTS for code in codes):
+                number = next(iter(getattr(error.__cause__, "args", ())), None)
+                if not any(code in _CONFLICTS for code in codes) and number not in _MYSQL_CONFLICTS:
                     raise
             await anyio.sleep(retry / 100)
         return await use_tables(function)
@@ -108,3 +125,30 @@ def load(
     fields: Any = cls
     rows = tables.select(table, list(attrs.fields_dict(fields)), *where, order=order, limit=limit)
     return [cls(*row) for row in rows]
+
+
+def fitting(sizes: Iterable[int], limit: int) -> int:
+    """How many of the first rows fit into ``limit`` bytes. The first one always does."""
+    return sum(total <= limit or not at for at, total in enumerate(accumulate(sizes)))
+
+
+def load_batch(
+    tables: Tables, table: Table, cls: type[T], *where: Condition, order: Sequence[str], limit: int
+) -> tuple[list[T], bool]:
+    """Like ``load``, but at most ``BATCH_BYTES``. Also returns True if there may be more rows."""
+    sizes = [size for (size,) in tables.select(table, [SIZE], *where, order=order, limit=limit)]
+    if not sizes:
+        return [], False
+    count = fitting(sizes, BATCH_BYTES)
+    # One more row than expected shows whether others have been committed in between.
+    limit = count if count < len(sizes) else min(count + 1, limit)
+    rows = load(tables, table, cls, *where, order=order, limit=limit)
+    return rows, len(rows) == limit
+
+
+def insert_all(tables: Tables, table: Table, rows: Sequence[Mapping[str, Any]]) -> None:
+    """Insert rows with statements of a limited size."""
+    while rows:
+        count = fitting((len(row[PAYLOADS[table]]) for row in rows), _STATEMENT_BYTES)
+        tables.insert(table, rows[:count])
+        rows = rows[count:]

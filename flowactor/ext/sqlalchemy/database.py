@@ -10,7 +10,7 @@ import sqlalchemy as sql
 from sqlalchemy.orm import Session, scoped_session
 
 import flowactor as fa
-from flowactor.ext import outbox
+from flowactor.ext import databases, outbox
 from flowactor.ext.sqlalchemy import engines, sessions, tables
 from flowactor.ext.sqlalchemy.loan import Loan
 from flowactor.ext.sqlalchemy.once import Transactions
@@ -57,6 +57,8 @@ class Database:
         name: str = "outbox",
     ) -> None:
         _check_arguments(engine, metadata)
+        sync_engine: Any = getattr(engine, "sync_engine", engine)
+        databases.warn_if_untested(sync_engine.dialect.name, engines.name_of(sync_engine))
         self._is_async: Final = not isinstance(engine, sql.Engine)
         self._engine: Final[Any] = engine
         self._tables: Final = tables.define_tables(metadata)
@@ -163,6 +165,11 @@ class Database:
             loan = Loan(connection)
             try:
                 loan.begin()
+                if connection.dialect.name in databases.MYSQL:
+                    connection.exec_driver_sql(databases.READ_COMMITTED)
+                    sql.event.listen(
+                        connection, "before_cursor_execute", tables.force_index, retval=True
+                    )
                 options = engines.home_options(engine, self.starts, connection)
                 result = function(
                     tables.Tables(connection.execution_options(**options), self._tables)

@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary
 import sqlalchemy as sql
 
 import flowactor as fa
-from flowactor.ext import home
+from flowactor.ext import databases, home
 
 _IDENTITY: Final = """
     SELECT current_database(), extract(epoch FROM pg_postmaster_start_time())::text,
@@ -44,6 +44,8 @@ def home_options(
         known = _HOMES.setdefault(engine.pool, {})
         if found := known.get(table.name) or _find_home(engine, table.name, connection):
             known[table.name] = schemas[table.schema] = found
+    elif engine.dialect.name in databases.MYSQL and not schemas.get(table.schema, table.schema):
+        schemas[table.schema] = engine.url.database or None  # a tenant is selected with USE
     return {"schema_translate_map": schemas}
 
 

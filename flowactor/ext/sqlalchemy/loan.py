@@ -1,21 +1,13 @@
 """Borrows a connection from the application's pool, and returns it as it was."""
 
-import re
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
 from typing import Any, Final
 
 import sqlalchemy as sql
 
-_SETTINGS: Final = "SELECT current_setting('search_path'), current_user"
-"""The usual ways to select a tenant in PostgreSQL. A stored function may change them too."""
-_LASTING_SETTING: Final = re.compile(
-    r"(^|;|\*/)\s*(SET\s+(?!\s|LOCAL\b|TRANSACTION\b|CONSTRAINTS\b)|RESET\s|USE\s)"
-    r"|\bset_config\s*\((?![^()]*,\s*true\s*\))",
-    re.IGNORECASE,
-)
-"""A statement whose effect may outlast the transaction. PostgreSQL cannot list custom settings, so
-they cannot be compared or restored. A false alarm only costs a new connection."""
+from flowactor.ext import databases
+from flowactor.ext.sqlalchemy.engines import name_of
 
 
 class Loan:
@@ -24,10 +16,20 @@ class Loan:
     def __init__(self, connection: sql.Connection) -> None:
         self._connection: Final = connection
         self._restore_autocommit: Callable[[], None] | None = None
-        self._settings: object = None
-        self._is_changed = False
+        self._settings: Final = databases.SessionSettings(self._query)
+        self._must_compare = False
+        self._syncing: Final = ExitStack()
 
     def begin(self) -> None:
+        """Prepare the connection for a transaction whose commit must be durable."""
+        connection = self._connection
+        if connection.dialect.name == "sqlite":
+            driver = connection.connection.dbapi_connection
+            self._syncing.enter_context(databases.syncing_sqlite(driver))
+        self._leave_autocommit()
+        databases.check_server(connection.dialect.name, name_of(connection.engine), self._query)
+
+    def _leave_autocommit(self) -> None:
         """Turn off autocommit, wherever it was turned on. This bypasses SQLAlchemy's execution
         options, because they would reset the connection to the engine's mode, not the driver's.
         """
@@ -47,30 +49,40 @@ class Loan:
     def watch(self) -> None:
         """Call this before the step's function runs."""
         if self._connection.dialect.name == "postgresql":
-            self._settings = self._read_settings()
+            self._settings.remember()
+            self._must_compare = True
         if self._connection.dialect.name != "sqlite":
             sql.event.listen(self._connection, "before_cursor_execute", self._notice)
+
+    def prepare_commit(self) -> None:
+        """Call this just before the step's transaction commits."""
+        if self._must_compare:
+            self._settings.undo()
+            self._must_compare = False
 
     def end(self) -> None:
         """Roll back, and restore the connection. If that is not possible, discard it."""
         connection, is_restored = self._connection, False
         if connection.invalidated or connection.closed:
+            self._syncing.close()
             return
         try:
             with suppress(sql.exc.SQLAlchemyError, connection.dialect.loaded_dbapi.Error):
                 connection.rollback()
-                if self._settings is not None and not self._is_changed:
-                    self._is_changed = self._read_settings() != self._settings
+                is_changed = self._settings.is_changed
+                if self._must_compare and not is_changed:  # the step may have sent a COMMIT
+                    is_changed = self._settings.have_changed()
                     connection.rollback()
                 if self._restore_autocommit is not None:
                     self._restore_autocommit()
-                is_restored = not self._is_changed
+                is_restored = not is_changed
         finally:
+            self._syncing.close()
             if not is_restored:
                 connection.invalidate()
 
-    def _read_settings(self) -> object:
-        return self._connection.exec_driver_sql(_SETTINGS).one()
+    def _query(self, statement: str) -> Sequence[Sequence[Any]]:
+        return self._connection.exec_driver_sql(statement).all()
 
-    def _notice(self, _connection: object, _cursor: object, statement: str, *_: object) -> None:
-        self._is_changed = self._is_changed or bool(_LASTING_SETTING.search(statement))
+    def _notice(self, _connection: object, _cursor: object, statement: str, *rest: object) -> None:
+        self._settings.notice(statement, rest[0])

@@ -152,6 +152,7 @@ class _Transaction:
                     f"step {self._call.step} has rolled back its connection, so nothing is"
                     " committed. Call session.rollback() instead"
                 )
+            self._loan.prepare_commit()
             self._connection.commit()
             is_committed = True
 

@@ -6,8 +6,9 @@ from typing import Any, Final
 
 import attrs
 import sqlalchemy as sql
+from sqlalchemy.dialects import mysql
 
-from flowactor.ext import outbox
+from flowactor.ext import databases, outbox
 
 _PAYLOAD: Final = sql.LargeBinary(2**24)
 """The length matters only to MySQL, whose default is 64 KiB."""
@@ -45,7 +46,11 @@ class Tables:
         """See ``outbox.Tables``."""
         own = self._tables[table].c
         keys = [own[name[1:]].desc() if name.startswith("-") else own[name] for name in order]
-        query = sql.select(*(own[name] for name in columns)).where(*self._where(table, where))
+        chosen = (
+            sql.func.length(own[outbox.PAYLOADS[table]]) if name == outbox.SIZE else own[name]
+            for name in columns
+        )
+        query = sql.select(*chosen).where(*self._where(table, where))
         return self._connection.execute(query.order_by(*keys).limit(limit)).all()
 
     def count(self, table: outbox.Table, *where: outbox.Condition) -> int:
@@ -59,28 +64,62 @@ class Tables:
 
     def update(self, table: outbox.Table, *where: outbox.Condition, **values: Any) -> int:
         """See ``outbox.Tables``."""
+        if "error" in values and self._connection.dialect.name in databases.MYSQL:
+            # A table of version 0.4.0 may have a character set that would refuse the whole batch.
+            values["error"] = values["error"].encode("ascii", "backslashreplace").decode()
         statement = self._tables[table].update().where(*self._where(table, where))
         return self._connection.execute(statement.values(values)).rowcount
 
-    def delete(self, table: outbox.Table, *where: outbox.Condition) -> None:
+    def delete(self, table: outbox.Table, keys: Sequence[str], *where: outbox.Condition) -> None:
         """See ``outbox.Tables``."""
-        self._connection.execute(self._tables[table].delete().where(*self._where(table, where)))
+        own = self._tables[table]
+        statement = own.delete().where(*self._where(table, where))
+        if self._connection.dialect.name not in databases.MYSQL:
+            self._connection.execute(statement.where(own.c.key.in_(keys)))
+        elif keys:
+            one = statement.where(own.c.key == sql.bindparam("one"))
+            self._connection.execute(one, [{"one": key} for key in keys])
+
+    def commit_durably(self) -> None:
+        """See ``outbox.Tables``."""
+        if self._connection.dialect.name == "postgresql":
+            self._connection.exec_driver_sql(databases.COMMIT_DURABLY)
 
     def _where(self, table: outbox.Table, where: Sequence[outbox.Condition]) -> list[Any]:
-        columns = self._tables[table].c
-        return [_COMPARISONS[how](columns[name], self._value(x)) for name, how, x in where]
+        return [
+            _COMPARISONS[how](self._compared(table, name), self._value(name, value))
+            for name, how, value in where
+        ]
 
-    def _value(self, value: Any) -> Any:
-        if not isinstance(value, outbox.Subquery):
+    def _is_binary(self, name: str) -> bool:
+        return name in ("id", "workflow_id") and self._connection.dialect.name in databases.MYSQL
+
+    def _compared(self, table: outbox.Table, name: str) -> Any:
+        column = self._tables[table].c[name]
+        if not self._is_binary(name):
+            return column
+        return sql.cast(sql.cast(column, mysql.CHAR(charset="utf8mb4")), sql.LargeBinary)
+
+    def _value(self, name: str, value: Any) -> Any:
+        if isinstance(value, outbox.Subquery):
+            query = sql.select(self._compared(value.table, value.column))
+            return query.where(*self._where(value.table, value.where)).correlate(None)
+        if not self._is_binary(name):
             return value
-        column = self._tables[value.table].c[value.column]
-        return sql.select(column).where(*self._where(value.table, value.where)).correlate(None)
+        return value.encode() if isinstance(value, str) else [each.encode() for each in value]
+
+
+def force_index(_connection: object, _cursor: object, statement: str, values: Any, *_: Any) -> Any:
+    """A listener for ``before_cursor_execute``. See ``databases.with_forced_index``."""
+    return databases.with_forced_index(statement, "ix_flowactor_messages_key"), values
 
 
 def define_tables(metadata: sql.MetaData) -> dict[outbox.Table, sql.Table]:
     """Add the tables to the metadata. ``outbox.tables`` describes their columns."""
 
     def table(name: str, *parts: Any, **options: Any) -> sql.Table:
+        for dialect in databases.MYSQL:
+            options |= {f"{dialect}_engine": "InnoDB", f"{dialect}_charset": "utf8mb4"}
         # A sync and an async Database may share the metadata.
         return sql.Table(f"flowactor_{name}", metadata, *parts, keep_existing=True, **options)
 

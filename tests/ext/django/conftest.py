@@ -1,10 +1,12 @@
 """One Django project with several databases, and one node that serves it for the whole session.
 
-``default`` and ``postgres`` are migrated. ``legacy`` never is, and a router excludes ``archive``.
+``default``, ``mysql`` and ``postgres`` are migrated. ``legacy`` never is, and a router excludes
+``archive``.
 """
 
 import socket
 import time
+from importlib.util import find_spec
 
 import django
 import pytest
@@ -14,9 +16,15 @@ from django.db import connections
 
 import flowactor as fa
 from flowactor.ext.django import conf, get_client
-from tests.ext.conftest import HOST, USER, run_postgres_program
+from tests.ext.conftest import HOST, USER, create_mysql_database, run_postgres_program
 from tests.ext.django.setups import SETUPS, disconnect
 
+if not find_spec("MySQLdb"):  # mysqlclient needs a compiler
+    import pymysql
+
+    pymysql.install_as_MySQLdb()
+
+MIGRATED = ("default", "mysql", "postgres")
 SQLITE = {"ENGINE": "django.db.backends.sqlite3", "CONN_MAX_AGE": 600}
 
 
@@ -29,6 +37,7 @@ settings.configure(
     INSTALLED_APPS=["flowactor.ext.django", "tests.ext.django.shop"],
     DATABASES={
         **{alias: dict(SQLITE) for alias in ("archive", "default", "legacy")},
+        "mysql": {"ENGINE": "django.db.backends.mysql", "CONN_MAX_AGE": 600},
         "postgres": {"ENGINE": "django.db.backends.postgresql", "CONN_MAX_AGE": 600},
     },
     DATABASE_ROUTERS=[Router()],
@@ -47,26 +56,28 @@ django.setup()
 
 
 @pytest.fixture(scope="session")
-def databases(tmp_path_factory, postgres_port):
+def databases(tmp_path_factory, postgres_port, mysql_port):
     folder = tmp_path_factory.mktemp("django")
     for alias in ("archive", "default", "legacy"):
         name = str(folder / f"{alias}.db")
         connections.settings[alias].update(NAME=name, OPTIONS={"timeout": 30})
     run_postgres_program("createdb", "-h", HOST, "-p", postgres_port, "-U", USER, "django")
     connections.settings["postgres"].update(NAME="django", USER=USER, HOST=HOST, PORT=postgres_port)
-    for alias in ("default", "postgres"):
+    mysql = create_mysql_database(mysql_port, "django")
+    connections.settings["mysql"].update(NAME="django", USER=mysql.user, HOST=HOST, PORT=mysql.port)
+    for alias in MIGRATED:
         call_command("migrate", database=alias, run_syncdb=True, verbosity=0)
     yield
     connections.close_all()
 
 
-@pytest.fixture(params=["default", "postgres"])
+@pytest.fixture(params=MIGRATED)
 def alias(request, databases):
     return request.param
 
 
 @pytest.fixture
-def configure(databases):
+def configure(databases, request):
     """``configure(alias, changes)`` changes the settings of a database for one test."""
     with pytest.MonkeyPatch.context() as patch:
 
@@ -74,6 +85,8 @@ def configure(databases):
             if changes.get("OPTIONS", {}).get("pool"):
                 pytest.importorskip("psycopg_pool")
             disconnect()
+            if changes.get("PORT") == "pgbouncer":
+                changes = {**changes, "PORT": request.getfixturevalue("pgbouncer_port")}
             for name, value in changes.items():
                 patch.setitem(connections.settings[alias], name, value)
             return alias
@@ -104,7 +117,7 @@ def client(databases, tmp_path_factory):
 @pytest.fixture(scope="module")
 def relays(client):
     """Start polling at once, rather than at the next time of each schedule."""
-    for name in ("django_outbox", "django_outbox_postgres"):
+    for name in ("django_outbox", "django_outbox_mysql", "django_outbox_postgres"):
         client.start(name)
 
 

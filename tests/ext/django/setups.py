@@ -8,6 +8,7 @@ from psycopg import IsolationLevel
 
 POOL = {"OPTIONS": {"pool": {"min_size": 1}}, "CONN_MAX_AGE": 0}
 SERIALIZABLE = {"OPTIONS": {"isolation_level": IsolationLevel.SERIALIZABLE}}
+PGBOUNCER = {"PORT": "pgbouncer", "DISABLE_SERVER_SIDE_CURSORS": True}
 SETUPS = [
     pytest.param(("default", {}), id="plain-sqlite"),
     pytest.param(("postgres", {}), id="plain-postgres"),
@@ -15,6 +16,12 @@ SETUPS = [
     pytest.param(("postgres", {"AUTOCOMMIT": False}), id="manual-postgres"),
     pytest.param(("postgres", POOL), id="pool-postgres"),
     pytest.param(("postgres", SERIALIZABLE), id="serializable-postgres"),
+    pytest.param(("postgres", PGBOUNCER), id="plain-pgbouncer"),
+    pytest.param(("mysql", {}), id="plain-mysql"),
+    pytest.param(("mysql", {"AUTOCOMMIT": False}), id="manual-mysql"),
+    pytest.param(
+        ("mysql", {"OPTIONS": {"isolation_level": "serializable"}}), id="serializable-mysql"
+    ),
 ]
 
 

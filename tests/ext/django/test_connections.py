@@ -49,10 +49,15 @@ def test_a_connection_that_a_test_lends_to_a_step_stays_open(databases):
     def borrow() -> None:
         connections["postgres"] = lent
 
+    @fa.step
+    def give_back() -> None:  # otherwise the step of a later test could find it in this thread
+        del connections["postgres"]
+
     lent.inc_thread_sharing()
     with transaction.atomic("postgres"):
         fa.run(borrow.run, app=fa.App([borrow]))
         assert query.function("postgres")
+    fa.run(give_back.run, app=fa.App([give_back]))
     lent.dec_thread_sharing()
 
 

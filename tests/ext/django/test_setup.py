@@ -30,10 +30,15 @@ def test_the_migrations_match_the_models(databases):
 def test_each_usable_database_gets_a_relay():
     """A router can exclude a database, and the settings can list them."""
     names = [schedule.name for schedule in make_app().schedules]
-    assert names == ["django_outbox", "django_outbox_legacy", "django_outbox_postgres"]
+    assert names == [
+        "django_outbox",
+        "django_outbox_legacy",
+        "django_outbox_mysql",
+        "django_outbox_postgres",
+    ]
     with override_settings(FLOWACTOR={"databases": ["postgres"], "release": 3}):
         app = make_app()
-    assert ([each.name for each in app.schedules], app.release) == (names[2:], 3)
+    assert ([each.name for each in app.schedules], app.release) == (names[3:], 3)
 
 
 @pytest.mark.parametrize(

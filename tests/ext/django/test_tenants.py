@@ -1,5 +1,6 @@
 """A project with django-tenants, which needs settings and a process of its own."""
 
+import os
 import subprocess
 import sys
 from importlib.util import find_spec
@@ -67,6 +68,38 @@ print(Group.objects.count(), models.Step.objects.count(), models.Start.objects.c
 with fa.sync.Node(fa.App([look]), config) as node:  # without the integration
     print([node.client.execute(look.run, "acme") for _ in range(3)])
 """
+
+
+BEHIND_PGBOUNCER = """
+import psycopg
+from django.db import connections
+
+connection.close()
+connections.settings["default"]["PORT"] = pooler = os.environ["POOLER"]
+settings.TENANT_LIMIT_SET_CALLS = True
+
+@fa.step
+def write_and_count() -> tuple[str, int]:
+    write.function()
+    with psycopg.connect(host=host, port=pooler, user=user, dbname=name) as other:
+        inherited = other.execute("SELECT current_schema()").fetchone()[0]
+    return inherited, Group.objects.count()
+
+config = fa.NodeConfig(data=folder, listen="127.0.0.1:0", bootstrap=True)
+with fa.sync.Node(make_app([write_and_count]), config) as node:
+    print(node.client.execute(write_and_count.run))
+"""
+
+
+def test_no_client_of_pgbouncer_inherits_a_tenant(postgres, pgbouncer_port, tmp_path):
+    """After the transaction, the step's own queries still reach its tenant."""
+    if not find_spec("django_tenants"):
+        pytest.skip("django-tenants is not installed")
+    program = f"import os\n{PROGRAM.partition('settings.TENANT_APPS = ')[0]}{BEHIND_PGBOUNCER}"
+    arguments = (postgres.host, postgres.port, postgres.user, postgres.name, tmp_path)
+    command = [sys.executable, "-c", program, *map(str, arguments)]
+    environment = os.environ | {"POOLER": str(pgbouncer_port)}
+    assert subprocess.check_output(command, env=environment, text=True) == "('public', 1)\n"
 
 
 def test_tenants_use_the_shared_tables_and_do_not_leak(postgres, tmp_path):

@@ -1,16 +1,33 @@
 from contextlib import ExitStack
+from dataclasses import replace
 
 import pytest
+import sqlalchemy as sql
 
 from tests.ext.sqlalchemy.setups import SETUPS
 from tests.ext.sqlalchemy.shop import Shop
 
 
-@pytest.fixture(params=["sqlite", "postgres"])
+def url_of(database, request, folder):
+    if database == "sqlite":
+        return f"sqlite:///{folder}/shop.db?timeout=30"
+    if database == "pgbouncer":
+        port = request.getfixturevalue("pgbouncer_port")
+        sql.event.listen(sql.Engine, "do_connect", never_prepare)
+        request.addfinalizer(lambda: sql.event.remove(sql.Engine, "do_connect", never_prepare))
+        return replace(request.getfixturevalue("postgres"), port=port).url
+    return request.getfixturevalue(database).url
+
+
+def never_prepare(dialect, _record, _args, options):
+    """PgBouncer before 1.21 does not support prepared statements."""
+    if dialect.name == "postgresql":
+        options["prepare_threshold"] = None
+
+
+@pytest.fixture(params=["sqlite", "postgres", "mysql"])
 def url(request, tmp_path):
-    if request.param == "postgres":
-        return request.getfixturevalue("postgres").url
-    return f"sqlite:///{tmp_path}/shop.db?timeout=30"
+    return url_of(request.param, request, tmp_path)
 
 
 @pytest.fixture(params=["sync", "async"])
@@ -29,14 +46,11 @@ def small_shop(tmp_path):
 
 @pytest.fixture
 def make_project(request, tmp_path):
-    """Creates a set-up of ``setups.py`` on ``"sqlite"`` or ``"postgres"``."""
+    """Creates a set-up of ``setups.py`` on a database that ``url_of`` knows."""
     with ExitStack() as stack:
 
         def make(kind, database):
-            url = f"sqlite:///{tmp_path}/shop.db?timeout=30"
-            if database == "postgres":
-                url = request.getfixturevalue("postgres").url
-            return stack.enter_context(kind(url, tmp_path))
+            return stack.enter_context(kind(url_of(database, request, tmp_path), tmp_path))
 
         yield make
 

@@ -1,6 +1,6 @@
 """The ways in which real projects set up their engines and sessions.
 
-The fixture ``project`` gives each of them, on SQLite and PostgreSQL. All have the same interface:
+The fixture ``project`` gives each of them, on each kind of database. All have the same interface:
 ``project.db``, ``project.request(function)``, ``project.once(function)``, ``project.entries()``.
 """
 
@@ -19,7 +19,7 @@ from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, cre
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from flowactor.ext.sqlalchemy import Database
-from tests.ext.sqlalchemy.shop import Base, Entry
+from tests.ext.sqlalchemy.shop import Base, Entry, async_url
 
 TENANT = "acme"
 
@@ -55,6 +55,8 @@ class Project(ExitStack):
         Base.metadata.create_all(self.other)
         if self.schema and not self.is_sqlite:
             with self.observer.begin() as connection:
+                if url.startswith("mysql"):  # there, a schema belongs to the whole server
+                    connection.execute(sql.schema.DropSchema(TENANT, if_exists=True))
                 connection.execute(sql.schema.CreateSchema(TENANT))
         if self.schema:
             Base.metadata.create_all(in_schema(self.observer, TENANT))
@@ -70,8 +72,7 @@ class Project(ExitStack):
     def make_engine(self):
         if not self.is_async:
             return self.create_engine()
-        url = self.url.replace("sqlite:", "sqlite+aiosqlite:")
-        return create_async_engine(url, poolclass=sql.NullPool)
+        return create_async_engine(async_url(self.url), poolclass=sql.NullPool)
 
     def make_sessions(self):
         return sessionmaker(self.engine)
@@ -204,7 +205,7 @@ class TranslatedSchema(Project):
 
 
 class SearchPath(Project):
-    """Only for PostgreSQL. A request leaves its tenant on the pooled connection."""
+    """Not for SQLite. A request leaves its tenant on the pooled connection."""
 
     schema = TENANT
 
@@ -213,7 +214,8 @@ class SearchPath(Project):
 
         @sql.event.listens_for(sessions, "after_begin")
         def select_tenant(session, transaction, connection):
-            connection.exec_driver_sql(f"SET search_path TO {TENANT}")
+            verb = "USE" if connection.dialect.name == "mysql" else "SET search_path TO"
+            connection.exec_driver_sql(f"{verb} {TENANT}")
 
         return sessions
 
@@ -239,6 +241,7 @@ KINDS = (
 SETUPS = [
     pytest.param((kind, database), id=f"{kind.__name__}-{database}")
     for kind in KINDS
-    for database in ("sqlite", "postgres")
-    if (kind, database) != (SearchPath, "sqlite")
+    for database in ("sqlite", "postgres", "mysql", "pgbouncer")
+    # Behind PgBouncer, a request that leaves its tenant would pass it on to the observer.
+    if kind is not SearchPath or database in ("postgres", "mysql")
 ]

@@ -24,7 +24,7 @@ class Base(DeclarativeBase):
 class Entry(Base):
     __tablename__ = "entries"
     id: Mapped[int] = mapped_column(primary_key=True)
-    text: Mapped[str]
+    text: Mapped[str] = mapped_column(sql.Text)
 
 
 @dataclass
@@ -37,6 +37,10 @@ def write(session, text: str) -> Receipt:
     session.add(entry := Entry(text=text))
     session.flush()
     return Receipt(entry.id, fa.step_info().attempt)
+
+
+def async_url(url):
+    return url.replace("sqlite:", "sqlite+aiosqlite:").replace("+pymysql", "+asyncmy")
 
 
 def wait_until(condition):
@@ -59,7 +63,7 @@ class Shop(ExitStack):
     def database(self, engine_options=(), **options):
         create, url = sql.create_engine, self.url
         if self.is_async:
-            create, url = create_async_engine, url.replace("sqlite:", "sqlite+aiosqlite:")
+            create, url = create_async_engine, async_url(url)
         engine = create(url, poolclass=sql.NullPool, **dict(engine_options))
         return Database(engine, Base.metadata, **options)
 

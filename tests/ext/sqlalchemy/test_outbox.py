@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 import flowactor as fa
 from flowactor.ext.outbox import delivery, pruning
 from flowactor.testing import check_every_crash, skipping_time
-from tests.ext.sqlalchemy.shop import ONE_ATTEMPT, Base, wait_until, write
+from tests.ext.sqlalchemy.shop import ONE_ATTEMPT, Base, async_url, wait_until, write
 
 pytestmark = pytest.mark.processes
 
@@ -23,7 +23,7 @@ async def ship(order: int) -> str:
 
 def start(shop, call, workflow_id, *, commit=True, **options):
     async def in_async_session():
-        url = shop.url.replace("sqlite:", "sqlite+aiosqlite:")
+        url = async_url(shop.url)
         async with AsyncSession(create_async_engine(url, poolclass=sql.NullPool)) as session:
             await shop.db.start(session, call, id=workflow_id, **options)
             await (session.commit() if commit else session.rollback())

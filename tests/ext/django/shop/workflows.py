@@ -53,7 +53,7 @@ def per_database(function):
         alias: fa.step(name=f"{function.__name__}_{alias}", retry=QUICKLY)(
             failing_after_the_commit(once(using=alias)(function))
         )
-        for alias in ("default", "postgres")
+        for alias in ("default", "mysql", "postgres")
     }
 
 

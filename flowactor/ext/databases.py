@@ -1,0 +1,179 @@
+"""What both integrations must know about each kind of database.
+
+**MySQL and MariaDB.** InnoDB locks every row that an UPDATE or a DELETE looks at, and scans a small
+table even if it is given primary keys. It would then wait for the uncommitted rows of other
+transactions. So the relay reads without locks at READ COMMITTED, forces the index in an UPDATE, and
+deletes one row at a time: a DELETE takes a hint only in its form for joins, where MariaDB may still
+scan the whole index. Ids are compared as bytes in each query, which works with any collation. Even
+``utf8mb4_bin`` ignores trailing spaces, and the two servers share no collation that does not.
+
+**PostgreSQL.** A pooler such as PgBouncer gives the server's session to another client as soon as
+a transaction ends. So whatever a step has set must be undone before its commit.
+"""
+
+import logging
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+
+Query = Callable[[str], Sequence[Sequence[Any]]]
+"""Executes a statement without parameters, and returns its rows, if it has any."""
+
+MYSQL: Final = ("mysql", "mariadb")
+READ_COMMITTED: Final = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
+"""For MySQL's next transaction. At SERIALIZABLE, a plain SELECT would wait for locks too."""
+COMMIT_DURABLY: Final = (
+    "SELECT set_config('synchronous_commit', 'on', true)"
+    " WHERE current_setting('synchronous_commit') = 'off'"
+)
+"""For PostgreSQL's current transaction. Every other setting already waits for the disk."""
+
+_TESTED: Final = ("postgresql", "sqlite", *MYSQL)
+_LOOK_ALIKE: Final = re.compile("TiDB|Vitess|OceanBase|CockroachDB|-YB-|Redshift")
+_CHECKED: Final[set[str]] = set()
+_UPDATE: Final = re.compile(r"UPDATE (?:\S+\.)?`?flowactor_(\w+)`? ")
+_LASTING_SETTING: Final = re.compile(
+    r"(?:^|;|\*/|\bBEGIN\b)\s*(?:SET\s+(?!\s|LOCAL\b|TRANSACTION\b|CONSTRAINTS\b)(?:SESSION\s+)?"
+    r"|RESET\s+|USE\s+)([\w.\"]*)|\bset_config\s*\((?![^()]*,\s*true\s*\))\s*'?([\w.]*)",
+    re.IGNORECASE,
+)
+"""A statement whose effect may outlast the transaction, with the name of its setting. PostgreSQL
+cannot list custom settings, so they are found only in this way.
+"""
+_ALIASES: Final = {"time": "timezone", "authorization": "session_authorization"}
+_TENANT_SETTINGS: Final = ("role", "search_path")
+"""The usual ways to select a tenant. They are compared, since a stored function may change them."""
+_SQLITE_FULL: Final = 2
+
+
+def warn_if_untested(kind: str, name: str) -> None:
+    """Log a warning unless ``kind`` is the dialect or vendor of a database that is tested."""
+    if kind not in _TESTED:
+        _warn(
+            f"the database {name} is {kind}, which flowactor has never been tested with. The outbox"
+            " and once may fail there, or may not keep their guarantees. The tested databases are"
+            " PostgreSQL, MySQL, MariaDB and SQLite"
+        )
+
+
+def check_server(kind: str, name: str, query: Query) -> None:
+    """Warn about what only the server can tell. Each process asks once for each ``name``."""
+    if name in _CHECKED or kind not in ("postgresql", *MYSQL):
+        return
+    ((version,),) = query("SELECT version()")
+    if _LOOK_ALIKE.search(version):
+        warn_if_untested(version, name)
+    elif kind in MYSQL:
+        ((flush,),) = query("SELECT @@innodb_flush_log_at_trx_commit")
+        if flush in (0, 2):
+            _warn(
+                f"the database {name} has innodb_flush_log_at_trx_commit={flush}, so a crash can"
+                " lose the writes of a once step that flowactor has recorded as complete. Set it"
+                " to 1, because a transaction cannot override it"
+            )
+    _CHECKED.add(name)
+
+
+def _warn(text: str) -> None:
+    logging.getLogger("flowactor").warning("%s", text)
+
+
+def with_forced_index(statement: str, index_of_messages: str) -> str:
+    """Make an UPDATE for MySQL find its rows by their ``key``."""
+    found = _UPDATE.match(statement)
+    if found is None:
+        return statement
+    index = index_of_messages if found[1].startswith("message") else "PRIMARY"
+    return f"{found[0]}FORCE INDEX ({index}) {statement[found.end() :]}"
+
+
+@contextmanager
+def syncing_sqlite(driver: Any) -> Iterator[None]:
+    """Let a connection to SQLite sync each commit during this block. That can only be changed
+    outside a transaction, so a connection that is always in one keeps its setting.
+    """
+
+    def pragma(value: str = "") -> Any:
+        cursor = driver.cursor()
+        try:
+            cursor.execute(f"PRAGMA synchronous{value}")
+            return cursor.fetchone()
+        finally:
+            cursor.close()
+
+    if (level := pragma()[0]) >= _SQLITE_FULL:
+        yield
+        return
+    with suppress(Exception):  # each driver has its own errors
+        pragma(f" = {_SQLITE_FULL}")
+    try:
+        yield
+    finally:
+        with suppress(Exception):
+            pragma(f" = {level}")
+
+
+class SessionSettings:
+    """The settings that a step changes in its session.
+
+    Attributes:
+        is_changed: the step has changed a setting for longer than its transaction.
+    """
+
+    def __init__(self, query: Query) -> None:
+        self.is_changed = False
+        self._query: Final = query
+        self._before: dict[str, str | None] = {}
+
+    def remember(self) -> None:
+        """For PostgreSQL: call this in the transaction, before the step's function."""
+        self._before = self._read(_TENANT_SETTINGS)
+
+    def notice(self, statement: str, parameters: object) -> None:
+        """Call this for each statement of the step."""
+        for found in _LASTING_SETTING.finditer(statement):
+            self.is_changed = True
+            names = [(found[1] or found[2] or "").replace('"', "")]
+            if not names[0]:  # the name is a parameter
+                given = parameters.values() if isinstance(parameters, Mapping) else parameters
+                values: Any = given or ()
+                names = [
+                    x for x in values if isinstance(x, str) and re.fullmatch(r"\w+\.[\w.]+", x)
+                ]
+            for name in map(str.lower, names):
+                self._before.setdefault(_ALIASES.get(name, name), None)
+
+    def have_changed(self) -> bool:
+        """For PostgreSQL: True if the session has another tenant than before the step."""
+        return any(self._before[name] != x for name, x in self._read(_TENANT_SETTINGS).items())
+
+    def undo(self) -> None:
+        """For PostgreSQL: make the step's settings end with its transaction, and its commit
+        durable. They still apply to deferred triggers. A setting that only the step's statements
+        name gets its default back.
+        """
+        now = self._read([*self._before, "synchronous_commit"])
+        changes = [
+            f"set_config({_literal(name)}, {_literal(value)}, {is_local})"
+            for name, old in reversed(self._before.items())
+            if now[name] not in (None, old)
+            for value, is_local in ((old, "false"), (now[name], "true"))
+        ]
+        if now["synchronous_commit"] == "off":
+            changes.append("set_config('synchronous_commit', 'on', true)")
+        if changes:
+            was_changed = self.is_changed  # this statement is noticed too
+            self._query(f"SELECT {', '.join(changes)}")
+            self.is_changed = was_changed
+
+    def _read(self, names: Sequence[str]) -> dict[str, str | None]:
+        columns = ", ".join(f"current_setting({_literal(name)}, true)" for name in names)
+        return dict(zip(names, self._query(f"SELECT {columns}")[0], strict=True))
+
+
+def _literal(text: str | None) -> str:
+    """Hexadecimal digits need no quoting, and no driver takes them for a placeholder."""
+    return (
+        "NULL" if text is None else f"convert_from(decode('{text.encode().hex()}', 'hex'), 'UTF8')"
+    )
