@@ -17,6 +17,7 @@ from random import Random
 from types import ModuleType
 from typing import Any, Final
 
+from flowactor._support.lazy_annotations import read_signature
 from flowactor.cluster.attempts.step_probe import PROBES
 from flowactor.errors import InvalidInput
 from flowactor.testing.crashes import stand_ins
@@ -136,6 +137,7 @@ def repeatable(function: Any, name: str, advice: Advice) -> Any:
     )
     wrapper: Any = functools.wraps(function)(awaited if is_async else plain)
     wrapper.flowactor_repeatable = wrapper
+    wrapper.__signature__ = read_signature(function)  # ``getfullargspec`` does not unwrap
     return wrapper
 
 

@@ -36,6 +36,7 @@ _SUBTESTS: Final = (
     "pytest_subtests.plugin:SubTests.test",
 )
 _NO_STEP: Final = "ran no step"
+_NO_POINT: Final = "had no crash point"
 _LEFT_OUT: Final = "left out"
 _LITTER: Final = (ResourceWarning, RuntimeWarning, pytest.PytestUnraisableExceptionWarning)
 
@@ -209,6 +210,8 @@ class CrashTest:
         left_out = _Result(points=Counter([_LEFT_OUT]))
         if options.skip:
             return left_out
+        if not first.points:
+            return _Result(notes=[*first.notes], points=Counter([_NO_POINT]))
         if hasattr(getattr(item, "obj", None), "hypothesis"):
             left_out.notes.append(f"{item.nodeid} was left out, because Hypothesis varies it")
             return left_out
@@ -375,7 +378,7 @@ class CrashTest:
         for note in dict.fromkeys(total.notes):
             terminalreporter.line(f"not checked: {self._relative(note)}", yellow=True)
         tested = f"{_counted(total.points['tested'], 'crash point')} tested"
-        of_tests = [x for x in (_LEFT_OUT, _NO_STEP) if total.points[x]]
+        of_tests = [x for x in (_LEFT_OUT, _NO_POINT, _NO_STEP) if total.points[x]]
         others = [x for x in +total.points if x not in ("tested", *of_tests)]
         parts = [
             f"{tested} in {_counted(len(total.steps), 'step')}",

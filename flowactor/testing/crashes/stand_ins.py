@@ -18,7 +18,7 @@ import dataclasses
 import datetime as dt
 import inspect
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from decimal import Decimal
 from enum import Enum
@@ -46,7 +46,7 @@ from flowactor.testing.crashes.sources import called_name, is_users_file
 Kind = Literal["reads", "adds", "overwrites", "changes", "unknown"]
 
 _ADDS: Final = (
-    "send|sendmail|publish|create|insert|append|increment|incr|decrement|decr|enqueue|notify|submit"
+    "(re)?send|sendmail|publish|create|insert|append|increment|incr|decrement|decr|enqueue|notify|submit"
     "|pay|deliver|dispatch|emit|produce|withdraw|deposit|push|post"
 )
 _ALSO_NOUNS: Final = (
@@ -97,7 +97,7 @@ def kind_of(name: str) -> Kind:
     words = re.sub(r"^((fake|mock|mocked|stub|async|bulk|batch(?!_get)|do)_)+", "", words)
     for kind, pattern in _KINDS.items():
         if re.fullmatch(pattern, words):
-            return "unknown" if kind == "adds" and _METRICS.search(name) else kind
+            return "unknown" if kind != "reads" and _METRICS.search(name) else kind
     return "unknown"
 
 
@@ -176,7 +176,12 @@ def _caller() -> FrameType:
 
 
 def begin(
-    name: str, arguments: Callable[[], dict[str, Any]], *, is_fixed: bool, is_spy: bool = False
+    name: str,
+    arguments: Callable[[], dict[str, Any]],
+    *,
+    is_fixed: bool,
+    is_spy: bool = False,
+    owner: int = 0,
 ) -> tuple[Call, Any] | None:
     """Begin the call of a stand-in. Returns the first argument of ``Call.make`` beside the call, or
     None if the call is not observed.
@@ -186,6 +191,7 @@ def begin(
         arguments: see ``arguments_of``.
         is_fixed: see ``answers``.
         is_spy: it passes the call on to the real code.
+        owner: tells stand-ins with the same name apart.
     """
     if (attempt := current_attempt()) is None:
         if not is_spy:
@@ -209,14 +215,19 @@ def begin(
         return None  # a helper of a fake
     if effect is not None:
         attempt.check()
-    call = _call_of(attempt, name, given, None if is_spy else effect, is_fixed=is_fixed)
+    call = _call_of(attempt, (name, owner), given, None if is_spy else effect, is_fixed=is_fixed)
     call.is_atomic &= kind != "unknown"
     call.source = "service" if is_spy else call.source
     return call, _recorded(call, None if is_spy else effect, is_direct=is_direct)
 
 
 def _call_of(
-    attempt: Attempt, name: str, given: dict[str, Any], effect: Effect | None, *, is_fixed: bool
+    attempt: Attempt,
+    name: Hashable,
+    given: dict[str, Any],
+    effect: Effect | None,
+    *,
+    is_fixed: bool,
 ) -> Call:
     source: Any = "fixed" if is_fixed else "live"
     if effect is None:

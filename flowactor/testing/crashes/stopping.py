@@ -11,6 +11,7 @@ such a call has an effect or reaches a stand-in, its observer stops it.
 
 import asyncio
 import dis
+import logging
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -77,8 +78,9 @@ def _keep_hook(event: str, _: object) -> None:
 
 
 def install() -> None:
-    """Register the audit hook."""
+    """Register the audit hook, and keep asyncio from logging the tasks of dead attempts."""
     sys.addaudithook(_keep_hook)
+    logging.getLogger("asyncio").addFilter(lambda x: not x.exc_info or x.exc_info[0] is not Crash)
 
 
 def _stop(frame: FrameType, event: str, function: Any) -> None:

@@ -128,7 +128,7 @@ class Trial:
         self.steps: Final[dict[str, Advice]] = {}
         self.outcomes: Final[dict[Place, str]] = {}
         self.real_code: set[str] = clean.real_code if clean else set()
-        self.is_on_node = self.is_in_wide_fixture = False
+        self.is_on_node = self.is_in_wide_fixture = self._has_fakes = False
         self.stuck = self.error = self.statement = self.traceback = ""
         self.state: State = {}
         self.contents: State = {}
@@ -262,7 +262,9 @@ class Trial:
         is_threaded = attempt.may_repeat and attempt.place in self._threaded
         tokens = IS_COVERED.set(False), ENCLOSING.set(())  # an eager task runs inside another
         try:
-            find_fake_classes()
+            if not self._has_fakes:
+                self._has_fakes = True
+                find_fake_classes()
             find_fakes([sys.modules.get(function.__module__)])
             with suppress(FlowactorError):
                 find_fakes([resources(object)])

@@ -11,6 +11,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any, Final
 
+from flowactor.testing.crashes.answers import Call, steady
 from flowactor.testing.crashes.effects import Attempt
 from flowactor.testing.crashes.observers import sql
 from flowactor.testing.crashes.observers.smtp import EMAIL, an_email
@@ -21,12 +22,19 @@ _CACHES: Final = "django.core.cache.backends.locmem"
 
 @contextmanager
 def _sending(attempt: Attempt, _backend: Any, messages: Any) -> Iterator[None]:
+    """An email that may be repeated reaches the outbox only once, so the test can count it."""
     with ExitStack() as stack:
         attempt.before_write(EMAIL)
+        calls = []
         for each in messages:
             effect = an_email(", ".join(map(str, each.to)), each.subject, each.body)
+            calls.append(Call(attempt, steady(repr(effect.content)), "service"))
             stack.enter_context(attempt.happening(effect))
         yield
+        if calls and attempt.recorder.is_harmless(EMAIL):
+            outbox = import_module("django.core.mail").outbox
+            sent = zip(outbox[-len(calls) :], calls, strict=False)
+            outbox[-len(calls) :] = [email for email, call in sent if call.earlier is None]
 
 
 def _is_in_test_case(connection: Any) -> bool:

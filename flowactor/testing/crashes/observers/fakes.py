@@ -27,6 +27,8 @@ _NOT_FAKES: Final = (DEFINITION, "_meta", "__table__", "model_fields", "acks_lat
 """The marks of workflows, models, Celery tasks and test cases."""
 _OPAQUE: Final = ("builtins", "flowactor.", "unittest.", "mock.", "logging", "functools", "typing")
 _SEARCH_DEPTH: Final = 3
+_REGISTRY_SIZE_MAX: Final = 50
+"""Larger dicts are taken for data, and are not searched."""
 _SEEN_MODULES: Final[set[str]] = set()
 _SEEN_CLASSES: Final[WeakValueDictionary[int, type]] = WeakValueDictionary()
 
@@ -64,6 +66,7 @@ def _calling_mock(original: Callable[..., Any]) -> Callable[..., Any]:
         begun = stand_ins.begin(
             "get" if "PropertyMock" in type(mock).__name__ and not args else name,
             lambda: stand_ins.arguments_of(signature, args, kwargs),
+            owner=id(mock),
             is_fixed=inner is None,
             is_spy=is_users_file(file) and not is_test_file(file),
         )
@@ -131,7 +134,7 @@ def _wrapped(value: Any, name: str) -> Any:
         return value if inner is value.__func__ else type(value)(inner)
     is_recorder = type(value) is BuiltinMethodType and value.__qualname__ == "list.append"
     is_fake = is_recorder or is_test_file(_file_of(value))
-    if not is_fake or _is_special(name) or hasattr(value, "flowactor_stand_in"):
+    if not is_fake or _is_special(name.rpartition(".")[2]) or hasattr(value, "flowactor_stand_in"):
         return value
     return _observed(value, name)
 
@@ -183,6 +186,10 @@ def find_fake_classes() -> bool:
     return sum(map(_wrap_class, found)) > 0
 
 
+def _is_registry(value: Any) -> bool:
+    return type(value) is dict and len(value) <= _REGISTRY_SIZE_MAX and "__name__" not in value
+
+
 def find_fakes(values: Iterable[Any], depth: int = _SEARCH_DEPTH) -> None:
     """Wrap the fakes that these objects are or hold, as in ``SimpleNamespace(send=f)``. The
     functions of a test module itself are its helpers.
@@ -195,13 +202,14 @@ def find_fakes(values: Iterable[Any], depth: int = _SEARCH_DEPTH) -> None:
         elif issubclass(kind, type):
             _wrap_class(value)
             continue
-        elif str(kind.__module__).startswith(_OPAQUE):
+        elif str(kind.__module__).startswith(_OPAQUE) and not _is_registry(value):
             continue
         _wrap_class(kind)
         with suppress(AttributeError):
-            fields = object.__getattribute__(value, "__dict__")  # a lazy proxy stays lazy
+            # A lazy proxy stays lazy.
+            fields = value if kind is dict else object.__getattribute__(value, "__dict__")
             for name, item in list(fields.items()):
-                if (wrapper := _wrapped(item, name)) is not item:
+                if (wrapper := _wrapped(item, str(name))) is not item:
                     fields[name] = wrapper
             find_fakes(list(fields.values()), depth - 1)
 
@@ -240,3 +248,8 @@ def install() -> None:
         replace(f"{module}:CallableMixin.__call__", _calling_mock)
         replace(f"{module}:_patch.__enter__", _patching)
     replace("_pytest.monkeypatch:MonkeyPatch.setattr", _monkeypatching)
+    # A broker in memory is a fake too.
+    replace("celery.app.base:Celery.send_task", functools.partial(_observed, name="send_task"))
+    for package in ("django.tasks", "django_tasks"):
+        target = f"{package}.backends.dummy:DummyBackend.enqueue"
+        replace(target, functools.partial(_observed, name="task.enqueue"))

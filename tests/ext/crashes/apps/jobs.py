@@ -19,6 +19,7 @@ import flowactor as fa
 URL = "http://127.0.0.1:9"
 LOCK = threading.Lock()
 JOURNAL = []
+CHANNELS = {}
 gateway = mailer = send_sms = frobnicate = None
 
 
@@ -62,6 +63,11 @@ def text(bug: bool) -> None:
 @fa.step
 def text_through(deps, bug):
     deps.notify("ann", idempotency_key=key(bug))
+
+
+@fa.step
+def use_channel(bug: bool) -> None:
+    CHANNELS["send_sms"](idempotency_key=key(bug))
 
 
 @fa.step

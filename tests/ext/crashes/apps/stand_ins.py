@@ -116,6 +116,12 @@ def test_argument(bug):
     jobs.text_through.function(SimpleNamespace(notify=lambda *_, **__: None), bug)
 
 
+def test_registry(monkeypatch, bug):
+    """The fake is an item of a dict."""
+    monkeypatch.setitem(jobs.CHANNELS, "send_sms", lambda **_: None)
+    jobs.use_channel.function(bug)
+
+
 def test_local_class(bug):
     """The test defines the fake, and no patch shows it."""
 

@@ -1,5 +1,6 @@
 """Jobs that do not use flowactor: Celery tasks, Django tasks and a named function."""
 
+import inspect
 import itertools
 from unittest import mock
 
@@ -10,10 +11,12 @@ import pytest
 from django.conf import settings
 
 settings.configure(
-    TASKS={"default": {"BACKEND": "django_tasks.backends.immediate.ImmediateBackend"}}
+    EMAIL_BACKEND="django.core.mail.backends.locmem.EmailBackend",
+    TASKS={"default": {"BACKEND": "django_tasks.backends.immediate.ImmediateBackend"}},
 )
 django.setup()
 
+from django.core import mail  # noqa: E402
 from django.core.cache import cache  # noqa: E402
 from django_tasks import task  # noqa: E402
 
@@ -62,6 +65,16 @@ def refund(bug):
     jobs.gateway.refund(5, idempotency_key=jobs.key(bug))
 
 
+@app.task
+def welcome():
+    mail.send_mail("Welcome", "Hello", "shop@example.com", ["ann@example.com"])
+
+
+@app.task
+def pass_on():
+    app.send_task("elsewhere")
+
+
 CALLS = {
     "call": charge,
     "run": lambda bug: charge.run(bug),  # noqa: PLW0108
@@ -77,6 +90,21 @@ def test_task(bug, way):
     """Each way to run a job in a test."""
     CALLS[way](bug)
     assert len(jobs.gateway.mock_calls) == 1
+
+
+@pytest.mark.crash_test(may_repeat=["an email"])
+def test_harmless_email():
+    """The marker also keeps the repetition out of the outbox."""
+    mail.outbox = []
+    welcome()
+    assert len(mail.outbox) == 1
+
+
+@pytest.mark.parametrize("kind", ["bug"])
+@pytest.mark.filterwarnings("ignore::celery.exceptions.AlwaysEagerIgnored")
+def test_broker_in_memory(kind):
+    """The message is sent twice."""
+    pass_on()
 
 
 def test_nested(bug):
@@ -102,5 +130,5 @@ def test_unrepeatable():
 
 
 def test_without_a_task():
-    """It is counted."""
-    assert jobs.key(False)
+    """It is counted. Base classes of tasks inspect their signatures like this."""
+    assert inspect.getfullargspec(store.run).args == ["bug"]
