@@ -77,7 +77,7 @@ class Advice:
             return lose, may_repeat(what)
         if what.endswith((".delay()", ".apply_async()", ".enqueue()", "send_task()")):
             return f"make the task that it enqueues idempotent. Then, {may_repeat(what)}", lose
-        where = "as its idempotency key" if what.endswith("()") else "as its id"
+        where = "as idempotency_key=" if what.endswith("()") else "as its id"
         where = "in the header Idempotency-Key" if what.startswith(("POST", "PATCH")) else where
         return f"if the receiver supports it, send {self.key} {where}", lose, may_repeat(what)
 

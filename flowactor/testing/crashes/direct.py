@@ -31,7 +31,13 @@ from flowactor.testing.crashes.advice import (
     Advice,
 )
 from flowactor.testing.crashes.answers import duplicate, steady
-from flowactor.testing.crashes.effects import IS_COVERED, Attempt, Effect, current_attempt
+from flowactor.testing.crashes.effects import (
+    IS_COVERED,
+    Attempt,
+    Effect,
+    await_all,
+    current_attempt,
+)
 from flowactor.testing.crashes.observers.fakes import as_argument
 from flowactor.testing.crashes.patching import replace, surround, when_imported
 from flowactor.testing.crashes.trial import Trial
@@ -57,6 +63,8 @@ def _trial() -> Trial | None:
 class _DirectCall:
     """The attempts of one call."""
 
+    current: Attempt
+
     def __init__(self, trial: Trial, name: str, function: Any, advice: Advice) -> None:
         self.has_ended = False
         self.result: Any = None
@@ -71,6 +79,7 @@ class _DirectCall:
         """Surround the next attempt. A retry gets its arguments as they were at the start."""
         __tracebackhide__ = True
         attempt, error = next(self._attempts), None
+        self.current = attempt
         args, kwargs = map(as_argument, args), {x: as_argument(kwargs[x]) for x in kwargs}
         token = _IS_ENQUEUED.set(False)
         try:
@@ -129,7 +138,11 @@ def repeatable(function: Any, name: str, advice: Advice) -> Any:
         call = _DirectCall(trial, name, function, advice)
         while not call.has_ended:
             with call.attempt(args, kwargs) as (given, named):
+                call.current.is_awaited = True
+                await await_all(call.current.before_body)
                 call.result = await function(*given, **named)
+            if call.current.is_dead:
+                await await_all(call.current.before_retry)
         return call.result
 
     is_async = (

@@ -8,7 +8,7 @@ it too. Its result is discarded. For the outside world that is the same as ``kil
 import asyncio
 import sys
 import threading
-from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from types import FrameType
@@ -105,11 +105,13 @@ class Attempt:
         place: identifies the attempt in every trial of a test.
         line: the user's line of the latest write.
         may_repeat: a fault is going to strike it, or an attempt that it overlaps.
-        is_direct: a test has called it without a node.
+        is_direct, is_awaited: a test has called it without a node, and awaits that call.
         calls: its ``answers.Call`` objects.
         has_ended: its body has returned. Threads that it has left behind are no longer observed.
         on_death, after_death, at_end: observers add functions to call when it dies, when the body
             of a dead attempt returns, and when any body returns.
+        before_body, before_retry: async functions, for an attempt that ``is_awaited``. It may
+            share connections and sessions with the test.
     """
 
     def __init__(self, recorder: Recorder, step: str, place: Any) -> None:
@@ -117,12 +119,14 @@ class Attempt:
         self.step: Final = step
         self.place: Final = place
         self.line = ""
-        self.is_dead = self.has_ended = self.may_repeat = self.is_direct = False
+        self.is_dead = self.has_ended = self.may_repeat = self.is_direct = self.is_awaited = False
         self.thread = threading.get_ident()
         self.calls: Final[list[Any]] = []
         self.on_death: Final[list[Callable[[], object]]] = []
         self.after_death: Final[list[Callable[[], object]]] = []
         self.at_end: Final[list[Callable[[], object]]] = []
+        self.before_body: Final[list[Callable[[], Awaitable[object]]]] = []
+        self.before_retry: Final[list[Callable[[], Awaitable[object]]]] = []
         self._unfinished: tuple[Effect, str] | None = None
         self._kept: Final[dict[Hashable, Any]] = {}
 
@@ -197,6 +201,14 @@ def _call_all(functions: list[Callable[[], object]]) -> None:
         while functions:
             with suppress(Exception):  # the step may have closed the resource itself
                 functions.pop()()
+
+
+async def await_all(functions: list[Callable[[], Awaitable[object]]]) -> None:
+    """Await the functions in ``Attempt.before_body`` or ``Attempt.before_retry``."""
+    with covered():
+        while functions:
+            with suppress(Exception):  # as above
+                await functions.pop()()
 
 
 ATTEMPT: Final[ContextVar[Attempt | None]] = ContextVar("observed attempt", default=None)

@@ -242,7 +242,7 @@ def _call_of(
     if call.earlier and effect.content and isinstance(effect.key, str) and not (key or is_harmless):
         attempt.recorder.note(
             f"{attempt.line}: step `{attempt.step}` repeats {effect.what} after a crash, and"
-            f" {effect.key} is assumed to be an idempotency key"
+            " its argument `key` or `reference` is assumed to be an idempotency key"
         )
     return call
 

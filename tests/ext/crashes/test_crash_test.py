@@ -103,14 +103,16 @@ def test_features_and_runners(crash_test):
     assert result.failed["test_steps_without_effects[bug]"].count("crash in step") == 1
 
 
-def test_stand_ins_and_direct_calls(crash_test):
+def test_stand_ins_and_direct_calls(crash_test, postgres):
     """Mocks, fakes and cassettes. The advice fits, and the summary lists each crash point."""
-    result = crash_test("--crash-test", "-v", app="stand_ins", plugins=["asyncio"])
-    notes = [
-        note.partition(", and its name")[0].split()[4:] for note in check(result, ["test_result"])
-    ]
+    result = crash_test(
+        "--crash-test", "-v", app="stand_ins", plugins=["asyncio"], POSTGRES_URL=postgres.url
+    )
+    plain, in_mock, in_transaction = check(result, ["test_result"])
+    assert "after a crash, frobnicate() is repeated, and its name does not tell" in plain
+    assert "after a crash, gateway.frobnicate() is repeated" in in_mock
+    assert in_transaction.endswith("so its rows were not compared")
     assert result.failed["test_result"].startswith("crash in step `first_time`")
-    assert notes == [["frobnicate()", "is", "repeated"], ["gateway.frobnicate()", "is", "repeated"]]
     charge = result.failed["test_autospec_on_a_node[bug]"]
     assert "gateway.charge() was called 2 times instead of 1" in charge
     assert "mailer.upload() was called 0 times" in result.failed["test_loss[bug]"]

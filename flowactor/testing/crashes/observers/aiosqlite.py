@@ -6,14 +6,18 @@ from functools import partial
 from typing import Any
 
 from flowactor.testing.crashes.effects import ATTEMPT, LINE, user_line
+from flowactor.testing.crashes.observers import sql
 from flowactor.testing.crashes.patching import replace
 
 
 def _in_callers_context(execute: Callable[..., Any]) -> Callable[..., Any]:
     async def observed(connection: Any, fn: Any, *args: Any, **kwargs: Any) -> Any:
         context = copy_context()
-        if ATTEMPT.get() is not None:
+        if (attempt := ATTEMPT.get()) is not None:
             context.run(LINE.set, user_line())
+            if attempt.is_awaited and attempt.may_repeat:
+                raw = connection._connection  # noqa: SLF001
+                attempt.before_retry.append(partial(execute, connection, sql.abort, attempt, raw))
         return await execute(connection, partial(context.run, fn), *args, **kwargs)
 
     return observed

@@ -38,6 +38,13 @@ def _store(db: Any, _is_private: bool) -> Store:
     return Store(postgres.identity(host, port, given.database), partial(_read, host, port, given))
 
 
+async def _execute_all(db: Any, statements: list[str]) -> None:
+    """Send the observer's own statements, which it has decided on in plain code."""
+    with covered():
+        while statements:
+            await db.execute(statements.pop())
+
+
 def _observing(describe: Callable[..., tuple[Any, str]]) -> Callable[[Any], Any]:
     def wrap(original: Callable[..., Any]) -> Callable[..., Any]:
         async def observed(*args: Any, **kwargs: Any) -> Any:
@@ -46,20 +53,22 @@ def _observing(describe: Callable[..., tuple[Any, str]]) -> Callable[[Any], Any]
             db, text = describe(*args, **kwargs)
             db = getattr(db, "_con", db)  # a pool hands out proxies
             undone: list[str] = attempt.kept(("undone", id(db)), list)
-            # If the body never gets to roll back, the connection dies with it.
-            end = lambda: undone and db.terminate()  # noqa: E731
-            attempt.kept(("end", id(db)), lambda: attempt.after_death.append(end))
+            catch_up = partial(_execute_all, db, undone)
+            # If the body never gets to roll back, the connection dies with it, unless a test
+            # may still need it.
+            end: Any = catch_up if attempt.is_awaited else lambda: undone and db.terminate()
+            ends: Any = attempt.before_retry if attempt.is_awaited else attempt.after_death
+            attempt.kept(("end", id(db)), lambda: ends.append(end))
             in_transaction = lambda: not db.is_closed() and db.is_in_transaction()  # noqa: E731
             connection = sql.Connection(
-                db, in_transaction, bool, undone.append, partial(_store, db), can_save=False
+                db, in_transaction, bool, undone.append, partial(_store, db)
             )
             try:
                 with sql.statements(attempt, connection, text):
+                    await catch_up()
                     return await original(*args, **kwargs)
             except Crash:
-                with covered():
-                    while undone:
-                        await db.execute(undone.pop())
+                await catch_up()
                 raise
 
         return observed

@@ -76,7 +76,7 @@ class Connection:
         raw: the driver's object.
         in_transaction: tells whether a transaction is open.
         autocommits: tells whether a statement outside a transaction takes effect at once.
-        undo: executes a statement that rolls back, or that sets a savepoint if it ``can_save``.
+        undo: executes a statement that rolls back, or that sets a savepoint.
         store: creates the ``Store``. Its argument is true if only this connection sees the writes.
         is_always_open: the driver keeps a transaction open, so that says nothing about its owner.
         has_functions: a statement that looks like a query may write, by calling a function.
@@ -89,7 +89,6 @@ class Connection:
     store: Callable[[bool], Store]
     is_always_open: bool = False
     has_functions: bool = True
-    can_save: bool = True
 
 
 class _Transaction:
@@ -108,6 +107,7 @@ class _Transaction:
         self.savepoints: Final[list[str]] = []
         self.tables: Final[dict[str, None]] = {}
         self.has_own_savepoint = False
+        self.thread: Final = threading.get_ident()  # aiosqlite has one of its own
         attempt.after_death.append(self.abort)
         attempt.kept(_Transaction, list[_Transaction]).append(self)
 
@@ -158,12 +158,25 @@ def statements(attempt: Attempt, connection: Connection, text: str) -> Iterator[
         yield
 
 
+def abort(attempt: Attempt, raw: object) -> None:
+    """Roll back what a dead attempt has left on a connection that only this thread can use."""
+    for work in attempt.kept(_Transaction, list[_Transaction]):
+        if work.connection.raw is raw:
+            work.abort()
+
+
 def commit_in_test(attempt: Attempt) -> None:
     """An ORM has committed, but sent nothing, because the transaction belongs to the test."""
     for work in attempt.kept(_Transaction, list[_Transaction]):
-        if work.is_inherited and work.tables and not work.savepoints:
+        if not work.is_inherited or not work.tables or work.savepoints:
+            continue
+        if work.thread == threading.get_ident():
             with _committing(attempt, work):
                 pass
+        else:
+            work.tables.clear()
+            unchecked = "commits in a transaction of the test, so its rows were not compared"
+            attempt.happens(Effect("a commit", unchecked=unchecked))
 
 
 @contextmanager
@@ -219,7 +232,7 @@ def _write(attempt: Attempt, work: _Transaction, sql: str) -> bool:
     is_first, work.tables[table] = not work.tables, None
     if connection.in_transaction():
         if work.is_inherited and not work.savepoints and not is_shared and is_first:
-            if attempt.may_repeat and connection.can_save:
+            if attempt.may_repeat:
                 with covered():
                     connection.undo(_OWN_SAVEPOINT)
                 work.has_own_savepoint = True

@@ -8,6 +8,7 @@ observer rolls back what the step did.
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from flowactor.testing.crashes.effects import ON_BEGIN, Attempt, Crash, current_attempt
@@ -42,28 +43,39 @@ def _rolling_back(rollback: Callable[..., None]) -> Callable[..., None]:
     return rolled_back
 
 
-def _sessions() -> list[Any]:
-    """The sessions that can be used without an event loop."""
-    registry = getattr(sys.modules.get("sqlalchemy.orm.session"), "_sessions", {})
-    proxy_of = getattr(sys.modules.get("sqlalchemy.ext.asyncio"), "async_session", lambda _: None)
-    return [each for each in list(registry.values()) if proxy_of(each) is None]
-
-
 def _share_sessions(attempt: Attempt) -> None:
     """The retry of a direct call must not inherit the unsaved changes of the dead attempt."""
-    if attempt.is_direct and attempt.may_repeat:
-        for session in _sessions():
+    if not (attempt.is_direct and attempt.may_repeat):
+        return
+    registry = getattr(sys.modules.get("sqlalchemy.orm.session"), "_sessions", {})
+    proxy_of = getattr(sys.modules.get("sqlalchemy.ext.asyncio"), "async_session", lambda _: None)
+    for session in list(registry.values()):
+        if (proxy := proxy_of(session)) is not None:
+            attempt.before_body.append(proxy.flush)
+            attempt.before_retry.append(partial(proxy.run_sync, _forget_changes, reloads=True))
+        else:
             with suppress(Exception):  # the step then gets this error itself
                 session.flush()
-        attempt.after_death.append(_forget_changes)
+
+    def forget() -> None:
+        for each in list(registry.values()):
+            if proxy_of(each) is None:
+                _forget_changes(each)
+
+    attempt.after_death.append(forget)
 
 
-def _forget_changes() -> None:
-    for session in _sessions():
-        for each in list(session.new):
+def _forget_changes(session: Any, *, reloads: bool = False) -> None:
+    """Async code cannot load an expired attribute by reading it, so it needs ``reloads``."""
+    for each in list(session.new):
+        session.expunge(each)
+    session.add_all(list(session.deleted))
+    session.expire_all()
+    for each in list(session) if reloads else ():
+        try:
+            session.refresh(each)
+        except sys.modules["sqlalchemy.exc"].InvalidRequestError:  # its row was rolled back
             session.expunge(each)
-        session.add_all(list(session.deleted))
-        session.expire_all()
 
 
 def install() -> None:

@@ -203,6 +203,17 @@ def book(session, model, bug):
         session.commit()
 
 
+@fa.step
+async def book_async(session, model, bug):
+    row = await session.get(model, 1)
+    if bug or row.name == "open":
+        row.name = "paid"
+        session.add(model(name="payment"))
+        await session.flush()
+        await gateway.charge(idempotency_key="order-1")
+        await session.commit()
+
+
 def bill(bug):
     """A job of some other queue."""
     gateway.charge(5, idempotency_key=key(bug))

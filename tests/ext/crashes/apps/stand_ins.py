@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import sys
 import unittest
 from pathlib import Path
@@ -19,6 +20,7 @@ import sqlalchemy as sql
 import vcr
 from botocore.stub import Stubber
 from sqlalchemy import orm
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from flowactor.testing import step_attempt
 
@@ -29,6 +31,12 @@ WORKFLOWS = [jobs.pay, jobs.pay_all, jobs.carry_on, jobs.carry_on_async]
 def _table(_empty_folder):
     jobs.sql("create table paid (id)")
     jobs.JOURNAL.clear()
+
+
+class Row(orm.declarative_base()):
+    __tablename__ = "rows"
+    id = sql.Column(sql.Integer, primary_key=True, autoincrement=True)
+    name = sql.Column(sql.String)
 
 
 class FakeGateway:
@@ -276,12 +284,6 @@ async def test_checkpoints(bug):
 @pytest.mark.parametrize("mode", ["rollback_only", "create_savepoint"])
 def test_shared_session(bug, mode):
     """The step uses the session of the test, inside a transaction that is never committed."""
-
-    class Row(orm.declarative_base()):
-        __tablename__ = "rows"
-        id = sql.Column(sql.Integer, primary_key=True)
-        name = sql.Column(sql.String)
-
     engine = sql.create_engine("sqlite://", connect_args={"isolation_level": None})
     with engine.connect() as db, mock.patch("jobs.gateway"):
         Row.metadata.create_all(db)
@@ -292,6 +294,24 @@ def test_shared_session(bug, mode):
         jobs.book.function(session, Row, bug)
         assert session.query(Row).filter_by(name="of the test").count() == 1
     engine.dispose()
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("driver", ["aiosqlite", "asyncpg"])
+async def test_shared_async_session(bug, driver):
+    """The retry sees neither the flushed row nor the changed object of the dead attempt."""
+    url = "sqlite+aiosqlite://" if driver == "aiosqlite" else os.environ["POSTGRES_URL"]
+    engine = create_async_engine(url.replace("psycopg", driver))
+    async with engine.connect() as db:  # it never commits
+        await db.run_sync(Row.metadata.create_all)
+        session = AsyncSession(db, expire_on_commit=False)
+        session.add(row := Row(name="open"))
+        await session.flush()
+        with mock.patch("jobs.gateway", mock.AsyncMock()):
+            await jobs.book_async(session, Row, bug)
+        assert row.name == "paid"
+        assert await session.scalar(sql.select(sql.func.count(Row.id))) == 2
+    await engine.dispose()
 
 
 def test_replaced_step(client):
