@@ -25,6 +25,8 @@ from flowactor.extending import OutboxReport, has_stopped, lineage, report_outbo
 
 ROUND_SECONDS: Final = 5
 """How long one run of the relay lasts. Its schedule starts the next one."""
+_OVERTIME_SECONDS: Final = 20
+"""For how much longer a relay that was started by hand works on a backlog. No other run follows."""
 POLL_SECONDS: Final = 0.15
 """On average, a row waits half of this time before the relay sees it."""
 KEEP: Final = timedelta(days=7)
@@ -153,8 +155,9 @@ class Round:
             await anyio.sleep(POLL_SECONDS)
             until = anyio.current_time() + ROUND_SECONDS
         state = await self._recover(restores)
-        is_pruning = self._keep < math.inf
-        while anyio.current_time() < until:
+        is_pruning, has_more = self._keep < math.inf, False
+        overtime = 0 if is_scheduled else _OVERTIME_SECONDS
+        while anyio.current_time() < until + overtime * has_more:
             next_poll = min(anyio.current_time() + POLL_SECONDS, until)
             has_more = await self.deliver_batch()
             is_pruning = is_pruning and await self._prune(state)
