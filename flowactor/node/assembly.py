@@ -254,6 +254,7 @@ class Assembly:
             failure=self.failure,
             sealer=self.sealer,
             peer_keys=PeerKeys(self.sealer, marker, self._observe),
+            has_next_ports=config.core is not None and config.core.has_next_ports,
         )
         self._clocks = WallClocks(self.node_id, world.clock, self._observe)
 

@@ -33,6 +33,7 @@ from flowactor.ports import Disk
 from flowactor.protocol.peer_messages import MARKS_LEVEL, Marked
 from flowactor.protocol.views import ClusterView
 from flowactor.storage import OUTDATED, Mark, remember
+from flowactor.transport.addresses import shifted
 from flowactor.transport.hello import OLD_COPY, PEER, Hello, with_facts
 
 
@@ -47,6 +48,7 @@ class Membership:
         failure: failing this promise stops the node with that error.
         sealer: has the keys of this node.
         peer_keys: learns which keys the other members use.
+        has_next_ports: see ``Core``.
 
     Attributes:
         has_groups: set once the topology contains this node and an execution group.
@@ -69,7 +71,9 @@ class Membership:
         failure: Promise[None],
         sealer: Sealer,
         peer_keys: PeerKeys,
+        has_next_ports: bool = False,
     ) -> None:
+        self._own_address: Final = identity.addresses[identity.node] if has_next_ports else None
         self._peer_keys: Final = peer_keys
         self.disk: Final = disk
         self.identity = identity
@@ -206,8 +210,10 @@ class Membership:
         addresses = {node.id: node.address for node in nodes}
         disks = {node.id: node.disk for node in nodes}
         cores = {node.id: node.core for node in nodes if node.machine == own.machine}
-        # A machine knows its own addresses better, because it may have just changed them.
-        addresses |= {node: at for node, at in self.identity.addresses.items() if node in cores}
+        if self._own_address is not None:  # the machine may have just changed its address
+            addresses |= {
+                x: shifted(self._own_address, core - own.core) for x, core in cores.items()
+            }
         self._peer_keys.on_topology(topology)
         learned = evolve(
             self.identity, addresses=addresses, disks=disks, cores=cores if len(cores) > 1 else {}

@@ -48,7 +48,7 @@ from flowactor.placement.state import (
     NodeState,
     Topology,
 )
-from flowactor.placement.tolerance import plans_by_machines
+from flowactor.placement.tolerance import plans_by_machines, replicas_of
 
 METADATA_MAX: Final = 1000
 PLAN_STEPS_MAX: Final = 1_000_000
@@ -314,7 +314,7 @@ def _cannot_serve(topology: Topology, node: NodeId) -> Rejected | None:
 
 
 def _create_by_operator(topology: Topology, members: tuple[NodeId, ...]) -> Created | Rejected:
-    size_max = topology.settings.group_size_max
+    size_max = _size_max(topology)
     if not 1 <= len(set(members)) == len(members) <= size_max:
         message = f"a group has 1 to {size_max} different nodes, not {len(members)}"
         return Rejected("InvalidInput", message)
@@ -324,6 +324,11 @@ def _create_by_operator(topology: Topology, members: tuple[NodeId, ...]) -> Crea
     if problem := _on_one_machine(topology, members):
         return problem
     return Created(_create_group(topology, members, kept=True, placed=True))
+
+
+def _size_max(topology: Topology) -> int:
+    replicas = replicas_of(topology) if plans_by_machines(topology) else 0
+    return max(topology.settings.group_size_max, replicas)
 
 
 def _on_one_machine(topology: Topology, members: Iterable[NodeId]) -> Rejected | None:
@@ -387,9 +392,9 @@ def _change_members(
         members.add(newcomer)
         if problem := _on_one_machine(topology, members):
             return problem
-    if not 1 <= len(members) <= topology.settings.group_size_max:
+    if not 1 <= len(members) <= _size_max(topology):
         message = (
-            f"a group has 1 to {topology.settings.group_size_max} nodes: "
+            f"a group has 1 to {_size_max(topology)} nodes: "
             "drain it to end it, raise group_size_max to let it grow"
         )
         return Rejected("InvalidInput", message)

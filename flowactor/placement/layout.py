@@ -50,7 +50,8 @@ class Layout:
         self._dead: Final = {node.id for node in nodes if node.liveness is Liveness.DEAD}
         self._leaving: Final = {node.id for node in nodes if node.state is NodeState.LEAVING}
         self._replicas: Final = replicas_of(topology)
-        self._per_zone: Final = zone_limit(machines_of(topology).values(), self._replicas)
+        zones = [zone for node, zone in machines_of(topology).items() if node not in self._dead]
+        self._per_zone: Final = zone_limit(zones, self._replicas)
         groups = [group for group in topology.groups_in_order() if group.is_active]
         self.members: Final = {group.id: list(group.members) for group in groups}
         self.drained: Final[list[GroupId]] = []

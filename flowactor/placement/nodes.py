@@ -19,7 +19,6 @@ from flowactor.placement.operations import (
 )
 from flowactor.placement.quorum_safety import QuorumAtRisk, quorum_at_risk
 from flowactor.placement.replies import Admitted
-from flowactor.placement.settings import AUTOMATIC
 from flowactor.placement.state import (
     MANAGEMENT_GROUP,
     RETIRED_LABEL,
@@ -29,7 +28,7 @@ from flowactor.placement.state import (
     Topology,
 )
 from flowactor.placement.terms import Pin
-from flowactor.placement.tolerance import planned_failures, plans_by_machines, wanted_failures
+from flowactor.placement.tolerance import planned_failures, wanted_failures
 from flowactor.placement.voter_selection import choose_voters
 
 NODE_ID_MAX: Final = 2**31
@@ -55,6 +54,12 @@ def admit(topology: Topology, body: AdmitNode) -> Admitted | Rejected:
         return problem
     existing = _node_at(topology, body.address)
     if existing is not None:
+        if (machine := _machine_in(body)) and machine != existing.machine:
+            message = (
+                f"--cores needs the next ports, but {body.address} is the address of node"
+                f" {existing.id}: use fewer cores, or move one of the nodes to another port"
+            )
+            return Rejected("Refused", message)
         if existing.liveness is Liveness.ALIVE:
             message = (
                 f"{body.address} is the address of node {existing.id}, which is alive: give this "
@@ -115,10 +120,15 @@ def _validate(topology: Topology, body: AdmitNode) -> Rejected | None:
             f" {body.feature_level}: upgrade it first"
         )
         return Rejected("Refused", message)
-    machine = NodeRecord(NodeId(0), "", "", labels=body.labels).machine
+    machine = _machine_in(body)
     if machine and (machine not in topology.nodes or not _stays(topology, machine)):
         return Rejected("Refused", f"node {machine} is not a member, so it cannot add a process")
     return None
+
+
+def _machine_in(body: AdmitNode) -> NodeId:
+    """Return the machine of a further process, or 0 for a first one."""
+    return NodeRecord(NodeId(0), "", "", labels=body.labels).machine
 
 
 def _stays(topology: Topology, node: NodeId) -> bool:
@@ -174,8 +184,7 @@ def _pin_failures(topology: Topology) -> None:
     affected, because it reaches its level with the first announcement of a founder.
     """
     settings, planned = topology.settings, max(1, planned_failures(topology))
-    is_default = settings.failures == AUTOMATIC and not settings.has_own_sizes
-    if is_default and plans_by_machines(topology) and planned < wanted_failures(topology):
+    if not settings.has_own_target and planned < wanted_failures(topology):
         topology.settings = evolve(settings, failures=planned)
 
 
@@ -234,7 +243,7 @@ def remove_dead_nodes(topology: Topology, clock_ns: int) -> None:
 
 def remove(topology: Topology, body: RemoveNode) -> Done | Rejected:
     """Remove a node with all processes of its machine, at the request of an operator or of the node
-    itself.
+    itself. Only a silent further process of a running machine is removed alone.
 
     A live node leaves gracefully. A silent one is removed at once, unless a group needs it for a
     majority, as its data might then be lost permanently.
@@ -245,7 +254,9 @@ def remove(topology: Topology, body: RemoveNode) -> Done | Rejected:
     if node.state.is_gone:
         return Done(changed=False)
     processes = topology.processes_of(node.id)
-    others = (other for other in topology.nodes.values() if other.machine != node.machine)
+    if node.core and node.liveness is not Liveness.ALIVE and processes[0].is_available:
+        processes = [node]
+    others = (other for other in topology.nodes.values() if other not in processes)
     if not any(other.state is NodeState.MEMBER for other in others):
         return Rejected("InvalidInput", f"node {node.id} is the last one: stop it instead")
     if any(each.liveness is Liveness.ALIVE for each in processes):

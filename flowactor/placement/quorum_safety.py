@@ -17,6 +17,7 @@ from attrs import frozen
 
 from flowactor.codec.old_wording import worded
 from flowactor.identity import GroupId, NodeId
+from flowactor.machine.level import MACHINES
 from flowactor.placement.state import (
     MANAGEMENT_GROUP,
     Liveness,
@@ -100,7 +101,11 @@ def _groups(topology: Topology) -> Iterator[tuple[GroupId, Nodes, Nodes, Nodes]]
                 for node in topology.nodes.values()
                 if not node.state.is_gone and topology.may_be_in(group, node.id)
             )
-            yield group.id, frozenset(actual.voters), frozenset(group.members), possible
+            planned, report = frozenset(group.members), topology.reports.get(group.id)
+            is_behind = report is not None and report.version < group.version
+            if is_behind and topology.feature_level >= MACHINES:
+                planned -= set(group.dismissed)  # one step may have swapped them all out
+            yield group.id, frozenset(actual.voters), planned, possible
 
 
 def _answers(topology: Topology, node: NodeId) -> bool:

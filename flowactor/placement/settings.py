@@ -64,6 +64,11 @@ class Settings:
         usual = Settings()
         return any(getattr(self, name) != getattr(usual, name) for name in _SIZES)
 
+    @property
+    def has_own_target(self) -> bool:
+        """True if an operator has chosen the number of replicas with ``group_size_target``."""
+        return self.group_size_target != Settings().group_size_target
+
     def problem(self) -> str:
         """Return why these settings cannot work together, or an empty string."""
         for field in attrs.fields(type(self)):
@@ -84,7 +89,7 @@ def change_settings(
     settings: Settings, changes: Iterable[tuple[str, int]], level: int
 ) -> Settings | str:
     """Return the settings with some changed by name (0 and 1 mean no and yes), or the reason why
-    not. Sizes that an operator chooses replace an earlier choice of ``failures``.
+    not. A ``group_size_target`` of its own replaces an earlier choice of ``failures``.
     """
     kinds = {field.name: type(getattr(settings, field.name)) for field in attrs.fields(Settings)}
     if level < MACHINES:
@@ -97,6 +102,6 @@ def change_settings(
             return f"{name} is 0 (no) or 1 (yes), not {value}"
         changed[name] = kinds[name](value)
     result = attrs.evolve(settings, **changed)
-    if result.has_own_sizes and "failures" not in changed and changed.keys() & _SIZES:
+    if result.has_own_target and "group_size_target" in changed and "failures" not in changed:
         result = attrs.evolve(result, failures=AUTOMATIC)
     return result.problem() or result

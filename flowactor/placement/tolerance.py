@@ -10,7 +10,7 @@ from typing import Final
 
 from flowactor.identity import NodeId
 from flowactor.machine.level import MACHINES
-from flowactor.placement.settings import AUTOMATIC, Settings
+from flowactor.placement.settings import AUTOMATIC
 from flowactor.placement.state import MANAGEMENT_GROUP, NodeState, Topology
 from flowactor.placement.terms import Tolerance
 
@@ -88,7 +88,7 @@ def wanted_failures(topology: Topology) -> int:
     if settings.failures != AUTOMATIC:
         return settings.failures
     usual = usual_failures(len(machines))
-    if _has_own_size(settings):
+    if settings.has_own_target:
         return max(0, (min(settings.group_size_target, len(machines)) - 1) // 2)
     is_lopsided = has_zones(machines.values()) and not zone_limit(machines.values(), 2 * usual + 1)
     return min(usual, max(1, planned_failures(topology))) if is_lopsided else usual
@@ -109,13 +109,9 @@ def replicas_of(topology: Topology) -> int:
     settings, machines = topology.settings, len(machines_of(topology))
     size = 2 * wanted_failures(topology) + 1
     if settings.failures == AUTOMATIC:
-        size = settings.group_size_target if _has_own_size(settings) else max(size, 3)
+        size = settings.group_size_target if settings.has_own_target else max(size, 3)
     is_even = machines > 2 and machines % 2 == 0
     return size if size <= machines else machines - is_even
-
-
-def _has_own_size(settings: Settings) -> bool:
-    return settings.group_size_target != Settings().group_size_target
 
 
 def has_zones(zones: Iterable[str]) -> bool:
@@ -134,11 +130,15 @@ def zone_limit(zones: Collection[str], voters: int) -> int:
 
 def plans_by_machines(topology: Topology) -> bool:
     """True if ``layout`` places the groups. Otherwise ``planner`` does: below ``MACHINES``, and if
-    an operator has tuned its sizes in a cluster that uses neither cores, zones nor ``failures``.
+    an operator has tuned its sizes, they give the wanted tolerance, and no node has cores or a
+    zone.
     """
-    settings = topology.settings
-    return topology.feature_level >= MACHINES and (
-        not settings.has_own_sizes
-        or settings.failures != AUTOMATIC
-        or any(node.core or node.zone for node in topology.nodes.values() if not node.state.is_gone)
+    settings, nodes = topology.settings, topology.nodes.values()
+    if topology.feature_level < MACHINES or not settings.has_own_sizes:
+        return topology.feature_level >= MACHINES
+    of_target = (settings.group_size_target - 1) // 2
+    return (
+        settings.failures not in {AUTOMATIC, of_target}
+        or wanted_failures(topology) > of_target
+        or any(node.core or node.zone for node in nodes if not node.state.is_gone)
     )

@@ -33,7 +33,7 @@ def choose_voters(topology: Topology) -> frozenset[NodeId]:
             node.id,
         )
     )
-    zones = [node.zone for node in able]
+    zones = [node.zone for node in able if node.liveness is not Liveness.DEAD]
     if topology.feature_level >= MACHINES and has_zones(zones):
         least = max(pinned, min(count, replicas_of(topology)))
         for size in range(count, least - 1, -2):

@@ -14,6 +14,7 @@ from flowactor.placement.operations import (
     AdmitNode,
     ChangeSettings,
     CreateGroup,
+    MoveMember,
     PinNode,
     RemoveNode,
     SplitGroup,
@@ -296,3 +297,65 @@ def test_a_process_has_few_partners():
     topology = cluster_of(2, 2, 2).topology
     assert [group.members for group in topology.groups_in_order()] == [(1, 4, 6), (2, 3, 5)]
     assert topology.partners_of(4) == {1, 3, 4, 6}
+
+
+def test_a_further_process_does_not_evict_another_machine():
+    """The next port may be the address of a node that is only being restarted."""
+    world = cluster_of(1, 1, 1)
+    world.wipe(2)
+    world.settle()
+    labels = ((CORE_LABEL, "1"), (MACHINE_LABEL, "1"))
+    refusal = world.request(AdmitNode("new", world.topology.nodes[2].address, MACHINES, labels))
+    assert "--cores" in refusal.message
+    assert world.topology.nodes[2].state is NodeState.MEMBER
+
+
+def test_a_lost_process_is_removed_without_its_machine():
+    """Nothing else would get rid of it after ``--cores`` was lowered."""
+    world = cluster_of(2, 1, 1)
+    world.wipe(2)
+    world.settle()
+    world.remove_machine(2)
+    world.rest()
+    assert (world.topology.nodes[2].state, world.machines) == (NodeState.REMOVED, [1, 3, 4])
+
+
+def test_a_dead_zone_is_replaced_by_the_others():
+    """Its voter protects against nothing while it is dead."""
+    world = cluster_of(1, 1, 1, 1, zones="abca")
+    world.survives_zones, world.is_shrinking = False, True
+    world.request(ChangeSettings((("replace_after_seconds", 1),)))
+    world.wipe(3)
+    for _ in range(3):
+        world.settle()
+        world.request(ChangeSettings(()))
+    assert {group.members for group in world.topology.groups.values()} == {(1, 2, 4)}
+    assert world.groups[MANAGEMENT_GROUP].configuration.voters == (1, 2, 4)
+
+
+@pytest.mark.parametrize("failures", [AUTOMATIC, 2])
+def test_other_sizes_do_not_lower_the_tolerance(failures):
+    """Only ``group_size_target`` says how many replicas an operator wants."""
+    cluster = upgraded(1)
+    for node in range(2, 7):
+        cluster.announce(cluster.request(AdmitNode(f"{node}", f"{node}", MACHINES)).node)
+    cluster.request(ChangeSettings((("failures", failures),)))
+    cluster.request(ChangeSettings((("group_size_max", 7),)))
+    assert {len(members) for members in cluster.members().values()} == {5}
+
+
+def test_a_node_is_not_removed_while_an_unreported_change_may_need_it():
+    """The group may be stuck in a joint configuration with nodes 4 and 5, although its plan has
+    returned to the reported voters.
+    """
+    cluster = upgraded(1)
+    for node in range(2, 6):
+        cluster.announce(cluster.request(AdmitNode(f"{node}", f"{node}", MACHINES)).node)
+        if node == 3:
+            cluster.request(ChangeSettings((("automatic", 0),)))
+    cluster.follow_steps()
+    for old, new in ((2, 4), (3, 5), (4, 2), (5, 3)):
+        cluster.request(MoveMember(1, old, new))
+    cluster.declare(4, alive=False)
+    cluster.declare(5, alive=False)
+    assert "would be lost" in cluster.request(RemoveNode(4)).message

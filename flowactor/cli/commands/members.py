@@ -101,7 +101,8 @@ async def remove(
     """Remove NODE from the cluster permanently.
 
     A live node first hands over all of its data, then stops. A node that does not answer is removed
-    at once. All processes of its --cores go with it. With --group, NODE only leaves that group.
+    at once. All processes of its --cores go with it, unless NODE is a silent process of a running
+    machine. With --group, NODE only leaves that group.
 
     A removed node can only join again as a new node, with an empty directory. The removal is
     refused for the last node, and while a group needs the silent node for its majority.

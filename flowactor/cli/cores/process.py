@@ -106,7 +106,7 @@ class Supervised:
         self.pid: Final[int] = plan["supervisor"]
         self.number: Final[int] = plan["index"] + 1
         self._listen: Final[str] = plan["listen"]
-        self._core: Final = Core(plan["index"], plan["count"], plan["table"])
+        self._core: Final = Core(plan["index"], plan["count"], plan["table"], has_next_ports=True)
         self._link: Final = socket.socket(fileno=plan["link"])
         for file in (plan["link"], plan["table"]):
             os.set_inheritable(file, False)

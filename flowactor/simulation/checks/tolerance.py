@@ -11,7 +11,7 @@ from typing import Final
 from flowactor.identity import GroupId, NodeId
 from flowactor.machine.level import MACHINES
 from flowactor.placement.settings import AUTOMATIC
-from flowactor.placement.state import MANAGEMENT_GROUP, NodeState, Topology
+from flowactor.placement.state import MANAGEMENT_GROUP, Liveness, NodeState, Topology
 from flowactor.placement.tolerance import tolerance_of
 from flowactor.raft import Configuration
 from flowactor.simulation.checks.consensus.group_members import is_quorum
@@ -56,6 +56,8 @@ class ToleranceChecker:
         if failures < max(self._failures, stated):
             before = max(self._failures, stated)
             yield f"the cluster tolerates {failures} failures, and no longer {before}"
+        if any(node.liveness is Liveness.DEAD for node in nodes):
+            self._survives_zones = False  # the other zones may replace it
         if self._survives_zones and not survives_zones:
             yield "the cluster no longer survives the loss of any one zone"
         self._failures, self._survives_zones = failures, survives_zones
