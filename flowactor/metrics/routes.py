@@ -87,12 +87,15 @@ async def _judged(
     key: str,
     failed: int = 503,
 ) -> Response:
-    """200 if the check passes, ``failed`` if it does not, and 503 if the node does not answer."""
+    """200 if the check passes, ``failed`` if it does not, and 503 if one of the node's processes
+    does not answer.
+    """
     error = f"the node did not answer within {_ANSWER_SECONDS:g} s"
     try:
         with anyio.move_on_after(_ANSWER_SECONDS):
             result = await check()
-            return JSONResponse(show(result), failed if result.reasons else 200)
+            code = failed if result.reasons else 200
+            return JSONResponse(show(result), 503 if result.silent else code)
     except FlowactorError as trouble:
         error = str(trouble)
     return JSONResponse({key: False, "error": error}, 503)

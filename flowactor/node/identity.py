@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from typing import Final
 
 import trio
 from attrs import evolve
@@ -32,6 +33,7 @@ from flowactor.placement.state import (
     MACHINE_LABEL,
     RETIRED_LABEL,
     ZONE_LABEL,
+    Liveness,
     NodeState,
 )
 from flowactor.ports import Disk
@@ -39,6 +41,12 @@ from flowactor.security.keys import KeyRing
 from flowactor.storage import forget_disk_id, keep_disk_id, open_identity, read_identity, remember
 from flowactor.transport.addresses import reachable, shifted
 from flowactor.transport.hello import Hello
+
+_LOST_DATA: Final = (
+    "{} has lost its data, and some runs have too few other replicas. Put the directory back, or"
+    " start the other machines. If the data is gone for good, restore a backup, or run `flowactor"
+    " restore --partial` on the data directory, which gives up those runs"
+)
 
 
 async def identify_node(
@@ -127,7 +135,15 @@ async def _join_machine(
                 reason = "not all nodes have started with this version, or the level is held"
             else:
                 labels = {CORE_LABEL: str(index), MACHINE_LABEL: str(view.node)}
-                return await _join(disk, config, world, own, ring, labels)
+                before = (x for x in view.nodes if (x.address, x.machine) == (own, view.node))
+                try:
+                    return await _join(disk, config, world, own, ring, labels)
+                except Refused as error:
+                    if (earlier := next(before, None)) is None:
+                        raise
+                    if earlier.liveness != Liveness.ALIVE.value:
+                        raise Refused(_LOST_DATA.format(disk.describe())) from error
+                    reason = f"node {earlier.node} had this address a moment ago"
         except (Unavailable, DeadlineExceeded):
             reason = "the cluster does not answer"
         if reason != reported:

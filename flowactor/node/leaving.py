@@ -12,6 +12,7 @@ import trio
 
 from flowactor.cluster.discovery import hears_leader
 from flowactor.errors import DeadlineExceeded, FlowactorError, InvalidInput, Unavailable
+from flowactor.identity import NodeId
 from flowactor.node.assembly import Assembly
 from flowactor.placement.state import NodeState
 
@@ -21,18 +22,23 @@ _POLL_SECONDS: Final = 0.1
 _CONTINUES: Final = "`flowactor members list` shows its progress"
 
 
-async def leave(parts: Assembly, lease_seconds: float, seconds: float) -> FlowactorError:
+async def leave(parts: Assembly, lease_seconds: float, seconds: float) -> FlowactorError | None:
     """Remove the node from the cluster. The call is cancelled once other nodes have all of its
     data. Otherwise it returns the error: this is the last node, or the removal did not finish.
 
     If all nodes leave at once, the last one is refused. It keeps running until the others have
-    left, because they need it to take over their data.
+    left, because they need it to take over their data. The first process of ``--cores`` asks
+    for its whole machine, and reports the error.
 
     Args:
         parts: the running node.
         lease_seconds: how long a leader may be silent.
         seconds: the longest wait.
     """
+    own = parts.controller.topology.nodes.get(parts.node_id)
+    if own is not None and own.core:
+        await _follow(parts, own.machine)
+        return None
     try:
         await parts.client.cluster.remove(parts.node_id)
     except InvalidInput as refusal:
@@ -51,6 +57,16 @@ async def leave(parts: Assembly, lease_seconds: float, seconds: float) -> Flowac
         f"the other nodes did not take over its data within {seconds:g} s. The removal continues"
         f" without it; {_CONTINUES}"
     )
+
+
+async def _follow(parts: Assembly, first: NodeId) -> None:
+    """Wait while the first process of this machine runs, and leaves or is about to."""
+    until = trio.current_time() + STALLED_SECONDS
+    while parts.is_connected(first):
+        is_leaving = parts.controller.topology.nodes[first].state is NodeState.LEAVING
+        if not is_leaving and trio.current_time() > until:
+            return
+        await trio.sleep(_POLL_SECONDS)
 
 
 async def _while_possible(parts: Assembly, lease_seconds: float, waits: Callable[[], bool]) -> None:

@@ -19,6 +19,7 @@ from flowactor.placement.operations import (
 )
 from flowactor.placement.quorum_safety import QuorumAtRisk, quorum_at_risk
 from flowactor.placement.replies import Admitted
+from flowactor.placement.slots import abort_unsafe_moves
 from flowactor.placement.state import (
     MANAGEMENT_GROUP,
     RETIRED_LABEL,
@@ -174,8 +175,10 @@ def announce(topology: Topology, operation: AnnounceMember) -> str:
     # The level never falls: existing log entries and rows may need it.
     before = topology.feature_level
     topology.feature_level = max(before, topology.common_level)
-    if before < MACHINES <= topology.feature_level and node.announcements:
-        _pin_failures(topology)
+    if before < MACHINES <= topology.feature_level:
+        if node.announcements:
+            _pin_failures(topology)
+        abort_unsafe_moves(topology)
     return ""
 
 

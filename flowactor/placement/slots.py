@@ -103,6 +103,14 @@ def ready_groups(topology: Topology) -> frozenset[GroupId]:
     )
 
 
+def abort_unsafe_moves(topology: Topology) -> None:
+    """Abort the moves to groups that are not ready. They began under the rules of a lower level."""
+    ready = ready_groups(topology)
+    for move in topology.moves_in_order():
+        if move.can_abort and move.target not in ready:
+            abort_move(topology, move)
+
+
 def overdue_moves(topology: Topology, clock_ns: int) -> frozenset[MoveId]:
     """Return the moves that have taken so long that something must block them."""
     return frozenset(

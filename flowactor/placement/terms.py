@@ -56,7 +56,7 @@ class Tolerance:
         wanted: the number that the cluster works toward. It is the setting ``failures``.
         zones: the zones that the machines have named. The empty name stands for machines without a
             zone, if others have one.
-        needed_zones: the zones whose loss would stop a group.
+        needed_zones: the zones whose loss would stop a group, and the empty name if it is there.
     """
 
     machines: int

@@ -25,6 +25,7 @@ def tolerance_of(topology: Topology) -> Tolerance:
     present = [node for node in topology.nodes.values() if not node.state.is_gone]
     zones = {topology.zone_of(node.id) for node in present}
     needed = {zone for voters in electorates for zone in needed_zones(topology, voters)}
+    needed |= zones & {""}  # these machines may be in any zone
     return Tolerance(
         len({node.machine for node in present}),
         min((tolerated(topology, voters) for voters in electorates), default=0),

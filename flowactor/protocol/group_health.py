@@ -115,11 +115,11 @@ def node_state(view: NodeView) -> str:
 
 def warnings(view: ClusterView) -> Iterator[str]:
     """One line for each group that has lost its majority, or would with one more failure. The
-    groups of a single machine with several processes are not meant to survive one.
+    groups of a machine's processes, or with ``failures=0``, are not meant to survive one.
     """
-    has_cores = len(view.nodes) > 1 and view.tolerance is not None and view.tolerance.machines == 1
+    is_deliberate = len(view.nodes) > 1 and not expects_replicas(view)
     for each in health_of_groups(view).values():
-        if each.warning and not (has_cores and each.has_majority):
+        if each.warning and not (is_deliberate and each.has_majority):
             yield each.warning
 
 
@@ -136,10 +136,12 @@ def describe_tolerance(view: ClusterView) -> str:
     text = f"tolerates the loss of {known.failures} of its {known.machines} machines"
     if known.machines == 1:
         text = "tolerates no failure, because it has a single machine"
+    elif not known.failures:
+        text = f"needs all of its {known.machines} machines"
     if known.zones and not known.needed_zones:
         text += f", or of any one of its {len(known.zones)} zones"
     if silent := len({each.machine or each.node for each in view.nodes if is_silent(each)}):
-        text += f"; {silent} {'is' if silent == 1 else 'are'} silent now"
+        text += f"; {silent} {'machine is' if silent == 1 else 'machines are'} silent now"
     usual = usual_failures(known.machines)
     if known.machines <= 2 * known.wanted:
         return f"{text}; failures={known.wanted} needs {2 * known.wanted + 1} machines"

@@ -2,9 +2,9 @@
 
 from attrs import frozen
 
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId
-from flowactor.machine.level import NODE_CHECKS
+from flowactor.machine.level import MACHINES, NODE_CHECKS
 from flowactor.security import Role
 
 
@@ -37,6 +37,7 @@ class NodeCheck:
         reasons: why the check has failed, as sentences for an operator.
         groups: the groups that the reasons are about.
         is_stopping: the node has been told to stop.
+        silent: the other processes of its machine that did not answer.
     """
 
     cluster: str
@@ -44,3 +45,4 @@ class NodeCheck:
     reasons: tuple[str, ...]
     groups: tuple[GroupId, ...]
     is_stopping: bool = False
+    silent: tuple[NodeId, ...] = since(MACHINES, default=())

@@ -212,17 +212,20 @@ def _of_groups(view: ClusterView) -> Iterator[Problem]:
         name = str(health.group)
         if health.has_lost_majority:
             advice = (
-                _repair(health) + " If a majority is permanently lost, see `flowactor restore`."
+                _repair(health, view)
+                + " If a majority is permanently lost, see `flowactor restore`."
             )
             yield Problem("group_stopped", name, 1, health.warning, advice)
         elif health.voters and not health.is_fault_tolerant and expects_replicas(view):
-            yield Problem("group_at_risk", name, 1, health.warning, _repair(health))
+            yield Problem("group_at_risk", name, 1, health.warning, _repair(health, view))
 
 
 def _of_zones(view: ClusterView) -> Iterator[Problem]:
     """A cluster in a single zone is not meant to survive its loss."""
     known = view.tolerance
-    for zone in known.needed_zones if known is not None and len(known.zones) > 1 else ():
+    if known is None or len(known.zones) < 2 or not known.expects_replicas:
+        return
+    for zone in known.needed_zones:
         summary = f"the cluster would not survive the loss of zone {zone}"
         advice = (
             "Run machines in at least 3 zones, and with failures=2 at least 2 machines in two of"
@@ -230,7 +233,9 @@ def _of_zones(view: ClusterView) -> Iterator[Problem]:
         )
         if not zone:
             nodes = [each.node for each in view.nodes if not each.zone and not each.machine]
-            summary = f"the cluster would not survive the loss of {named(nodes)}, without a zone"
+            summary = (
+                f"the zone of {named(nodes)} is unknown, so the cluster may depend on one zone"
+            )
             advice = "Start every node with --zone."
         yield Problem("zone_at_risk", zone, 1, summary, advice)
 
@@ -245,10 +250,13 @@ def _unchecked(view: ClusterView) -> Iterator[Problem]:
             yield Problem("group_unchecked", str(health.group), 1, summary, advice)
 
 
-def _repair(health: GroupHealth) -> str:
+def _repair(health: GroupHealth, view: ClusterView) -> str:
     if not health.silent:
         return "Add nodes with `flowactor node --join`, until the group has at least 3 voters."
-    advice = f"Start or reconnect {named(health.silent)}."
+    silent = [each for each in view.nodes if each.node in health.silent]
+    advice = f"Start or reconnect {named(sorted({x.machine or x.node for x in silent}))}."
+    if any(each.machine for each in silent):
+        advice += " If it runs, check its log, and that no directory core-* is missing."
     if health.has_majority:
         advice += (
             " To replace a lost node, use `flowactor members remove` and add a new one. Until then,"

@@ -57,6 +57,7 @@ from flowactor.machine.retention.attributes import Filing, check_filing
 from flowactor.machine.start_policy import StartPolicy
 from flowactor.observability.connection_events import RequestFailed
 from flowactor.protocol.calls import AnswersPage
+from flowactor.protocol.node_checks import NodeCheck
 from flowactor.protocol.old_clients import (
     serve_level_6_client,
     serve_level_7_client,
@@ -437,7 +438,7 @@ def _readable_fields(answer: Answer, level: int) -> Answer:
     if isinstance(answer, RunView) and answer.steps:
         steps = tuple(without_later_fields(step, level) for step in answer.steps)
         answer = attrs.evolve(answer, steps=steps)
-    if isinstance(answer, RunView | HistoryPart | WorkersView):
+    if isinstance(answer, RunView | HistoryPart | WorkersView | NodeCheck):
         return without_later_fields(answer, level)
     if isinstance(answer, RunPage | SelectedRuns):
         runs = tuple(without_later_fields(run, level) for run in answer.runs)

@@ -53,6 +53,12 @@ class SharedSlots(Slots):
                 self._starving[self._index] = self._polls = 0
                 await self._idle.park()
 
+    async def drain(self) -> None:
+        """Also wait for the bodies of the other processes, which may need this one's groups."""
+        await super().drain()
+        while sum(self._taken) > self.taken:  # noqa: ASYNC110
+            await trio.sleep(_POLL_SECONDS)
+
     def _claim(self, count: int) -> bool:
         if max(self._starving) <= self._starving[self._index]:
             self._taken[self._index] = self.taken + count

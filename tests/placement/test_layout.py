@@ -275,6 +275,14 @@ def test_an_upgrade_moves_nothing(nodes):
     cluster.check()
 
 
+def test_a_machine_without_a_zone_is_no_zone_of_its_own():
+    """It may stand in one of the others."""
+    world = Machines()
+    for zone in ("a", "b", ""):
+        world.add_machine(zone=zone)
+    assert tolerance_of(world.topology).needed_zones == ("",)
+
+
 def test_released_sizes_keep_working():
     """With its own sizes, a cluster gives each new node a group without other replicas."""
     sizes = {"group_size_min": 1, "group_size_target": 1, "group_size_max": 2, "split_size": 1}

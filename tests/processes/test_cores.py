@@ -2,8 +2,10 @@
 
 import itertools
 import os
+import shutil
 import signal
 import socket
+from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import pytest
@@ -140,6 +142,12 @@ async def test_slots_and_metrics_belong_to_the_machine(machine):
     assert sum(each.value for each in started) == 20
     assert {each.labels["flowactor_core"] for each in started if each.value} == {"1", "2"}
     assert node.memory_bytes() < 40_000_000
+    frozen = node.processes()[1]
+    os.kill(frozen, signal.SIGSTOP)
+    with pytest.raises(HTTPError, match="503") as refusal:
+        urlopen(f"http://{node.ready['metrics']}/health")  # noqa: ASYNC210
+    refusal.value.close()
+    os.kill(frozen, signal.SIGCONT)
     for pid in (*node.processes(), node.running.pid):
         os.kill(pid, signal.SIGTERM)
     assert node.wait_end(20) == 0
@@ -154,6 +162,31 @@ def test_the_command_ends_if_a_process_cannot_run(machine):
         assert node.wait_end(60) == 4
     assert shifted(node.listen, 1) in node.log_text()
     assert "process 2 exited with code 4 and cannot run" in node.log_text()
+
+
+def test_the_last_machine_cannot_leave_and_needs_all_its_directories(machine):
+    """It stops at once with the refusal. Without ``core-2``, it says what is missing."""
+    node = machine("--bootstrap", "--leave").configure(2)
+    node.start()
+    assert node.stop() == 4
+    assert "DeadlineExceeded" not in node.log_text()
+    shutil.rmtree(node.data / "core-2")
+    node.spawn()
+    assert node.wait_end(60) == 4
+    assert "core-2 has lost its data" in node.log_text()
+
+
+async def test_a_machine_leaves_with_all_its_processes(machine):
+    """With ``--leave``, one signal hands over the data of both."""
+    first = machine("--bootstrap")
+    second = machine("--join", first.listen, "--leave", "--drain", "5")
+    await first.run(1)
+    await second.run(2)
+    async with fa.connect(first.listen) as client:
+        await settled(client, processes=3, groups=2, voters=2)
+        second.send(signal.SIGTERM)
+        assert await trio.to_thread.run_sync(second.wait_end, 60) == 0
+        assert [each.node for each in (await client.cluster.view()).nodes] == [1]
 
 
 async def test_further_processes_wait_for_the_cluster(machine):

@@ -213,6 +213,8 @@ def parse_settings(
             parsed[name] = AUTOMATIC
         elif name and value.isdecimal():
             parsed[name] = int(value)
+        elif name == "failures":
+            raise click.BadParameter(f"{text!r}: write a number of machines, or failures=auto")
         else:
             raise click.BadParameter(f"{text!r}: write NAME=NUMBER; 0 and 1 stand for no and yes")
     return parsed
@@ -228,7 +230,13 @@ async def settings(client: Client, output: Output, changes: dict[str, int]) -> N
     """
     if changes:
         await client.cluster.configure(**changes)
-    known = dict((await client.cluster.view()).settings)
+    view = await client.cluster.view()
+    known, failures = dict(view.settings), changes.get("failures", AUTOMATIC)
+    machines = len({each.machine or each.node for each in view.nodes})
+    if failures == 0 and machines > 1:
+        output.complain("warning: each run now has a single copy, so a lost disk loses runs")
+    elif 2 * failures >= machines:
+        output.complain(f"warning: failures={failures} needs {2 * failures + 1} machines")
     if output.as_json:
         output.document(known)
     else:

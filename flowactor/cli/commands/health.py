@@ -119,7 +119,10 @@ def health(
         with trio.move_on_after(timeout):
             # Let the connection time out first, because its error is more informative.
             async with connect(address, connect_timeout=0.8 * timeout, **security) as client:
-                return await (check_safe_to_stop if safe_to_stop else check_ready)(client)
+                check = await (check_safe_to_stop if safe_to_stop else check_ready)(client)
+            if check.silent and not (ready or safe_to_stop):
+                raise Unavailable(f"node {check.silent[0]}, a process of {address}, did not answer")
+            return check
         raise Unavailable(f"{address} did not answer within {timeout:g} s")
 
     run_to_exit(body, output)

@@ -115,7 +115,10 @@ async def remove(
         nodes = (await client.cluster.view()).nodes
         machine = next((each.machine for each in nodes if each.node == node), 0)
         changed = await client.cluster.remove(node)
-        gone = partial(is_out, node=machine or node)  # the first process leaves last
+        if machine and not is_gone(await client.cluster.view(), node=node):
+            output.complain(f"node {node} is a process of node {machine}, which leaves as a whole")
+            node = machine  # the first process leaves last
+        gone = partial(is_out, node=node)
         what = "the cluster"
     if wait:
         await until(

@@ -428,7 +428,7 @@ async def serve(
     finally:
         if supervised is not None and node.gone is not None:
             supervised.report("gone")
-    if serving.is_set() and has_left(node):
+    if serving.is_set() and has_left(node) and not (config.core and config.core.index):
         output.complain(f"node {node.node_id} has left the cluster permanently")
     if node.leave_error is None:
         return Exit.OK

@@ -168,7 +168,8 @@ class Supervisor:
         elif "retired" in reports:
             pass
         elif (code > 0 and "ready" not in reports) or self._fails_too_often(process, code):
-            self._log("error", f"process {index + 1} {how} and cannot run, so the node stops")
+            needs = f" (--cores gives it the node's port + {index})" if index else ""
+            self._log("error", f"process {index + 1} {how} and cannot run{needs}; the node stops")
             self._give_up(code if code > 0 else _NODE_FAILED)
         else:
             self._log("warning", f"process {index + 1} {how}, and is restarted")

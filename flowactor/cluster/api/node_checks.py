@@ -104,7 +104,12 @@ class NodeChecks:
                 groups.update(answer.groups)
             else:
                 reasons.append(f"node {node}, a process of the same machine, does not answer")
-        return evolve(own, reasons=tuple(dict.fromkeys(reasons)), groups=tuple(sorted(groups)))
+        return evolve(
+            own,
+            reasons=tuple(dict.fromkeys(reasons)),
+            groups=tuple(sorted(groups)),
+            silent=tuple(node for node, each in answers.items() if not isinstance(each, NodeCheck)),
+        )
 
     # -- ready ------------------------------------------------------------------------------------
 
