@@ -14,6 +14,7 @@ from flowactor.placement.operations import (
     AdmitNode,
     ChangeSettings,
     CreateGroup,
+    FoundCluster,
     MoveMember,
     PinNode,
     RemoveNode,
@@ -29,7 +30,7 @@ from flowactor.placement.state import (
     Liveness,
     NodeState,
 )
-from flowactor.placement.terms import Pin
+from flowactor.placement.terms import MovePhase, Pin
 from flowactor.placement.tolerance import tolerance_of
 from tests.placement.cluster import Cluster
 from tests.placement.world import World
@@ -273,6 +274,19 @@ def test_an_upgrade_moves_nothing(nodes):
     cluster = upgraded(nodes)
     assert cluster.topology.settings.failures == (1 if nodes >= 5 else AUTOMATIC)
     cluster.check()
+
+
+def test_slots_do_not_reach_a_group_that_was_split_off_too_early():
+    """A new cluster of five has the rules of level 1 until all founders have announced themselves."""
+    cluster = Cluster()
+    cluster.apply(FoundCluster(tuple((n, f"disk {n}", f"host {n}") for n in range(1, 6))))
+    cluster.report(1)
+    cluster.request(SplitGroup(1))
+    cluster.report(2)
+    assert [move.can_abort for move in cluster.topology.moves.values()] == [True]
+    for node in range(1, 6):
+        cluster.announce(node, feature_level=MACHINES)
+    assert [move.phase for move in cluster.topology.moves.values()] == [MovePhase.THAW]
 
 
 def test_a_machine_without_a_zone_is_no_zone_of_its_own():

@@ -28,13 +28,20 @@ class ToleranceChecker:
         self._members: Final = members
         self._failures = 0
         self._survives_zones = False
-        self._was_lowered = False
+        self._has_begun = self._was_lowered = False
 
     def violations(self, topology: Topology) -> Iterator[str]:
         """Compare with the previous entry of the management group."""
         self._was_lowered |= _may_be_lower(topology)
         groups = [self._members(group) for group in {MANAGEMENT_GROUP, *topology.slots}]
         if topology.feature_level < MACHINES or self._was_lowered or None in groups:
+            return
+        # A change that began below that level may still lower the tolerance.
+        self._has_begun |= all(
+            key in topology.reports and topology.reports[key].version == group.version
+            for key, group in topology.groups.items()
+        )
+        if not self._has_begun:
             return
         nodes = topology.nodes.values()
 
