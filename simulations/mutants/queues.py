@@ -97,13 +97,17 @@ def newest_of_a_key_is_first(original: Original, queue: QueueActor, key: str, ad
 
 
 @mutant(Exchange._with_turn, rule="queue_keeps_its_order", workload=QUEUED)
-def children_overtake(original: Original, exchange: Exchange, *message: Any) -> Any:
+def children_overtake(
+    original: Original, exchange: Exchange, lane: Any, number: int, send: Any, start: Any
+) -> Any:
     """A queue takes the children of a run in the order in which their messages happen to arrive."""
-    return message[2]
+    return send
 
 
 @mutant(Exchange._skip_unused, rule="queue_keeps_its_order", workload=QUEUED)
-def refused_child_keeps_its_turn(original: Original, exchange: Exchange, *start: Any) -> None:
+def refused_child_keeps_its_turn(
+    original: Original, exchange: Exchange, send: Any, turn: Any
+) -> None:
     """The later children of a run wait forever for one whose start was refused."""
 
 

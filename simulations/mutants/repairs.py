@@ -73,10 +73,16 @@ def fork_repeats_steps(original: Original, live: LiveState, run: RunState, event
 
 
 @mutant(StartRun.open, rule="one_open_run_per_id", workload=REPAIRS)
-def replaced_run_goes_on(original: Original, start: StartRun, state: Any, replaced: Any) -> Any:
+def replaced_run_goes_on(
+    original: Original, start: StartRun, state: Any, replaced: Any, *rest: Any, **named: Any
+) -> Any:
     """A run that is replaced is not terminated."""
     return original(
-        start, state, replaced.summary() if isinstance(replaced, RunState) else replaced
+        start,
+        state,
+        replaced.summary() if isinstance(replaced, RunState) else replaced,
+        *rest,
+        **named,
     )
 
 

@@ -104,10 +104,12 @@ def stale_epoch_applied(original: Original, run: RunState, proposed: Advance) ->
 
 
 @mutant(Ownership._assign, rule="owner_epoch_compare_and_set")
-def epoch_unchanged(original: Original, ownership: Ownership, run: RunState, *rest: Any) -> None:
+def epoch_unchanged(
+    original: Original, ownership: Ownership, run: RunState, *rest: Any, **named: Any
+) -> None:
     """A new owner acts under the epoch of the previous one."""
     run.epoch -= 1
-    original(ownership, run, *rest)
+    original(ownership, run, *rest, **named)
 
 
 @mutant(Load._is_busy, rule="work_follows_capacity")
@@ -117,9 +119,11 @@ def step_is_not_load(original: Original, load: Load, run: RunState) -> bool:
 
 
 @mutant(Ownership.for_start, rule="work_follows_capacity")
-def origin_keeps_every_run(original: Original, ownership: Ownership, *start: Any) -> NodeId:
+def origin_keeps_every_run(
+    original: Original, ownership: Ownership, kind: str, version: int, origin: NodeId
+) -> NodeId:
     """The node that takes a start owns the run, however busy it is."""
-    return ownership.choose(*start)
+    return ownership.choose(kind, version, origin)
 
 
 @mutant(

@@ -277,7 +277,7 @@ def test_an_upgrade_moves_nothing(nodes):
 
 
 def test_slots_do_not_reach_a_group_that_was_split_off_too_early():
-    """A new cluster of five has the rules of level 1 until all founders have announced themselves."""
+    """A new cluster has the rules of level 1 until all founders have announced themselves."""
     cluster = Cluster()
     cluster.apply(FoundCluster(tuple((n, f"disk {n}", f"host {n}") for n in range(1, 6))))
     cluster.report(1)
