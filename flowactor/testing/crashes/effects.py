@@ -289,6 +289,6 @@ def user_line() -> str:
         name = frame.f_code.co_filename
         if is_users_file(name):
             lines.append(f"{name}:{frame.f_lineno}")
-        if begins_step(frame):
-            break  # further out is the test, if it has called the step or shares its event loop
+        if begins_step(frame) or frame.f_globals.get("__name__") == "_pytest.runner":
+            break  # further out is the test that has called the step, or the script of pytest
     return ", called from ".join(dict.fromkeys(lines[:1] + lines[-1:]))

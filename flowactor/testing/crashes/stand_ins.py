@@ -62,16 +62,16 @@ _RESOURCES: Final = (
 )
 _KINDS: Final[dict[Kind, str]] = {
     "reads": (
-        "a?(get|list|retrieve|fetch|find|read|load|search|describe|head|lookup|look_up|select"
-        "|filter|count|is|has|can|exists)(?!.*_and_)(_.*)?|batch_get_.*|query|scan"
-        "|now|utcnow|today|time|monotonic|sleep|uuid4|json|text|raise_for_status|all|first"
+        "a?(get|list|retrieve|fetch|find|read|load(?!_table_from)|search|describe|head|lookup"
+        "|look_up|select|filter|count|is|has|can|exists)(?!.*_and_)(_.*)?|batch_get_.*"
+        "|query|scan|now|utcnow|today|time|monotonic|sleep|uuid4|json|text|raise_for_status|all|first"
         "|a?close|connect|open|cursor|client|resource|login|ehlo|starttls|quit|a?enter|a?exit"
-        "|debug|info|warn|warning|error|exception|critical|print|capture_(exception|message)"
-        "|update_state|.*progress"
+        "|debug|info|warn|warning|error|exception|critical|capture_(exception|message)"
+        "|update_state|((set|update|report|show|log|on)_)?progress"
     ),
     "unknown": (
         f"(create|post|push)_(.*_)?({_RESOURCES}|process)|create_(or|if)_.*|.*_or_create.*"
-        f"|({_ALSO_NOUNS})_(.*_)?({_PROPERTIES})|.*_(once|if_.*)"
+        f"|({_ALSO_NOUNS})_(.*_)?({_PROPERTIES})|.*_(once|if_.*|progress)"
         "|(render|format|parse|build|make|calculate|compute|validate|check|should)_.*"
     ),
     "overwrites": "a?(put(?!_(event|record|message))|set|delete|remove|upsert|upload|copy)(_.*)?",
@@ -82,6 +82,7 @@ _KINDS: Final[dict[Kind, str]] = {
     ),
 }
 """Patterns for the last part of a name, in snake case. The first one that matches decides."""
+_CONSOLE: Final = re.compile(r"(?i)((.*console(\(\))?|rich|builtins)\.)?_?(fake_|mock_)?print")
 _METRICS: Final = re.compile(r"(?i)statsd|metric")
 _KEY: Final = re.compile(r"(?i)idempoten|dedup|^client_?(request_?)?token$|^request_?id$")
 _POSSIBLE_KEYS: Final = ("key", "reference")
@@ -89,9 +90,12 @@ _DEPTH_MAX: Final = 6
 
 
 def kind_of(name: str) -> Kind:
-    """What a function with this dotted name does. A class only creates an object."""
-    last = name.rpartition(".")[2].strip("_")
-    if last[:1].isupper():
+    """What a function with this dotted name does. A class only creates an object, but the methods
+    of a gRPC stub are capitalized too.
+    """
+    owner, _, last = name.rpartition(".")
+    last, is_rpc = last.strip("_"), owner.lower().removesuffix("()").endswith("stub")
+    if (last[:1].isupper() and not is_rpc) or _CONSOLE.fullmatch(name):
         return "reads"
     words = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", last).lower()
     words = re.sub(r"^((fake|mock|mocked|stub|async|bulk|batch(?!_get)|do)_)+", "", words)

@@ -2,20 +2,26 @@
 
 import pytest
 
+from flowactor.testing.crashes.effects import user_line
 from flowactor.testing.crashes.sources import is_test_file
 from flowactor.testing.crashes.stand_ins import kind_of
 
 NAMES = {
-    "reads": "get_user stripe.Customer.retrieve Client logger.info time.sleep find_charges aget",
+    "reads": (
+        "get_user stripe.Customer.retrieve Client logger.info time.sleep find_charges aget"
+        " stub.GetUser stripe.Charge print console.print set_progress load_user"
+    ),
     "adds": (
         "send stripe.Charge.create sendMessage chat_postMessage fake_send_email charge_card refund"
-        " email_user bulk_create task.delay apply_async put_events asend"
+        " email_user bulk_create task.delay apply_async put_events asend stub.SendEmail"
+        " PaymentsStub().Charge"
     ),
     "overwrites": "put_object delete cache.set upload_file",
     "changes": "save update_contact session.commit",
     "unknown": (
         "render_email calculate_charge charge_status create_engine statsd.increment process"
-        " find_and_archive send_once mock"
+        " find_and_archive send_once mock printer.print send_weekly_progress mark_in_progress"
+        " load_table_from_json"
     ),
 }
 
@@ -26,6 +32,11 @@ def test_kinds_of_call(kind):
     assert {name: kind_of(name) for name in NAMES[kind].split()} == dict.fromkeys(
         NAMES[kind].split(), kind
     )
+
+
+def test_the_script_of_pytest_is_not_the_users_code():
+    """The stack of an asyncio task does not have the step, so it is searched to its end."""
+    assert user_line().rpartition(":")[0] == __file__
 
 
 def test_files_of_the_test_suite(tmp_path):
