@@ -9,7 +9,7 @@ from tests.cluster.harness import TEMPLATES
 from tests.cluster.many_groups import template
 
 _LOOKS_INSIDE = re.compile(
-    r"\bc\.(node|owner|leader|converge|digests|join)\(|group|site\.(pool|nodes\.(node|join))"
+    r"\bc\.(node|owner|leader|converge|digests|join)\(|group|level=|site\.(pool|nodes\.(node|join))"
 )
 
 
