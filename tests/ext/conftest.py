@@ -184,6 +184,7 @@ def mysql_port():
     """Starts one server for the session, with the default limits and collation."""
     with tempfile.TemporaryDirectory(prefix="flowactor-mysql-") as folder:
         port, options = free_port(), ["--no-defaults", f"--datadir={folder}/data"]
+        options += [f"--tmpdir={folder}"]  # a server that starts deletes all temporary tables there
         if os.environ.get("FLOWACTOR_TEST_MYSQL"):
             options += ["--mysqlx=OFF", "--skip-log-bin", "--performance-schema=OFF"]
             server = [program("mysqld"), *options]

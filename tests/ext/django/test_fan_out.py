@@ -34,7 +34,7 @@ def plain() -> tuple[int, int]:
     return fa.step_info().attempt, slow_query()
 
 
-@fa.step(start_to_close=1.5)
+@fa.step(start_to_close=3)  # its time includes the computing of the other async steps
 async def in_asyncio() -> tuple[int, int]:
     return fa.step_info().attempt, await sync_to_async(slow_query)()
 
