@@ -161,6 +161,7 @@ def test_the_cleanup_of_a_cancelled_step_gets_a_connection(start_node):
 def test_steps_notice_that_other_clients_have_disconnected(start_node, monkeypatch):
     """While the server is nearly full only two steps connect, and none of them ends."""
     monkeypatch.setattr(connection_budget, "_PROBE_SECONDS", 0.2)
+    connection_budget._BUDGETS.clear()  # the previous test's reading may still count as current
     MEETINGS[:], database = [threading.Barrier(5)], connections["postgres"]
     site = [database.get_new_connection(database.get_connection_params()) for _ in range(85)]
     with start_node() as node:
