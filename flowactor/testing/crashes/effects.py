@@ -138,7 +138,7 @@ class Attempt:
         return found
 
     def here(self) -> str:
-        """Note a write. Returns the user's line that is executing, or that of the latest write."""
+        """Note a write. Returns the user's line that is executing, or the latest write's line."""
         for call in ENCLOSING.get():
             call.has_effects |= call.attempt is self
         self.line = user_line() or LINE.get() or self.line

@@ -1,6 +1,6 @@
 """Stops a dead attempt at the next call that its own code makes into a library or a fake.
 
-A profile hook sees every call, including those of C functions, on all versions of Python. It is
+A profile hook sees every call, including calls of C functions, on all versions of Python. It is
 separate from the trace hook, which coverage tools, debuggers and the node's line hook use. It
 slows a thread down, so it is normally set only when the attempt dies.
 
