@@ -18,6 +18,7 @@ from hypothesis import HealthCheck, settings
 from trio._core import _run
 
 from flowactor._support.lazy_names import import_everything
+from flowactor.web.rendering import RUN_PAGE_COMPILED
 from tests.processes.warm import warm_starter
 from tests.soak import is_soak
 
@@ -134,6 +135,9 @@ def pytest_runtest_setup(item):
     simulated time passes or fails every time. pytest-trio has made the shuffle repeatable.
     """
     _run._r.seed(f"{item.config.getoption('task_order')} {item.nodeid}")
+    if "autojump_clock" in item.fixturenames:
+        # The dashboard compiles templates in a thread, and simulated minutes would pass meanwhile.
+        RUN_PAGE_COMPILED.set()
 
 
 pytest_runtest_call = pytest_runtest_setup  # again, as only the first test sets up shared fixtures
