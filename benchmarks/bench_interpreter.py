@@ -24,7 +24,6 @@ class Crowd:
     def __init__(self) -> None:
         self.called: set[int] = set()
         self.items = list(range(ITEMS))
-        self.stage = "waiting"
 
     async def run(self, waiters: int) -> None:
         async with fa.open_nursery() as nursery:
@@ -36,12 +35,12 @@ class Crowd:
         self.called.add(number)
 
     @fa.query
-    def small(self) -> str:
-        return self.stage
+    def large(self) -> int:
+        return sum(self.items)
 
     @fa.query
-    def large(self) -> int:
-        return len(self.items)
+    def last(self) -> int:
+        return self.items[len(self.items) - 1]
 
 
 @fa.workflow
@@ -85,7 +84,7 @@ def main() -> None:
 
     run, gates = start("Crowd"), start("Gates")
     rows = [
-        measure("query beside a long list", ITEMS, 10, lambda _: run.query("small", arguments())),
+        measure("query of one item", ITEMS, 10, lambda _: run.query("last", arguments())),
         measure("query of a long list", ITEMS, 10, lambda _: run.query("large", arguments())),
         measure("signal that ends one wait", waiters, waiters, partial(signal, run)),
         measure("the same with semaphores", waiters, waiters, partial(signal, gates)),

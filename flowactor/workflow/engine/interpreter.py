@@ -85,6 +85,7 @@ from flowactor.workflow.engine.read_only import read_only_view
 from flowactor.workflow.engine.run_tasks import RunTasks
 from flowactor.workflow.engine.run_updates import Refusals, RunUpdates, refusals_in
 from flowactor.workflow.engine.scheduler import RunInfo, Scheduler, StopReason
+from flowactor.workflow.engine.stand_ins import StandIns
 from flowactor.workflow.guards import awaits, nondeterminism
 from flowactor.workflow.guards.endless_loops import turns_allowed
 from flowactor.workflow.guards.nondeterminism import warn_of_calls
@@ -325,22 +326,28 @@ class Interpreter:
                 run = (self.definition, self._scheduler, self._instance)
                 return self._call_user_code(precheck, *run, arguments)
         handler = self.definition.query_named(name)
-        args, kwargs = handler.signature.decode(arguments)
+        decoded = [handler.signature.decode(arguments)]
         if self._instance is None:
             raise NotFound("the run has not started yet")
-        caller = f"query {name}"
-        self._scheduler.live = False
-        try:
+        caller, stand_ins = f"query {name}", StandIns()
+
+        def attempt() -> bytes:
+            args, kwargs = decoded.pop() if decoded else handler.signature.decode(arguments)
             with (
                 ActiveRun(self._scheduler),
                 receiving(self._scheduler, arguments),
-                read_only_view(self._instance, caller) as view,
+                read_only_view(self._instance, caller, stand_ins) as view,
             ):
                 answer = self._call_user_code(
                     self._scheduler.read_only,
                     caller,
                     lambda: handler.function(view, *args, **kwargs),
                 )
+            return payloads.encode_exact(answer, handler.signature.returns, f"answer of {caller}")
+
+        self._scheduler.live = False
+        try:
+            return stand_ins.call(attempt)
         except Exception as error:
             explained = awaits.translated(error, self._scheduler.level)
             if explained is error:
@@ -350,7 +357,6 @@ class Interpreter:
             if is_ctrl_c(error):
                 raise
             raise QueryFailed(f"{caller}: {type(error).__name__}: {error}") from error
-        return payloads.encode_exact(answer, handler.signature.returns, f"answer of {caller}")
 
     def call_of(self, step: StepKey) -> StepCall:
         """The call that executes a pending step or ``compute``. Each call decodes its arguments

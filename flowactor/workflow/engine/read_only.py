@@ -4,11 +4,12 @@ import copy
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import cache
+from functools import cache, partial
 from typing import Any, Final
 
 from flowactor.codec.old_wording import worded
 from flowactor.errors import ReadOnlyViolation
+from flowactor.workflow.engine.stand_ins import StandIns, fields_of
 
 _ATOMS: Final = frozenset({str, int, float, bool, bytes, type(None)})
 _COPIES: Final[dict[int, "_Copies"]] = {}
@@ -16,16 +17,16 @@ _COPIES: Final[dict[int, "_Copies"]] = {}
 
 
 @contextmanager
-def read_only_view(instance: Any, caller: str) -> Iterator[Any]:
+def read_only_view(instance: Any, caller: str, stand_ins: StandIns) -> Iterator[Any]:
     """A read-only view of the workflow object. An attribute is copied when it is first read, and
     setting one raises an error. Changes made in place are detected afterwards. The run never sees
-    any of them.
+    any of them. Use the view inside ``stand_ins.call``.
 
     Raises:
         ReadOnlyViolation: on leaving the block, if an attribute was changed in place.
     """
     view: Any = object.__new__(_view_class(instance.__class__, _kind_of(caller)))
-    copies = _COPIES[id(view)] = _Copies(instance)
+    copies = _COPIES[id(view)] = _Copies(instance, stand_ins)
     weakref.finalize(view, _COPIES.pop, id(view))
     try:
         yield view
@@ -34,6 +35,9 @@ def read_only_view(instance: Any, caller: str) -> Iterator[Any]:
                 raise ReadOnlyViolation(
                     f"{caller} changed {name!r}; {_kind_of(caller)} {worded('must be read-only')}"
                 )
+    except TypeError:  # which a stand-in may have caused
+        stand_ins.give_up()
+        raise
     finally:
         copies.forget()
 
@@ -41,21 +45,34 @@ def read_only_view(instance: Any, caller: str) -> Iterator[Any]:
 class _Copies:
     """Copies attributes into one view on demand."""
 
-    def __init__(self, instance: Any) -> None:
+    def __init__(self, instance: Any, stand_ins: StandIns) -> None:
+        self._stand_ins: Final = stand_ins
         self._unread: Final = fields_of(instance)
         self._memo: Final[dict[int, Any]] = {}
         self.comparable: Final[list[tuple[str, Any, Any]]] = []
 
     def provide(self, view: Any, name: str) -> None:
         if name in self._unread:
-            value = self._unread.pop(name)
-            copied = _copied(value, self._memo)
-            object.__setattr__(view, name, copied)
-            if copied is not value and _equal(copied, value):
-                self.comparable.append((name, copied, value))
+            object.__setattr__(view, name, self._copied(name, self._unread.pop(name)))
         elif name in {"__dict__", "__getstate__", "__reduce_ex__"}:
             for each in list(self._unread):
                 self.provide(view, each)
+
+    def _copied(self, name: str, value: Any) -> Any:
+        """A copy of an attribute, or of a part of it."""
+        if type(value) in _ATOMS:
+            return value
+        memo = self._memo
+        try:
+            self._stand_ins.add(value, memo, partial(self._copied, name))
+            if id(value) not in memo and _is_flat(value):
+                memo[id(value)] = value.copy()
+            copied = copy.deepcopy(value, memo)
+        except Exception:  # noqa: BLE001  # scopes, nurseries and the like are shared
+            return value
+        if copied is not value and _equal(copied, value):
+            self.comparable.append((name, copied, value))
+        return copied
 
     def forget(self) -> None:
         """Drop the copies, because a copy that refers to the view would keep it alive forever."""
@@ -65,26 +82,6 @@ class _Copies:
 
 def _kind_of(caller: str) -> str:
     return "a query" if caller.startswith("query") else "a validator"
-
-
-def fields_of(instance: Any) -> dict[str, Any]:
-    """The attributes of an object, by name."""
-    slots = [name for cls in type(instance).__mro__ for name in getattr(cls, "__slots__", ())]
-    values = {
-        name: getattr(instance, name)
-        for name in slots
-        if hasattr(instance, name) and name[:2] != "__"
-    }
-    return values | dict(getattr(instance, "__dict__", {}))
-
-
-def _copied(value: Any, memo: dict[int, Any]) -> Any:
-    if _is_flat(value):
-        return memo.setdefault(id(value), value.copy())
-    try:
-        return copy.deepcopy(value, memo)
-    except Exception:  # noqa: BLE001  # scopes, nurseries and the like cannot be copied and are shared
-        return value
 
 
 def _is_flat(value: Any) -> bool:

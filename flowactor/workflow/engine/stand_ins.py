@@ -1,0 +1,163 @@
+"""Stand-ins for large collections, so that a query or a validator copies only what it reads.
+
+A stand-in answers ``len``, ``in``, ``[key]`` and ``get`` from the run's collection, and hands out
+copies of its items. Any other use needs the whole collection. It ends the attempt, and the function
+is called again with a real copy. A lazy subclass of ``list`` would avoid the second call, but C
+code reads its items directly, and would pass the run's own objects to the function.
+"""
+
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final, NoReturn, TypeVar
+
+T = TypeVar("T")
+
+_ITEMS_MIN: Final = 32
+_ATTEMPTS: Final = 3
+_MISSING: Final = object()
+_own: Final = object.__getattribute__
+
+
+class StandIns:
+    """Decides which collections get a stand-in.
+
+    Attributes:
+        is_allowed: false in the last attempt, which copies everything that it reads.
+        is_spoiled: the current attempt has used a stand-in in a way that it does not support.
+    """
+
+    def __init__(self) -> None:
+        self.is_allowed = True
+        self.is_spoiled = False
+        self._is_used = False
+        self._whole: Final[set[int]] = set()
+
+    def call(self, attempt: Callable[[], T]) -> T:
+        """Repeat ``attempt`` until the stand-ins have made no difference to its outcome."""
+        for _ in range(_ATTEMPTS):
+            self.is_spoiled = self._is_used = False
+            try:
+                result = attempt()
+            except Exception:
+                if not self._is_used:
+                    raise
+                if not self.is_spoiled:
+                    break  # the error may contain a stand-in
+            else:
+                if not self.is_spoiled:
+                    return result
+        self.is_allowed = False
+        return attempt()
+
+    def give_up(self) -> None:
+        """Use real copies from now on, and repeat the attempt if it had a stand-in."""
+        self.is_allowed, self.is_spoiled = False, self._is_used
+
+    def spoil(self, collection: object) -> None:
+        """Repeat the attempt with a real copy of the collection."""
+        self._whole.add(id(collection))
+        self.is_spoiled = True
+
+    def add(self, value: Any, memo: dict[int, Any], copied: Callable[[Any], Any]) -> None:
+        """Put stand-ins for the large collections in ``value`` into the memo of ``deepcopy``."""
+        waiting, seen = [value] * self.is_allowed, {*self._whole}
+        while waiting:
+            part = waiting.pop()
+            if id(part) in seen or id(part) in memo:
+                continue
+            seen.add(id(part))
+            if (cls := _CLASSES.get(type(part))) and len(part) >= _ITEMS_MIN:
+                memo[id(part)], self._is_used = cls(part, self, copied), True
+            else:
+                waiting += _parts_of(part)
+
+
+def _parts_of(value: Any) -> Iterable[Any]:
+    cls = type(value)
+    if cls in _CLASSES:
+        return value.values() if isinstance(value, dict) else value
+    is_model = hasattr(cls, "__pydantic_fields_set__")
+    if callable(value) or cls.__module__ == "builtins":
+        return ()
+    return fields_of(value).values() if is_model or not hasattr(cls, "__deepcopy__") else ()
+
+
+def fields_of(instance: Any) -> dict[str, Any]:
+    """The attributes of an object, by name."""
+    slots = [name for cls in type(instance).__mro__ for name in getattr(cls, "__slots__", ())]
+    values = {
+        name: getattr(instance, name)
+        for name in slots
+        if hasattr(instance, name) and name[:2] != "__"
+    }
+    return values | dict(getattr(instance, "__dict__", {}))
+
+
+class _StandIn:
+    """Operators that it lacks raise ``TypeError``, after which the view gives up."""
+
+    def __init__(self, real: Any, owner: StandIns, copied: Callable[[Any], Any]) -> None:
+        _own(self, "__dict__").update(real=real, owner=owner, copied=copied)
+
+    def __len__(self) -> int:
+        return len(_own(self, "real"))
+
+    def __contains__(self, item: object) -> bool:
+        return item in _own(self, "real")
+
+    def __eq__(self, other: object) -> bool:
+        """The view compares its copies with their originals."""
+        return other is _own(self, "real") or _needs_whole(self)
+
+    def __getattribute__(self, name: str) -> Any:
+        if name == "get" and type(self) is _Mapping:
+            return _own(self, name)
+        _spoil(self)
+        return type(self) if name == "__class__" else _needs_whole(self)  # isinstance cannot fail
+
+    def __repr__(self) -> str:
+        _spoil(self)
+        return "..."
+
+    def __hash__(self) -> int:
+        return _needs_whole(self)
+
+
+def _spoil(stand_in: _StandIn) -> None:
+    _own(stand_in, "owner").spoil(_own(stand_in, "real"))
+
+
+def _needs_whole(stand_in: _StandIn, *_args: object) -> NoReturn:
+    _spoil(stand_in)
+    raise RuntimeError("this collection belongs to a query or validator that has ended")
+
+
+for _name in ("iter", "reversed", "dir", "setattr", "setitem", "delitem"):
+    setattr(_StandIn, f"__{_name}__", _needs_whole)
+
+
+@Sequence.register  # for ``match``
+class _Sequence(_StandIn):
+    def __getitem__(self, index: Any) -> Any:
+        part, copied = _own(self, "real")[index], _own(self, "copied")
+        return type(part)(map(copied, part)) if type(index) is slice else copied(part)
+
+
+@Mapping.register
+class _Mapping(_StandIn):
+    def __getitem__(self, key: Any) -> Any:
+        real = _own(self, "real")
+        if type(real) is defaultdict and key not in real:
+            _needs_whole(self)  # it would add the key
+        return _own(self, "copied")(real[key])
+
+    def get(self, key: Any, default: Any = None, /) -> Any:
+        item = _own(self, "real").get(key, _MISSING)
+        return default if item is _MISSING else _own(self, "copied")(item)
+
+
+_CLASSES: Final[dict[type, type[_StandIn]]] = {
+    **dict.fromkeys((list, tuple, deque), _Sequence),
+    **dict.fromkeys((dict, defaultdict, OrderedDict, Counter), _Mapping),
+    **dict.fromkeys((set, frozenset), _StandIn),
+}

@@ -1,0 +1,168 @@
+"""Queries and validators copy only the items that they read, and cannot tell."""
+
+import copy
+import heapq
+import json
+from collections import Counter, defaultdict, deque
+from dataclasses import asdict, dataclass
+from typing import Any
+
+import pydantic
+import pytest
+
+import flowactor as fa
+from flowactor.codec import records
+from flowactor.codec.payloads.api import decode_payload, encode_arguments
+from flowactor.identity import RunId
+from flowactor.limits import LEVEL
+from flowactor.machine.events import RunStarted
+from flowactor.workflow import Interpreter, RunInfo
+from flowactor.workflow.engine import stand_ins
+from flowactor.workflow.engine.prechecks import PRECHECK, CheckUpdate
+
+SIZE = 100
+COPIED = []
+USED_BY_THE_CODE = (asdict, copy, heapq, json)
+
+
+@dataclass(order=True)
+class Order:
+    cents: int
+
+    def __deepcopy__(self, memo):
+        COPIED.append(self.cents)
+        return Order(self.cents)
+
+
+class Page(pydantic.BaseModel):
+    orders: list[Order]
+
+
+class StrictPage(Page, strict=True):
+    pass
+
+
+@dataclass
+class Shelf:
+    orders: list[Order]
+
+
+def shape(value):
+    match value:
+        case {"o1": order}:
+            return order
+        case [first, *_]:
+            return first
+    return None
+
+
+def swallow(function):
+    try:
+        return function()
+    except BaseException as error:  # noqa: BLE001
+        return type(error).__name__
+
+
+def zero(order):
+    order.cents = 0
+
+
+@fa.workflow
+class Shop:
+    def __init__(self) -> None:
+        self.orders = [Order(number) for number in range(1, SIZE + 1)]
+        self.by_id = {f"o{order.cents}": order for order in self.orders}
+        self.page, self.shelf = Page(orders=self.orders), Shelf([*self.orders])
+        self.ids, self.recent, self.counts = {*self.by_id}, deque(self.orders), Counter(range(SIZE))
+        self.groups = defaultdict(list, {number: [*range(SIZE)] for number in range(SIZE)})
+
+    async def run(self) -> None:
+        await fa.sleep(60)
+
+    def is_full(self) -> bool:
+        return len(self.orders) >= SIZE
+
+    @fa.query
+    def look(self, code: str) -> Any:
+        return eval(code, {**globals(), "self": self})
+
+    @fa.update
+    def add(self, code: str) -> None:
+        pass
+
+    @add.validator
+    def check(self, code: str) -> None:
+        raise ValueError(eval(code, {**globals(), "self": self}))
+
+
+def outcomes(code):
+    """What the query and the validator say about the code. Neither may change the run."""
+    run = Interpreter(fa.App([Shop]).find("Shop", 1), RunInfo("shop", RunId("1"), "Shop", 1, 0))
+    run.activate(0, [RunStarted(encode_arguments([], {}, ""), LEVEL)])
+    arguments = encode_arguments([code], {"code": str}, "")
+    try:
+        answer = decode_payload(run.query("look", arguments), Any, "")
+    except Exception as error:  # noqa: BLE001
+        answer = type(error), str(error)
+    refusal = records.decode(run.query(PRECHECK, records.encode(CheckUpdate("add", arguments))))
+    assert vars(run._instance) == vars(Shop())
+    run.close()
+    return answer, refusal.message
+
+
+CHEAP = {
+    "len(self.orders), bool(self.by_id), self.is_full()": 0,
+    "len(self.page.orders), len(self.shelf.orders), len(self.groups[3])": 0,
+    "'o7' in self.ids, 'x' in self.by_id, Order(7) in self.orders, self.counts[-1]": 0,
+    "self.orders[-1], self.by_id['o3'], self.recent[0]": 3,
+    "self.by_id.get('o3'), self.by_id.get('x', 5)": 1,
+    "self.orders[:40]": 40,
+    "self.orders[0] is self.by_id['o1'] is self.page.orders[0]": 1,
+    "shape(self.by_id)": 1,
+}
+OTHERS = [
+    *(f"self.{name}" for name in ("orders", "by_id", "page", "shelf", "recent", "groups[1]")),
+    "sorted(self.ids), [*reversed(self.orders)], dict(self.by_id), {**self.counts}",
+    "[isinstance(self.orders, list), isinstance(self.by_id, dict), shape(self.orders)]",
+    "[Order(0)] + self.orders, self.ids & {'o1'}, self.orders == self.shelf.orders",
+    "json.dumps(self.groups[0]), json.dumps(self.counts, default=str), f'{self.orders}'",
+    "asdict(self.shelf), self.page.model_dump(), copy.deepcopy(self.orders)",
+    "StrictPage(orders=self.orders)",
+    "[sum(self.groups[number]) for number in range(len(self.groups))]",
+    "swallow(lambda: sum(order.cents for order in self.orders))",
+    "self.orders[SIZE]",
+    "self.by_id['x']",
+    "self.recent[1:]",
+]
+CHANGES = [
+    "zero(self.orders[0])",
+    "zero(self.orders[3:5][1])",
+    "zero(self.by_id.get('o5'))",
+    "zero(self.shelf.orders[-1])",
+    "[zero(order) for order in self.by_id.values()]",
+    "zero(heapq.heappop(self.orders))",
+    "zero(Page(orders=self.orders).orders[0])",
+    "self.orders.append(Order(1))",
+    "self.page.orders.clear()",
+    "self.by_id.__delitem__('o1')",
+    "self.ids.add('x')",
+    "self.groups['x']",
+    "self.groups[2].pop()",
+]
+
+
+@pytest.mark.parametrize(("code", "count"), CHEAP.items())
+def test_only_the_items_that_are_read_are_copied(code, count):
+    """The query and the validator each copy them once."""
+    COPIED.clear()
+    outcomes(code)
+    assert len(COPIED) == 2 * count
+
+
+@pytest.mark.parametrize("code", [*CHEAP, *OTHERS, *CHANGES])
+def test_stand_ins_make_no_difference(code, monkeypatch):
+    """The outcome is the same as with whole copies, and a change is refused."""
+    found = outcomes(code)
+    monkeypatch.setattr(stand_ins, "_ITEMS_MIN", 10 * SIZE)
+    assert found == outcomes(code)
+    assert (code in CHANGES) == ("ReadOnlyViolation" in str(found[0]))
