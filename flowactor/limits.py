@@ -205,8 +205,8 @@ FRAME_BYTES_TARGET: Final = 512 * 1024
 """A link adds no more messages to a frame beyond this size, so that heartbeats never wait long."""
 PAYLOAD_BYTES_MAX: Final = 4 * 1024 * 1024
 """One input, result, signal or variable value."""
-RECENT_ROWS_BYTES_MAX: Final = PAYLOAD_BYTES_MAX
-"""The encoded size of the query results that a process remembers. The rows themselves take about
+RECENT_VALUES_BYTES_MAX: Final = PAYLOAD_BYTES_MAX
+"""The encoded size of the large values that a process remembers. The values themselves take about
 five times as much memory, most of which they share with the runs that use them.
 """
 BLOB_BYTES_MAX: Final = 1024**3

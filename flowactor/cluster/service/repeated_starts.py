@@ -9,6 +9,7 @@ from attrs import evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.user_code import UserCode
+from flowactor.codec.payloads.api import quick_first_form
 from flowactor.machine.input_digests import digest_in_advance, input_digest, needs_digest
 from flowactor.machine.replies import Started
 from flowactor.machine.requests.start import StartRun
@@ -24,8 +25,12 @@ async def with_digest(group: ExecutionGroup, code: UserCode, start: StartRun) ->
     """
     level = group.machine.level
     if needs_digest(start.arguments, level) and group.sealer.keys is None:
-        return evolve(start, digest=await code.call(digest_in_advance, start.arguments, level))
+        return evolve(start, digest=await code.call(_digest_of, start.arguments, level))
     return evolve(start, digest=b"") if start.digest else start
+
+
+def _digest_of(arguments: bytes, level: int) -> bytes:
+    return digest_in_advance(quick_first_form(arguments), level)
 
 
 async def run_with_same_input(

@@ -15,7 +15,6 @@ import gc
 import types
 import typing
 from collections.abc import Callable, Iterable
-from operator import length_hint
 from typing import Any, Final
 
 import attrs
@@ -137,6 +136,11 @@ def model_hints(cls: Any) -> dict[str, Any]:
     return {name: bare(field.annotation) for name, field in declared_fields(cls).items()}
 
 
+def slot_of(cls: Any, name: str) -> Any:
+    """The descriptor of a model's attribute, which sets it without running code of the class."""
+    return next(vars(base)[name] for base in cls.__mro__ if name in vars(base))
+
+
 def object_hints(cls: Any) -> dict[str, Any] | None:
     """The bare types of the fields of a plain dataclass or attrs class. None for any other class,
     and if cattrs would have to decide what a type means.
@@ -161,12 +165,13 @@ def object_hints(cls: Any) -> dict[str, Any] | None:
 # -- plain trees ----------------------------------------------------------------------------------
 
 _TREE: Final = ATOMS | {list, dict}
+_SIZED: Final = frozenset({list, dict, bytes})
 _STRINGS: Final = frozenset({str})
 
 
 def _are_referents_complete() -> bool:
-    """False for an interpreter that ``is_tree`` cannot rely on. Some releases of Python 3.13 hide
-    the values of the dict that ``vars`` returns.
+    """False for an interpreter that ``tree_parts`` cannot rely on. Some releases of Python 3.13
+    hide the values of the dict that ``vars`` returns.
     """
 
     class Probe:
@@ -180,44 +185,49 @@ def _are_referents_complete() -> bool:
 CAN_FIND_TREES: Final = _are_referents_complete()
 
 
-def is_tree(value: Any) -> bool:
-    """True if the value consists only of lists, dicts and atoms, without any subclasses.
+def tree_parts(value: Any) -> list[Any] | None:
+    """The lists, dicts and byte strings in a value. None unless it is a *plain tree*, which
+    consists only of lists, dicts and atoms, without any subclasses.
 
     It inspects one level of nesting at a time, so that all loops run in C. The referents of a list
     are its items. The referents of a dict are its values, and also its keys unless they are all
     plain strings.
     """
     items, budget = [value], PAYLOAD_BYTES_MAX
+    parts: list[Any] = []
     for _ in range(SAFE_DEPTH // DICT_DEPTH - 1):
         found = set(map(type, items))
-        if found <= ATOMS:
-            return True
         if not found <= _TREE:
-            return False
-        budget -= sum(map(length_hint, items))  # a list may contain itself many times
+            return None
+        if found.isdisjoint(_SIZED):
+            return parts
+        if not found <= _SIZED:
+            items = [item for item in items if type(item) in _SIZED]
+        parts += items
+        budget -= sum(map(len, items))  # a list may contain itself many times
         if budget < 0:
-            return False
+            return None
         items = gc.get_referents(*items)
-    return False
+    return None
 
 
-def tree_test(hint: Any) -> Callable[[Any], bool] | None:
-    """A function that tells whether a value is a plain tree and matches the bare ``hint``. None if
-    the hint demands more than a look at the top of the tree can confirm.
+def tree_test(hint: Any) -> Callable[[Any], list[Any] | None] | None:
+    """Like ``tree_parts``, for values that also match the bare ``hint``. None if the hint demands
+    more than a look at the top of the tree can confirm.
     """
     if not CAN_FIND_TREES:
         return None
     if is_any(hint):
-        return is_tree
+        return tree_parts
     if are_dicts := _dicts_test(hint):
-        return lambda value: are_dicts((value,)) and is_tree(value)
+        return lambda value: tree_parts(value) if are_dicts((value,)) else None
     if origin_of(hint) not in SEQUENCES:
         return None
     element = bare(argument(hint, 0))
     if is_any(element):
-        return lambda value: type(value) is list and is_tree(value)
+        return lambda value: tree_parts(value) if type(value) is list else None
     if are_rows := _dicts_test(element):
-        return lambda value: type(value) is list and are_rows(value) and is_tree(value)
+        return lambda value: tree_parts(value) if type(value) is list and are_rows(value) else None
     return None
 
 

@@ -27,6 +27,7 @@ from flowactor.codec.generated.common import (
     model_hints,
     object_hints,
     shape_of,
+    slot_of,
     tree_test,
 )
 from flowactor.codec.payloads.compact_form import MODEL_KEY, expanded
@@ -119,8 +120,8 @@ class _Readers:
 
     def _root(self, hint: Any) -> Function:
         hint = bare(hint)
-        read, is_tree = self._by_hint[hint], tree_test(hint)
-        return read if is_tree is None else lambda plain: plain if is_tree(plain) else read(plain)
+        read, parts_of = self._by_hint[hint], tree_test(hint)
+        return read if parts_of is None else lambda x: read(x) if parts_of(x) is None else x
 
     def _by_reference(self, hint: Any) -> Function:
         if self._undescribed:
@@ -291,8 +292,7 @@ class _Readers:
             ("__pydantic_extra__", "extra"),
             ("__pydantic_private__", "private"),
         ):
-            slot = next(vars(base)[attribute] for base in cls.__mro__ if attribute in vars(base))
-            lines.append(f"{source.name(slot.__set__)}(made, {value})")
+            lines.append(f"{source.name(slot_of(cls, attribute).__set__)}(made, {value})")
         return [*lines, "return made"]
 
     # -- values whose hint does not determine their type ------------------------------------------

@@ -14,8 +14,12 @@ import math
 import struct
 import typing
 from collections.abc import Callable, Sequence
+from datetime import UTC, timezone
+from decimal import Decimal
 from functools import lru_cache, partial
 from typing import Any, Final
+from uuid import UUID, SafeUUID
+from zoneinfo import ZoneInfo
 
 from cbor2 import dumps
 
@@ -163,11 +167,26 @@ _WRITE_ATOM: Final[dict[type, str]] = {
 def _by_reference(hint: Any) -> Function:
     def write(value: Any, out: bytearray, depth: int) -> None:
         data = dumps(to_wire(hint)(value), canonical=True)
+        CALL.is_unusual = True
         if depth + count_opening_bytes(data) >= DEPTH_MAX:
             load_one(data, depth_max=DEPTH_MAX - depth - 1)
         out += data
 
     return write
+
+
+def _zone_of(value: Any) -> list[Any] | None:
+    zone = value.tzinfo
+    if zone is UTC and not value.fold:
+        return None
+    rest = zone_of(value)
+    if not (zone is None or type(zone) is timezone or (rest and zone is _zone_named(rest[0]))):
+        CALL.is_unusual = True  # it comes back with another zone object
+    return rest
+
+
+def _zone_named(key: str | None) -> ZoneInfo | None:
+    return ZoneInfo(key) if key else None
 
 
 def _deeper(levels: int) -> list[str]:
@@ -211,10 +230,18 @@ class _Writers:
         value is inspected twice.
         """
         hint = bare(hint)
-        write, is_tree = self._by_hint[hint], tree_test(hint)
-        if is_tree is None or not self._compact:
+        write, parts_of = self._by_hint[hint], tree_test(hint)
+        if parts_of is None or not self._compact:
             return write
-        return lambda x, out, depth: out.extend(dumps(x)) if is_tree(x) else write(x, out, depth)
+
+        def write_root(value: Any, out: bytearray, depth: int) -> list[Any] | None:
+            if (parts := parts_of(value)) is None:
+                write(value, out, depth)
+            else:
+                out += dumps(value)
+            return parts
+
+        return write_root
 
     def _make(self, hint: Any) -> Function:
         shape, other = shape_of(hint), _by_reference(hint)
@@ -252,9 +279,19 @@ class _Writers:
 
     def _text(self, cls: Any, source: Source) -> list[str]:
         name, write, _ = TEXTS[cls]
+        if not hasattr(cls, "tzinfo"):
+            is_odd = {  # a copy would differ from the decoded value
+                UUID: f" or value.is_safe is not {source.name(SafeUUID.unknown)}",
+                Decimal: " or value.is_nan()",
+            }
+            return [
+                _unless("type(value) is not cls" + is_odd.get(cls, "")),
+                f"x = {source.name(write)}(value)",
+                _WRITE_ATOM[str],
+            ]
         return [
             _unless("type(value) is not cls"),
-            f"x, rest = {source.name(write)}(value), {source.name(zone_of)}(value)",
+            f"x, rest = {source.name(write)}(value), {source.name(_zone_of)}(value)",
             f"if rest is not None: out += {_ANNOTATED + _string(name)!r}",
             _WRITE_ATOM[str],
             "if rest is not None: out += dumps(rest)",
@@ -451,8 +488,9 @@ def use_new_converters() -> None:
     _WRITERS.update({compact: _Writers(compact=compact) for compact in (False, True)})
 
 
-def writer_of(hint: Any, compact: bool) -> Callable[[Any, bytearray, int], None]:
-    """The function that appends the bytes of a value of this type. If it raises any exception, the
+def writer_of(hint: Any, compact: bool) -> Callable[[Any, bytearray, int], Any]:
+    """The function that appends the bytes of a value of this type, and returns its ``tree_parts``
+    if it has found them. If it raises any exception, the
     caller must discard the bytes and use the reference.
     """
     return _WRITERS[compact].roots[hint]

@@ -39,7 +39,8 @@ from flowactor.codec.changes.reader import (
     read_undescribed,
     stored_arguments,
 )
-from flowactor.codec.generated import recent_rows
+from flowactor.codec.generated import recent_values
+from flowactor.codec.generated.common import tree_test
 from flowactor.codec.generated.readers import reader_of
 from flowactor.codec.generated.writers import writer_of
 from flowactor.codec.json.numbers import parse_number
@@ -73,11 +74,12 @@ from flowactor.codec.payloads.forms import (
     first_form_of,
     in_first_form,
     is_annotated,
+    may_be_annotated,
     with_payloads,
 )
 from flowactor.codec.payloads.guard import from_caller
 from flowactor.codec.payloads.input_shape import excess_in_json, excess_in_payload
-from flowactor.codec.payloads.types import TypeMismatch
+from flowactor.codec.payloads.types import TypeMismatch, bare
 from flowactor.codec.truncation import shown
 from flowactor.errors import InvalidInput, UnencodableValue, WorkflowMisuse
 from flowactor.limits import LEVEL, PAYLOAD_BYTES_MAX
@@ -131,19 +133,27 @@ def encode_payload(
         return _write(value, where, level)
     if hint is None:
         hint = Any
+    copies: list[recent_values.Copy] = []
     outer, CALL.named = CALL.named, _NO_CLASSES
     try:
-        data = _write_quickly(b"", ((value, hint),), level, compact) or _write(
+        data = _write_quickly(b"", ((value, hint),), level, compact, where, copies) or _write(
             _encode_value(value, hint, "$", where, level), where, level
         )
         if (level := level_in_effect(level)) < DESCRIBED_VALUES:
-            return data
+            return _noted(data, copies, where) if compact else data
         description = description_of(hint, CALL.named, level)
     finally:
         CALL.named = outer
     if description.risks:
         _check_comes_back(value, hint, where, description.risks[0])
-    return _with_tail(data, description.tail) if described else data
+    data = _with_tail(data, description.tail) if described else data
+    return _noted(data, copies, where) if compact else data
+
+
+def _noted(data: bytes, copies: Sequence[recent_values.Copy], where: str) -> bytes:
+    if len(data) >= recent_values.BYTES_MIN:
+        recent_values.written(data, copies, where)
+    return data
 
 
 def _with_tail(data: bytes, tail: bytes) -> bytes:
@@ -227,10 +237,10 @@ def decode_payload(
     """
     if is_from_caller:
         check_collections(data, where)
+    elif len(data) >= recent_values.BYTES_MIN:
+        for _, value in _copies_in(data, (hint,), in_array=False):
+            return value
     data, tail = split_description(data)
-    if len(data) >= recent_rows.BYTES_MIN and not is_from_caller and not tail:
-        for placed in _known_tables(data, (hint,), in_array=False):
-            return _read_table(placed.table, hint, "$", where)
     plain = _read(data, where)
     kind = type(plain)
     if kind in _FLAT and (hint is kind or hint is None or hint is Any) and not tail:
@@ -359,11 +369,12 @@ def encode_arguments(
     if _are_flat(values, hints):
         data = _write(list(values), where, level)
         return data if parameters is None else _with_tail(data, parameters.tail_with(b""))
+    copies: list[recent_values.Copy] = []
     outer, CALL.named = CALL.named, _NO_CLASSES
     try:
-        data = _arguments_bytes(values, hints, where, level, compact)
+        data = _arguments_bytes(values, hints, where, level, compact, copies)
         if level_in_effect(level) < DESCRIBED_VALUES:
-            return data
+            return _noted(data, copies, where) if compact else data
         description = description_of((*hints.values(),), CALL.named, level_in_effect(level))
     finally:
         CALL.named = outer
@@ -373,17 +384,22 @@ def encode_arguments(
         if value is not LEFT_OUT:
             _check_comes_back(value, hint, f"{where}: $.{name}", description.risks[0])
     tail = description.tail
-    return _with_tail(data, tail if parameters is None else parameters.tail_with(tail))
+    data = _with_tail(data, tail if parameters is None else parameters.tail_with(tail))
+    return _noted(data, copies, where) if compact else data
 
 
 def _arguments_bytes(
-    values: Sequence[Any], hints: Mapping[str, Any], where: str, level: int, compact: bool
+    values: Sequence[Any],
+    hints: Mapping[str, Any],
+    where: str,
+    level: int,
+    compact: bool,
+    copies: list[recent_values.Copy],
 ) -> bytes:
     if not _FLAT.issuperset(map(type, values)):
         before = head(ARRAY, min(len(values), len(hints)))
-        if data := _write_quickly(
-            before, zip(values, hints.values(), strict=False), level, compact
-        ):
+        pairs = zip(values, hints.values(), strict=False)
+        if data := _write_quickly(before, pairs, level, compact, where, copies):
             return data
     plain: list[Any] = []
     for value, (name, hint) in zip(values, hints.items(), strict=False):
@@ -416,6 +432,42 @@ def decode_arguments(
     """
     if strict:
         check_collections(data, where)
+    if len(data) < recent_values.BYTES_MIN:
+        return _decode_arguments(data, hints, required, where, strict, parameters)
+    if parameters is None and not strict and (copies := _copies_in(data, [*hints.values()])):
+        return _with_copies(data, copies, hints, required, where)
+    may_reuse = parameters is not None and not strict and CALL.differences is None
+    if may_reuse and (checked := recent_values.take_checked(data, parameters)):
+        return tuple(checked)
+    values = _decode_arguments(data, hints, required, where, strict, parameters)
+    if strict and parameters is not None:
+        is_wire = split_description(without_context(data))[1] == parameters.tail_with(b"")
+        is_wire = is_wire and all(map(_is_wire_form, values, hints.values()))
+        recent_values.checked(data, [*values], parameters, where, is_wire=is_wire)
+    return values
+
+
+def _is_wire_form(value: Any, hint: Any) -> bool:
+    """True if decoding has not converted the value, provided that it is a plain tree."""
+    return (type(value) is hint and hint in _FLAT) or tree_test(bare(hint)) is not None
+
+
+def quick_first_form(data: bytes) -> bytes:
+    """The ``first_form`` of arguments that were just checked, if it needs no decoding. Otherwise
+    the arguments as they are.
+    """
+    values = recent_values.checked_tree(data) if may_be_annotated(data) else None
+    return data if values is None else cbor2.dumps(values, canonical=True)
+
+
+def _decode_arguments(
+    data: bytes,
+    hints: Mapping[str, Any],
+    required: int,
+    where: str,
+    strict: bool,
+    parameters: Parameters | None,
+) -> tuple[Any, ...]:
     tail = b""
     if data[:1] == _TAG:
         if not data.startswith(HEAD):
@@ -497,14 +549,6 @@ def _is_left_out(plain: Any) -> bool:
 def _by_position(
     data: bytes, tail: bytes, hints: Mapping[str, Any], required: int, where: str, strict: bool
 ) -> tuple[Any, ...]:
-    is_large = len(data) >= recent_rows.BYTES_MIN
-    if is_large and not strict and (tables := _known_tables(data, [*hints.values()])):
-        rest, named = recent_rows.without_tables(data, tables), [*hints.items()]
-        values = [*_by_position(rest, tail, hints, required, where, strict=False)]
-        for number, _, table in tables:
-            name, hint = named[number]
-            values[number] = _read_table(table, hint, f"$.{name}", where)
-        return tuple(values)
     plain = _read(data, where)
     if not tail and type(plain) is list and _are_flat(plain, hints):
         return tuple(plain)
@@ -518,21 +562,34 @@ def _by_position(
     return _arguments(plain, hints, required, where, strict=strict, short=short)
 
 
-def _known_tables(
+def _copies_in(
     data: bytes, hints: Sequence[Any], *, in_array: bool = True
-) -> list[recent_rows.Placed]:
-    """The tables in ``data`` that this process has just written, with the same hints."""
+) -> list[tuple[recent_values.Copy, Any]]:
+    """Copies of the values in ``data``, if this process has just written it with the same hints."""
     return [
-        each
-        for each in recent_rows.take(data)
+        (each, value)
+        for each, value in recent_values.take(data)
         if bool(each.start) == in_array
         and each.argument < len(hints)
-        and each.table.write is writer_of(hints[each.argument] or Any, True)
+        and each.encoded.write is writer_of(hints[each.argument] or Any, True)
     ]
 
 
-def _read_table(table: recent_rows.Table, hint: Any, root: str, where: str) -> Any:
-    return table.read(lambda data: _decode_value(_read(data, where), hint or Any, root, where, ""))
+def _with_copies(
+    data: bytes,
+    copies: Sequence[tuple[recent_values.Copy, Any]],
+    hints: Mapping[str, Any],
+    required: int,
+    where: str,
+) -> tuple[Any, ...]:
+    """Decode only the arguments of a step that have no copy."""
+    data, tail = split_description(data)
+    for each, _ in reversed(copies):
+        data = data[: each.start] + _LEFT_OUT_BYTES + data[each.start + len(each.encoded.data) :]
+    values = [*_by_position(data, tail, hints, required, where, strict=False)]
+    for each, value in copies:
+        values[each.argument] = value
+    return tuple(values)
 
 
 def with_description(data: bytes, hint: Any) -> bytes:
@@ -740,24 +797,31 @@ def _arguments(
 
 
 def _write_quickly(
-    before: bytes, values: Iterable[tuple[Any, Any]], level: int, compact: bool
+    before: bytes,
+    values: Iterable[tuple[Any, Any]],
+    level: int,
+    compact: bool,
+    where: str,
+    copies: list[recent_values.Copy],
 ) -> bytes | None:
-    """Encode values with their hints by generated code. None if the reference has to do it."""
+    """Encode values with their hints by generated code. None if the reference has to do it.
+    Copies of large values are added to ``copies``.
+    """
     if level < EXACT_VALUES:
         return None
     out, depth, outer = bytearray(before), 1 if before else 0, CALL.level
     compact = compact and level >= COMPACT_VALUES and not CALL.is_request
     if level < DESCRIBED_VALUES:
         CALL.level = level
-    tables: list[recent_rows.Placed] = []
+    made: list[recent_values.Copy] = []
     try:
         for number, (value, hint) in enumerate(values):
             if value is LEFT_OUT and before:
                 out += _LEFT_OUT_BYTES
-            elif type(value) is list and compact and _may_be_table(value, hint):
-                start, write, lowest = len(out), writer_of(hint, compact), _lowest(level)
-                if table := recent_rows.write_rows(value, hint, write, lowest, out, depth):
-                    tables.append(recent_rows.Placed(number, start, table))
+            elif compact and type(value) not in _FLAT:
+                write, lowest = writer_of(hint, compact), _lowest(level)
+                if copy := recent_values.write_value(value, write, lowest, out, number, where):
+                    made.append(copy)
             else:
                 writer_of(hint, compact)(value, out, depth)
     except WorkflowMisuse:  # a call that was not awaited reports itself only once
@@ -768,19 +832,12 @@ def _write_quickly(
         CALL.level = outer
     if len(out) > PAYLOAD_BYTES_MAX:
         return None
-    data = bytes(out)
-    if tables:
-        recent_rows.expect(data, tables)
-    return data
+    copies += made
+    return bytes(out)
 
 
 def _lowest(level: int) -> int:
     return min(level, CALL.level, level_in_effect(level))
-
-
-def _may_be_table(value: list[Any], hint: Any) -> bool:
-    """A hint with a description has classes, which may have changed since a value was stored."""
-    return len(value) >= recent_rows.ROWS_MIN and not description_of(hint).tail
 
 
 def _encode_value(value: Any, hint: Any, root: str, where: str, level: int) -> Any:

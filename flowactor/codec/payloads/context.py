@@ -78,6 +78,7 @@ class _Call(threading.local):
         doubts: see ``changes.classes.collecting_doubts``.
         differences: see ``changes.differences``.
         in_attributes: the encoder is inside an attribute that is not a field.
+        is_unusual: the generated writers have met a part that may not come back exactly as it is.
     """
 
     level = LEVEL
@@ -90,6 +91,7 @@ class _Call(threading.local):
     doubts: list[str] | None = None
     differences: Any = None
     in_attributes = False
+    is_unusual = False
 
 
 CALL: Final = _Call()

@@ -59,8 +59,10 @@ ARRAYS: Final = (tuple, list)
 _ATOMS: Final = frozenset({str, int, float, bool, bytes, type(None)})
 _ANNOTATION: Final = b"\xd8\x1b\x83"
 """Tag 27 of an array of three. Plain objects with a type name have two."""
-_FIRST_NAME: Final = re.compile(rb"[\x81-\x97]{1,9}\xd8\x1b\x83([\x61-\x77]|\x78.)", re.DOTALL)
-"""Short arrays that begin with an annotation, and the length of its type name."""
+_FIRST_NAME: Final = re.compile(
+    rb"(?:[\x81-\x97]|\x98.|\x99..){1,9}\xd8\x1b\x83([\x61-\x77]|\x78.)", re.DOTALL
+)
+"""Arrays that begin with an annotation, and the length of its type name."""
 
 
 @attrs.define(eq=False, repr=False)

@@ -37,6 +37,7 @@ from attrs import define, evolve
 
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.changes.classes import ADVICE
+from flowactor.codec.generated import recent_values
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context_envelope import context_of
 from flowactor.errors import DeterminismViolation, InvalidInput, NotFound, QueryFailed
@@ -421,6 +422,7 @@ class Interpreter:
         with ActiveRun(self._scheduler):
             self._call_user_code(self._scheduler.dispose)
         self._root.release()
+        recent_values.forget(self._scheduler)
 
     def __del__(self) -> None:
         # A closed run has no suspended code.
@@ -640,6 +642,7 @@ class Interpreter:
         self.closed = True
         self._scheduler.emit(self._continuation() or self._last_command())
         self._events = []
+        recent_values.forget(self._scheduler)
 
     def _continuation(self) -> ContinueAsNew | None:
         """The last command, if the code has asked to continue, and was not ended otherwise."""

@@ -1,0 +1,232 @@
+"""Copies a value, and tells whether it has changed, at a fraction of the cost of the codec.
+
+This is only for values that were decoded, or that the generated writers have accepted. Their types
+are exactly those that decoding would give. ``marshal`` is the fastest way for a plain tree, and
+its bytes give the garbage collector no work. Other values are copied, and share their leaves.
+"""
+
+import enum
+import gc
+import marshal
+from collections.abc import Callable
+from itertools import chain
+from operator import attrgetter, is_
+from typing import Any, Final, Protocol
+
+from flowactor.codec.generated.common import (
+    ATOMS,
+    CAN_FIND_TREES,
+    Functions,
+    Shape,
+    Unusual,
+    model_hints,
+    shape_of,
+    slot_of,
+)
+from flowactor.codec.payloads.fields import layout_of
+from flowactor.codec.payloads.guard import constructor_code
+from flowactor.codec.payloads.models import uses_enum_values
+from flowactor.codec.payloads.types import TEXTS
+from flowactor.codec.payloads.value_classes import announce
+
+_LEAVES: Final = frozenset({*ATOMS, *TEXTS})
+_LONG: Final = 16
+"""From this length on, it pays to check all items of a list at once."""
+
+
+Test = Callable[[], bool]
+
+
+class Snapshot(Protocol):
+    """What decoding a value would give. ``items`` are those of a list, or else the value itself."""
+
+    is_reusable: bool
+    """``value`` may be called more than once."""
+
+    def value(self) -> Any:
+        """Return a value that nobody else has."""
+
+    def watch(self, items: list[Any], /) -> Test | None:
+        """Return a function that tells whether the items are still unchanged. They are from the
+        original, or from ``value`` if the snapshot was taken ``for_reader``.
+        """
+
+
+def snapshot_of(value: Any, tree: list[Any] | None, *, for_reader: bool) -> Snapshot | None:
+    """Take a snapshot, unless only the codec can tell. ``tree`` are the value's ``tree_parts``."""
+    # marshal keeps shared parts shared, and cannot tell bytes from other buffers.
+    if tree and len({*map(id, tree)}) == len(tree) and bytes not in map(type, tree):
+        return _Marshaled(value)
+    try:
+        return _Copied(value, _Parts(of_copy=for_reader))
+    except (Unusual, RecursionError):  # a validator may have made a cycle
+        return None
+
+
+class _Marshaled:
+    is_reusable = True
+
+    def __init__(self, value: Any) -> None:
+        self._data: Final = marshal.dumps(value)
+
+    def value(self) -> Any:
+        return marshal.loads(self._data)  # noqa: S302  # our own bytes
+
+    def watch(self, items: list[Any]) -> Test:
+        def is_unchanged() -> bool:
+            try:
+                return marshal.dumps(items) == before
+            except ValueError:
+                return False
+
+        before = marshal.dumps(items)
+        return is_unchanged
+
+
+class _Copied:
+    is_reusable = False
+
+    def __init__(self, value: Any, parts: "_Parts") -> None:
+        self._value: Final = _copy(value, parts)
+        self._parts: Final = parts
+        if type(value) is list:
+            parts.collections.pop()  # the list itself, which may grow
+
+    def value(self) -> Any:
+        return self._value
+
+    def watch(self, _items: list[Any], /) -> Test | None:
+        return self._parts.watch() if CAN_FIND_TREES else None
+
+
+class _Parts:
+    """The mutable parts of a value. Copying collects them.
+
+    Args:
+        of_copy: collect those of the copy instead of the original.
+    """
+
+    def __init__(self, *, of_copy: bool) -> None:
+        self.of_copy: Final = of_copy
+        self.dicts: Final[list[Any]] = []
+        self.collections: Final[list[Any]] = []
+        self.objects: Final[list[Any]] = []
+
+    def watch(self) -> Test:
+        """Return a function that tells whether the parts are still unchanged. It compares their
+        contents by identity, because equality confuses 1, 1.0 and True.
+        """
+        sized = self.dicts + self.collections
+        parts = sized + self.objects
+
+        def layout() -> list[Any]:
+            return [*map(len, sized), *chain.from_iterable(self.dicts)]
+
+        def is_unchanged() -> bool:
+            now = gc.get_referents(*parts)
+            return len(now) == len(before) and all(map(is_, now, before)) and layout() == keys
+
+        keys, before = layout(), gc.get_referents(*parts)
+        return is_unchanged
+
+
+def _copy(value: Any, parts: _Parts) -> Any:
+    return value if type(value) in _LEAVES else _COPIERS[type(value)](value, parts)
+
+
+def _dict(value: dict[Any, Any], parts: _Parts) -> dict[Any, Any]:
+    made = value.copy()
+    for key, item in value.items():
+        if type(item) not in _LEAVES:
+            made[key] = _COPIERS[type(item)](item, parts)
+    parts.dicts.append(made if parts.of_copy else value)
+    return made
+
+
+def _list(value: list[Any], parts: _Parts) -> list[Any]:
+    made = _items(value, parts)
+    parts.collections.append(made if parts.of_copy else value)
+    return made
+
+
+def _items(value: Any, parts: _Parts) -> list[Any]:
+    if len(value) >= _LONG:
+        classes = {*map(type, value)}
+        if classes <= _LEAVES:
+            return [*value]
+        cells = chain.from_iterable(map(dict.values, value))
+        if classes == {dict} and _LEAVES.issuperset(map(type, cells)):
+            made = [*map(dict.copy, value)]
+            parts.dicts.extend(made if parts.of_copy else value)
+            return made
+    made = []
+    for item in value:  # faster than a comprehension for a few items
+        made.append(item if type(item) in _LEAVES else _COPIERS[type(item)](item, parts))
+    return made
+
+
+def _tuple(value: tuple[Any, ...], parts: _Parts) -> tuple[Any, ...]:
+    return value if _LEAVES.issuperset(map(type, value)) else tuple(_items(value, parts))
+
+
+def _model_copier(cls: Any) -> Callable[[Any, _Parts], Any]:
+    names, private_names = [*model_hints(cls)], cls.__private_attributes__.keys()
+    declared, allows_extra = set(names), cls.model_config.get("extra") == "allow"
+    is_plain = not (allows_extra or private_names)
+    set_fields, set_given, set_extra, set_private = (
+        slot_of(cls, f"__{name}__").__set__
+        for name in ("dict", "pydantic_fields_set", "pydantic_extra", "pydantic_private")
+    )
+
+    def copy(model: Any, parts: _Parts) -> Any:
+        fields, given = model.__dict__, model.__pydantic_fields_set__
+        extra, private = model.__pydantic_extra__, model.__pydantic_private__
+        if [*fields] != names:
+            raise Unusual
+        if not (is_plain and extra is None and private is None and given <= declared):
+            if (extra is None) == allows_extra or (private or {}).keys() != private_names:
+                raise Unusual
+            if not given <= declared.union(extra or ()):
+                raise Unusual
+            extra, private = _copy(extra, parts), _copy(private, parts)
+        made, given_too = object.__new__(cls), {*given}
+        set_fields(made, _dict(fields, parts))
+        set_given(made, given_too)
+        set_extra(made, extra)
+        set_private(made, private)
+        parts.collections.append(given_too if parts.of_copy else given)
+        parts.objects.append(made if parts.of_copy else model)
+        return made
+
+    return copy
+
+
+def _object_copier(cls: Any) -> Callable[[Any, _Parts], Any]:
+    layout = layout_of(cls)
+    getters = [(field.alias, attrgetter(field.name)) for field in layout.fields]
+
+    def copy(value: Any, parts: _Parts) -> Any:
+        made = cls(**{alias: _copy(get(value), parts) for alias, get in getters})
+        parts.objects.append(chosen := made if parts.of_copy else value)
+        if hasattr(chosen, "__dict__"):
+            parts.dicts.append(vars(chosen))
+        return made
+
+    return copy
+
+
+def _copier(cls: Any) -> Callable[[Any, _Parts], Any]:
+    shape = shape_of(cls)
+    if isinstance(cls, enum.EnumType):
+        announce(cls)  # as decoding would
+        return lambda member, _parts: member
+    if shape is Shape.MODEL and not uses_enum_values(cls):
+        announce(cls)
+        return _model_copier(cls)
+    if shape is Shape.OBJECT and constructor_code(cls) is None:
+        return _object_copier(cls)
+    raise Unusual
+
+
+_COPIERS: Final = Functions(_copier)
+_COPIERS.update({dict: _dict, list: _list, tuple: _tuple})
