@@ -134,6 +134,7 @@ if TYPE_CHECKING:
         get_handle,
         heartbeat,
         in_step,
+        is_replaying,
         last_heartbeat,
         logger,
         move_on_after,
@@ -163,6 +164,7 @@ if TYPE_CHECKING:
         workflow,
         workflow_info,
     )
+    from flowactor.workflow.failed_runs import FailedRun
     from flowactor.workflow.reminders import delete_actor
     from flowactor.workflow.starting.scheduled_time import scheduled_time
 else:
@@ -194,6 +196,7 @@ __all__ = [
     "DeterminismViolation",
     "EndlessLoop",
     "FailedMessage",
+    "FailedRun",
     "FlowStalled",
     "FlowactorError",
     "Forbidden",
@@ -288,6 +291,7 @@ __all__ = [
     "get_handle",
     "heartbeat",
     "in_step",
+    "is_replaying",
     "last_heartbeat",
     "local_cluster",
     "logger",

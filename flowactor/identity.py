@@ -69,6 +69,8 @@ BUILT_IN_TYPES: Final = {
     "flowactor.Bulk": 1,
 }
 """The types that every node of level 4 has without announcing them, with their versions."""
+ALERT_QUEUE: Final = "flowactor.alerts"
+"""The queue that ``App(on_failure=...)`` adds."""
 BACKUP_TYPE: Final = "flowactor.Backup"
 BACKUP_SCHEDULE: Final = "flowactor.backups"
 """The workflow type and the schedule that ``App(backups=...)`` adds."""

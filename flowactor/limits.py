@@ -798,6 +798,14 @@ still runs its body can reconnect.
 WORKER_RESULTS_BYTES_MAX: Final = 64 * 1024 * 1024
 """The results that a worker keeps for a lease, in case their owner dies before recording them."""
 
+# -- alerts ---------------------------------------------------------------------------------------
+
+ALERTS_PER_SECOND: Final = 10
+ALERTS_CONCURRENCY: Final = 100
+"""The default limits of the queue of alerts. They protect the cluster and the alerts' receiver."""
+ALERTS_AT_ONCE_MAX: Final = 16
+"""Parked runs that one log entry reports. Each of them creates a run."""
+
 # -- attributes and retention ---------------------------------------------------------------------
 
 ATTRIBUTES_MAX: Final = 32

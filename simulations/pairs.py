@@ -43,6 +43,7 @@ CONTAINERS: Final = {
     "children": (*OF_RUNS, "parallel"),
     "updates": (*OF_RUNS, "parallel"),
     "forks": ("continue-as-new", "queues"),  # its parent could miss a result that is not kept
+    "alerts": (*OF_RUNS, "parallel"),
     "actors": ("parallel",),
     "sagas": (),
 }
@@ -52,8 +53,8 @@ FEATURES: Final = frozenset({*OF_STEPS, *OF_RUNS, *CONTAINERS, *OF_CLUSTERS})
 
 Pair = tuple[str, str]
 
-APART: Final = frozenset({("encryption", "upgrades")})
-"""A node with keys refuses to start before an upgrade is complete."""
+APART: Final = frozenset({("encryption", "upgrades"), ("alerts", "upgrades")})
+"""Before an upgrade is complete, a node with keys refuses to start, and no alert is started."""
 
 
 @frozen
@@ -114,6 +115,10 @@ def _without_resumed_checkpoints(part: Part) -> None:
         _without_resumed_checkpoints(each)
 
 
+def _has_alerts(part: Part) -> bool:
+    return part["kind"] == "alerts" or any(map(_has_alerts, part["body"]))
+
+
 @st.composite
 def examples(draw: st.DrawFn, depth: Depth) -> Example:
     """Programs with their clusters and faults."""
@@ -123,6 +128,8 @@ def examples(draw: st.DrawFn, depth: Depth) -> Example:
     cluster = set(_some(draw, tuple(name for name in OF_CLUSTERS if name in features)))
     if {"encryption", "upgrades"} <= cluster:
         cluster.remove(draw(st.sampled_from(["upgrades", "encryption"])))
+    if _has_alerts(program):
+        cluster.discard("upgrades")
     if "upgrades" in cluster:
         _without_resumed_checkpoints(program)
     faults = draw(fault_schedules(seconds=SECONDS, max_size=4, workers=("gpu-1", "gpu-2")))
@@ -234,6 +241,8 @@ def _effects(part: Part, path: str) -> Iterator[str]:
     """Each effect happens exactly once."""
     if part["kind"] == "step":
         yield from (f"{path} item {number}" for number in range(programs.ITEMS))
+    if part["kind"] == "alerts":
+        yield f"{path} alerted"
     if part["kind"] == "sagas":
         yield from (f"{path} booked", f"{path} unbooked")
     for number, each in enumerate(part["body"]):

@@ -33,6 +33,10 @@ class RolledBackError(Exception):
     """Makes a saga compensate."""
 
 
+class AlertingError(Exception):
+    """Fails a child, so that the failure handler has an effect."""
+
+
 # -- steps ------------------------------------------------------------------------------------
 
 
@@ -107,6 +111,13 @@ async def gate(path: str) -> None:
         raise fa.NonRetryableError("closed")
 
 
+@fa.step
+async def alert(run: fa.FailedRun) -> None:
+    """The failure handler. After a restore, another run with the same path may fail."""
+    if run.error_type.endswith(AlertingError.__name__):
+        await current_world().ledger("effects").record(run.reason, key=run.workflow_id)
+
+
 @fa.step(retry=QUICKLY)
 async def repair(workflow_id: str, failed_run: str) -> None:
     with suppress(fa.AlreadyExists):  # an earlier attempt has done it
@@ -125,6 +136,10 @@ async def perform(part: Part, path: str) -> Any:
             return await _step(part["flags"], path)
         case "children":
             return await fa.execute_child(Job.run, part, path, [], **_options(part, path))
+        case "alerts":
+            with suppress(fa.WorkflowFailed):
+                await fa.execute_child(Job.run, part, path, [], **_options(part, path))
+            return f"{path} failed"
         case "forks":
             return await _fork(part, path)
         case "updates":
@@ -209,10 +224,16 @@ async def _update(part: Part, path: str) -> Any:
 
 @fa.workflow
 class Job:
-    """The root, a child, or a child that is forked."""
+    """The root, a child, a child that is forked, or a child that fails."""
 
     async def run(self, part: Part, path: str, done: list[Any]) -> list[Any]:
         path = path or fa.workflow_info().workflow_id
+        done = await self._work(part, path, done)
+        if part["kind"] == "alerts":
+            raise AlertingError(f"{path} alerted")
+        return done
+
+    async def _work(self, part: Part, path: str, done: list[Any]) -> list[Any]:
         if "parallel" in part["flags"] and not {"continue-as-new", "forks"} & features_of(part):
             return await _all(part, path, perform)
         for each in _inner(part, path)[len(done) :]:
@@ -270,4 +291,6 @@ def features_of(part: Part) -> set[str]:
 
 def app_of(schedules: Sequence[fa.Schedule] = ()) -> fa.App:
     """The interpreter. The simulator finds the workers' steps only if they are listed."""
-    return fa.App([Job, Host, Keeper, *STEPS.values()], queues=QUEUES, schedules=schedules)
+    return fa.App(
+        [Job, Host, Keeper, *STEPS.values()], queues=QUEUES, schedules=schedules, on_failure=alert
+    )

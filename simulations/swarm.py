@@ -38,6 +38,7 @@ from flowactor.simulation.outcome import Outcome
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Act, Depth, Scenario
 from flowactor.simulation.strike import Strike
+from simulations.alerts import with_alerts
 from simulations.calls import draw_calls
 from simulations.careless import with_careless
 from simulations.continuing import draw_tallies
@@ -94,6 +95,8 @@ RESEARCHES_SHARE = 0.1
 """Share of runs that also have the workload of ``simulations.researches``."""
 PAYOUTS_SHARE = 0.2
 """Share of runs that also have the workload of ``simulations.payouts``."""
+ALERTS_SHARE = 0.25
+"""Share of the runs of the common app that also have the workload of ``simulations.alerts``."""
 TENANTS_SHARE = 0.1
 """Share of runs that also have the workload of ``simulations.tenants``."""
 THROTTLED_SHARE = 0.1
@@ -186,10 +189,16 @@ def _is_plain(seed: int) -> bool:
 def _draw_at(depth: Depth, seed: int) -> Scenario:
     scenario, chance = _draw_workloads(depth, seed), Random(f"has sealing {seed}")
     if scenario.old or chance.random() >= SEALING_SHARE:
-        return scenario
+        return _maybe_with_alerts(scenario)
     if scenario.app is app and chance.random() < MARKED_SHARE:
         scenario = with_marked(scenario, depth)
-    return with_sealing(scenario)
+    return with_sealing(_maybe_with_alerts(scenario))
+
+
+def _maybe_with_alerts(scenario: Scenario) -> Scenario:
+    is_drawn = Random(f"has alerts {scenario.seed}").random() < ALERTS_SHARE
+    is_possible = scenario.app is app and not _is_plain(scenario.seed)
+    return with_alerts(scenario) if is_drawn and is_possible else scenario
 
 
 def _draw_workloads(depth: Depth, seed: int) -> Scenario:

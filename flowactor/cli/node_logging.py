@@ -15,7 +15,7 @@ from flowactor.client.views.json_shapes import time
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.codec.escaping import CONTINUATION, escaped, escaped_block, escaped_json
 from flowactor.steps import WORKER_SETUP
-from flowactor.workflow import is_repeated, run_context
+from flowactor.workflow import is_replaying, run_context
 from flowactor.workflow import logger as fa_logger
 
 _CONTEXT: Final = ("workflow_id", "run_id", "step", "attempt")
@@ -68,7 +68,7 @@ def _add_context(record: logging.LogRecord) -> bool:
     for name, value in run_context().items():
         if not hasattr(record, name):
             setattr(record, name, value)
-    return not is_repeated()
+    return not is_replaying()
 
 
 def start_logging(

@@ -135,6 +135,7 @@ class Send:
 
     The interpreter copies the arguments to ``given`` if it has no signature for them. That copy is
     recorded only if the owner has filled in defaults; see ``cluster.user_code.untyped_calls``.
+    The owner also adds the ``attributes`` that a new run gets from its context.
     """
 
     key: StepKey
@@ -146,11 +147,13 @@ class Send:
     identity: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
     earlier: EarlierCall | None = since(8, default=None, eq=False)  # noqa: RUF009
     given: Payload = since(8, default=b"", eq=False)  # noqa: RUF009
+    attributes: Attributes = since(8, default=(), eq=False)  # noqa: RUF009
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
-        return 8 if self.earlier or self.given else getattr(self.message, "level", 4)
+        is_new = self.earlier or self.given or self.attributes
+        return 8 if is_new else getattr(self.message, "level", 4)
 
 
 @record(540)
@@ -278,6 +281,7 @@ class EndMessage:
         failure: the error of a message that has no caller, or was skipped.
         level: the level whose rules its code ran under.
         identity: as in ``BeginMessage``, if the outcome may depend on it.
+        attributes: from the context of the message. The actor gets those that it lacks.
     """
 
     number: int
@@ -289,6 +293,7 @@ class EndMessage:
     site: str = field(default="", eq=False)
     level: int = since(6, default=4)
     identity: NotPayload = since(7, default=b"", eq=False)  # noqa: RUF009
+    attributes: Attributes = since(8, default=(), eq=False)  # noqa: RUF009
 
 
 @record(610)

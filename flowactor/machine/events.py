@@ -84,6 +84,24 @@ class Forked:
     earlier: tuple[EarlierCall, ...] = since(8, default=())
 
 
+@record(1988)
+@frozen
+class Alert:
+    """A run that has failed, timed out or been parked. ``context`` holds arguments that carry the
+    run's context. Since level 8.
+    """
+
+    workflow_id: str
+    run_id: RunId
+    workflow_type: str
+    version: int
+    parent_id: str
+    status: RunStatus
+    reason: str
+    failure: Failure | None
+    context: Payload
+
+
 @record(10)
 @fast_frozen
 class RunStarted:
@@ -95,6 +113,7 @@ class RunStarted:
     in ISO 8601. After a move to a new version, ``earlier_signals`` are the names of the signals
     that the previous version handled. The new version must not drop those. A child has an
     ``identity`` (see ``call_identities``). ``generation`` counts how often the run has continued.
+    A failure handler gets its argument and its context from ``alert``.
     """
 
     arguments: StartInput
@@ -105,6 +124,7 @@ class RunStarted:
     earlier_signals: tuple[str, ...] = since(6, default=())
     identity: NotPayload = since(7, default=b"", eq=False)
     generation: int = since(7, default=0, eq=False)
+    alert: Alert | None = since(8, default=None)
 
 
 @record(11)

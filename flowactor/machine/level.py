@@ -326,6 +326,11 @@ REUSED_CALLS: Final = 8
 runs that start at this level or a later one, a saga records which calls it has compensated.
 """
 
+FAILURE_HANDLERS: Final = 8
+"""From this level on, a run that fails, times out or is parked starts the app's failure handler."""
+SEARCHABLE_CONTEXTS: Final = 8
+"""From this level on, the context keys that an app names become attributes of runs and actors."""
+
 CLAIMED_RETRIES: Final = 8
 """From this level on, a retry claims the run that it continues, so only one of several starts."""
 REPEATED_CLEANUP: Final = 8

@@ -6,7 +6,7 @@ which of its rows changed. Values are read only in ``take_writes``, so whatever 
 deleted between two calls never becomes a row.
 """
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
 from flowactor.codec import records
@@ -84,6 +84,7 @@ class LiveState:
     Attributes:
         frozen: the open runs of hash slots that are leaving or arriving. Nothing happens to them.
         batch_rows: how many obsolete rows are deleted in one batch.
+        on_failure: is called with each run that has failed or timed out.
     """
 
     def __init__(
@@ -102,6 +103,7 @@ class LiveState:
         self.batch_rows = max(1, min(at_once, SWEEP_ROWS))
         self.clock_ns = clock_ns
         self.notices: list[Notice] = []
+        self.on_failure: Callable[[RunState], None] = lambda _: None
 
         self.open: dict[RunId, RunState] = {}
         self.parked: dict[RunId, RunState] = {}
@@ -336,6 +338,8 @@ class LiveState:
         self.unload_run(run)
         self.notices.append(RunClosed(run.run_id, status))
         self.outbox.closed(run)
+        if status in (RunStatus.FAILED, RunStatus.TIMED_OUT):
+            self.on_failure(run)
 
     def queue_to_index(self, run: RunState) -> str | None:
         """The queue of an open run, in the form that ``RetentionIndex.index_queue`` takes."""

@@ -28,6 +28,8 @@ from flowactor.identity import NodeId, RunId, SessionId, Slot
 from flowactor.limits import DUE_AT_ONCE_MAX, LEVEL, MESSAGES_AT_ONCE_MAX
 from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.advance import apply_advance, whole_advance
+from flowactor.machine.alert_handlers import DeclareHandler
+from flowactor.machine.alerts import Alerts
 from flowactor.machine.cluster_variables import Variables
 from flowactor.machine.entries import Batch, ClientOperation, OtherOperation
 from flowactor.machine.forks.imports import Imports
@@ -134,6 +136,8 @@ class Machine:
             chained, self._slots, self._live, self.actors, self._ownership
         )
         """Queues and schedules of apps, read-only."""
+        self.alerts = Alerts(chained, self._live, self._ownership, self.actors)
+        """The failure handlers of apps, read-only."""
         self._imports = Imports(chained, self._live, self._deletion)
         self._state = MachineState(
             self._live,
@@ -143,6 +147,7 @@ class Machine:
             self._deletion,
             self._imports,
             self.declarations,
+            self.alerts,
         )
         self._exchange = Exchange(self._state, self._slots, at_once)
         self._migrations = SlotMigrations(
@@ -172,6 +177,7 @@ class Machine:
                 self._cleared.by_run,
                 live.history.old,
                 self.declarations.events,
+                self.alerts.waiting,
                 self._imports.unfinished,
                 self._deletion.unfinished,
             ),
@@ -235,6 +241,8 @@ class Machine:
             self._sweep(batch, before_ns)
         if self._live.load.changed:
             self._ownership.balance()
+        if self.alerts.handlers:
+            self.alerts.note_parked()
         self._journal.end()
         replies, self._replies = self._replies, []
         return Applied(tuple(replies), tuple(self._take_notices()))
@@ -244,6 +252,9 @@ class Machine:
         # An activation that was recorded late may have set timers that are already due. The leader
         # relies on a batch to fire everything up to its timestamp.
         self._fire_due(batch)
+        if self.alerts.waiting:
+            self.alerts.report_parked()
+            self._exchange.handle_new()
         self.declarations.flush()
         self._imports.expire()
         self._deletion.sweep(before_ns)
@@ -260,6 +271,7 @@ class Machine:
         self._ownership.configure(voters)
         self.declarations.configure(voters)
         self._ownership.balance()
+        self.alerts.note_parked()
         self._journal.end()
         return Applied((), tuple(self._take_notices()))
 
@@ -332,6 +344,8 @@ class Machine:
                 self.declarations.declare_app(operation)
             case DeclareRetention():
                 self.retention.declare(operation)
+            case DeclareHandler():
+                self.alerts.declare(operation)
             case RaiseLevel():
                 self._level.apply(operation)
                 self._ownership.level_raised()
@@ -397,6 +411,7 @@ class Machine:
         for due_ns in (
             self._live.due.next_ns,
             self.actors.next_due_ns,
+            self.alerts.next_due_ns,
             self._imports.next_due_ns,
             self._sweeper.next_due_ns,
             self._deletion.next_due_ns,

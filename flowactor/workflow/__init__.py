@@ -109,7 +109,7 @@ if TYPE_CHECKING:
     from flowactor.workflow.keyed.definition import actor, actor_id
     from flowactor.workflow.keyed.handles import ActorRef, get_actor
     from flowactor.workflow.locks import Lock, Semaphore
-    from flowactor.workflow.logs import is_repeated, logger, run_context
+    from flowactor.workflow.logs import is_replaying, logger, run_context
     from flowactor.workflow.messaging.children import execute_child, start_child
     from flowactor.workflow.messaging.handles import RunHandle, get_handle
     from flowactor.workflow.messaging.promises import Promise, promise
@@ -241,7 +241,7 @@ __all__ = [
     "has_level",
     "heartbeat",
     "in_step",
-    "is_repeated",
+    "is_replaying",
     "last_heartbeat",
     "logger",
     "members_of",

@@ -9,14 +9,25 @@ from flowactor._support.lazy_names import FIRST_USE, import_everything
 from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads.declared_classes import declare
 from flowactor.errors import ConfigurationError, InvalidInput, UnknownWorkflowType
-from flowactor.identity import BACKUP_TYPE, BUILT_IN_TYPES, describe_types, describe_version
+from flowactor.identity import (
+    ACTOR_VERSION,
+    ALERT_QUEUE,
+    BACKUP_TYPE,
+    BUILT_IN_TYPES,
+    describe_types,
+    describe_version,
+)
+from flowactor.limits import ALERTS_CONCURRENCY, ALERTS_PER_SECOND
+from flowactor.machine.alert_handlers import Handler
 from flowactor.workflow.attributes import Retention, encode_retention
 from flowactor.workflow.definition import WorkflowDefinition, definition_of
+from flowactor.workflow.failed_runs import FailedRun
 from flowactor.workflow.functions import WorkflowType
 from flowactor.workflow.guards.set_order import order_sets
 from flowactor.workflow.names import checked_label
+from flowactor.workflow.searchable import checked_searchable
 from flowactor.workflow.starting.declared import declarations_of, listed
-from flowactor.workflow.starting.queues import Queue
+from flowactor.workflow.starting.queues import Queue, Rate
 from flowactor.workflow.starting.schedules import Schedule
 from flowactor.workflow.steps.calls import LoopKind
 from flowactor.workflow.steps.definition import Step, checked_loop
@@ -99,6 +110,18 @@ def _checked_executors(executors: object) -> "dict[str, Callable[[], Executor]]"
     return dict(executors)
 
 
+def _checked_handler(on_failure: Any, searchable: tuple[str, ...]) -> Handler:
+    definition = definition_of(on_failure.run if isinstance(on_failure, Step) else on_failure)
+    is_workflow = definition.version != ACTOR_VERSION
+    hints = list(definition.run.hints.values()) if is_workflow else []
+    if hints not in ([FailedRun], [Any]) or definition.run.keyword_only:
+        raise InvalidInput(
+            f"on_failure is {definition.name}, but it must be a workflow or a step with one"
+            " parameter, a fa.FailedRun"
+        )
+    return Handler(definition.version, definition.name, searchable)
+
+
 class App:
     """The workflows, queues and schedules that a service runs.
 
@@ -128,6 +151,11 @@ class App:
             workers with this app submit the steps with such a label (``@step(on=)``) to it. They
             call the function on first use and after the executor has broken, and shut the executor
             down when they stop.
+        on_failure: a workflow or a step that takes a ``FailedRun``. It is started once whenever a
+            run fails, times out or is parked. Its runs wait in the queue ``flowactor.alerts``,
+            which admits 10 per second and 100 at once unless ``queues`` has a queue of that name.
+        searchable: the context keys that become search attributes of every new run and of actors.
+            Unlike the context, attributes are not encrypted.
 
     Raises:
         ConfigurationError: ``workflows`` is not a list, a class is not a workflow, a (type,
@@ -149,6 +177,8 @@ class App:
         backups: ScheduledBackups | None = None,
         around: Iterable[Hook] = (),
         executors: "Mapping[str, Callable[[], Executor]] | None" = None,
+        on_failure: WorkflowType | Step[..., Any] | None = None,
+        searchable: Iterable[str] = (),
     ) -> None:
         given: object = workflows
         if isinstance(given, type) or not isinstance(given, Iterable):
@@ -175,12 +205,13 @@ class App:
             if backups is not None:
                 workflows = [*workflows, _checked_backups(backups).workflow]
                 self.schedules = listed([*self.schedules, backups.schedule], Schedule)
+            self.searchable = checked_searchable(searchable)
+            workflows = self._with_handler(list(workflows), on_failure)
             self.declarations = tuple(declarations_of(self.queues, self.schedules, release))
         except InvalidInput as error:
             raise ConfigurationError(f"App: {error}") from None
         _declare_values(values)
         definitions: dict[tuple[str, int], WorkflowDefinition] = {}
-        workflows = list(workflows)
         self.steps = tuple(each for each in workflows if isinstance(each, Step))
         for cls in workflows:
             try:
@@ -199,6 +230,16 @@ class App:
             order_sets(definition.cls)
             definitions[key] = definition.with_hooks(self.around)
         self._definitions = dict(sorted(definitions.items()))
+
+    def _with_handler(self, workflows: list[Any], on_failure: object) -> list[Any]:
+        """Add the failure handler and its queue, unless the app lists them."""
+        self.handler = None if on_failure is None else _checked_handler(on_failure, self.searchable)
+        if on_failure is None:
+            return workflows
+        if all(queue.name != ALERT_QUEUE for queue in self.queues):
+            rate = Rate(ALERTS_PER_SECOND, per=1)
+            self.queues += (Queue(ALERT_QUEUE, concurrency=ALERTS_CONCURRENCY, rate=rate),)
+        return workflows if on_failure in workflows else [*workflows, on_failure]
 
     @property
     def registered(self) -> tuple[tuple[str, int], ...]:

@@ -48,9 +48,20 @@ def calling_type() -> str:
     return "" if info is None else info.workflow_type
 
 
-def is_repeated() -> bool:
-    """True in workflow code that runs again, or beside the owner's copy."""
-    return ACTIVE.scheduler is not None and not ACTIVE.scheduler.live
+def is_replaying() -> bool:
+    """Return True if workflow code is being executed again: in a replay, on a standby node, or for
+    a query. It is False outside workflow code.
+
+    Use it to skip side effects that only observe, such as a business metric. Never let it decide
+    what the workflow does, because a replay would then differ from the history.
+    """
+    scheduler = ACTIVE.scheduler
+    if scheduler is None or scheduler.live:
+        return False
+    if (repeated := scheduler.repeated_handlers) is None:
+        return True
+    task, depth = scheduler.task, len(scheduler.root_path)
+    return task is not None and not (task.path[depth:] and task.path[depth] < -repeated)
 
 
 class ReplaySafeLogger(_Adapter):
@@ -62,7 +73,7 @@ class ReplaySafeLogger(_Adapter):
     """
 
     def isEnabledFor(self, level: int) -> bool:  # noqa: N802  # the standard library's name
-        return not is_repeated() and (self.logger.isEnabledFor(level) or self._is_kept(level))
+        return not is_replaying() and (self.logger.isEnabledFor(level) or self._is_kept(level))
 
     def _is_kept(self, level: int) -> bool:
         """Nodes and workers collect the log of a run with a filter, which needs no handler."""

@@ -4,6 +4,7 @@ from types import ModuleType
 from typing import Final
 
 from simulations.mutants import (
+    alerts,
     backups,
     calls,
     changed_code,
@@ -80,6 +81,7 @@ MUTANTS: Final = tuple(
         tenants,
         throttled,
         variables,
+        alerts,
         backups,
         workers,
         sealing,
@@ -118,6 +120,7 @@ CONTROLS: Final = (
     _control("researches", researches.RESEARCHES, 8),
     _control("moving-researches", researches.MOVING_RESEARCHES, 1),
     _control("tenants", tenants.TENANTS, 6),
+    _control("alerts", alerts.ALERTS, 6),
     _control("throttled", throttled.THROTTLED, 10),
     _control("documents", large_values.DOCUMENTS, 6),
     _control("webhooks", webhooks.WEBHOOKS, 8),
@@ -212,6 +215,7 @@ RULES: Final = (
     "query_from_a_run_is_answered",
     "children_end_by_policy",
     "context_follows_the_call",
+    "one_alert_per_failure",
     "report_recorded_once",
     "checkpoint_is_final",
     "heartbeat_resumes",

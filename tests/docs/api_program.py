@@ -240,6 +240,13 @@ class Stocktake:
         return f"counted at {fa.scheduled_time()}"
 
 
+@fa.workflow
+async def on_failure(run: fa.FailedRun) -> bool:
+    return run.status is fa.RunStatus.PARKED and not fa.is_replaying()
+
+
+assert fa.App([], on_failure=on_failure, searchable=["tenant"]).registered
+
 counts = fa.Queue("counts", concurrency=5, rate=fa.Rate(100, per=60))
 
 

@@ -22,9 +22,17 @@ def test_a_few_examples():
 
 @pytest.mark.timeout(3600)
 def test_every_pair_is_reached():
-    """Only encryption and upgrades never meet."""
+    """Only the pairs in ``APART`` never meet."""
     reached = pairs.campaign(80, 1, Depth.NODE, shrink=False)
     assert reached.keys() == set(combinations(sorted(pairs.FEATURES), 2)) - pairs.APART
+
+
+def test_an_alert_is_an_effect():
+    """The child of an actor fails, and is reported under encryption although its owner crashes."""
+    failing = part("alerts", ["continue-as-new", "retention"], part("step", []))
+    program = part("children", [], part("actors", [], failing))
+    strike = Strike("owner-crash", 30, 2.0)
+    assert pairs.check(pairs.Example(program, frozenset({"encryption"}), strike=strike), Depth.CORE)
 
 
 def test_a_repeated_effect_is_noticed(monkeypatch):

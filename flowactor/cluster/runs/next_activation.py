@@ -59,7 +59,8 @@ def next_activation(
             size >= LARGE_BYTES_MIN and not may_take(run, size)
         ):
             return None
-        return Activate(max(group.clock.now_ns(), run.now_ns), completed, completed)
+        now_ns = max(group.clock.now_ns(), run.now_ns)
+        return Activate(now_ns, completed, completed, None, group.machine.level)
     numbers = sorted(run.inbox)
     offered: list[int] = []  # an actor's messages, which stay in the inbox while a handler is busy
     if actor := group.machine.actors.active.get(run.run_id):

@@ -30,8 +30,10 @@ from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import NANOSECONDS, RESEND_SECONDS, TICK_SECONDS
+from flowactor.machine.alert_handlers import DeclareHandler
 from flowactor.machine.level import (
     APP_ROLLBACKS,
+    FAILURE_HANDLERS,
     KEYED_ACTORS,
     RETENTION,
     SEALED_VALUES,
@@ -40,17 +42,18 @@ from flowactor.machine.level import (
 )
 from flowactor.machine.operations import AnnounceNode, ReassignRuns
 from flowactor.machine.queues.declarations import Declare, DeclareApp
-from flowactor.machine.queues.declared import Declaration
-from flowactor.machine.retention.attributes import DeclareRetention, Keep
+from flowactor.machine.retention.attributes import DeclareRetention
 from flowactor.observability.connection_events import ignore
 from flowactor.observability.events import DeclarationIgnored, Observer
 from flowactor.placement.state import Topology
 from flowactor.ports import Clock
+from flowactor.workflow import App
 
 _LEVEL_KEY: Final = NodeId(0)
 """The key of the proposal that concerns no node."""
 _RETENTION_KEY: Final = NodeId(-1)
 _DECLARATIONS_KEY: Final = NodeId(-2)
+_HANDLER_KEY: Final = NodeId(-3)
 
 
 @frozen
@@ -85,16 +88,13 @@ class OwnerLeases:
     Args:
         node: this node; ``disk``: the id of its data directory.
         incarnation: of this process, so that the cluster notices a restart.
-        workflows: the registered (type, version) pairs, sorted.
+        app: its workflows, retention, failure handler, queues and schedules are reported.
         lease_seconds: how long a silent node keeps its runs.
         level: returns the level that all nodes support.
         version: of flowactor; named in errors on nodes that do not know that level.
         clock: limits how often a proposal is repeated.
         calls: knows the runs that may have killed earlier processes of this node.
-        keep: the retention of the app.
-        declarations: its queues and schedules.
-        release: its release.
-        observer: learns of those that have no effect.
+        observer: learns of the queues and schedules that have no effect.
     """
 
     def __init__(
@@ -104,25 +104,24 @@ class OwnerLeases:
         node: NodeId,
         disk: str,
         incarnation: str,
-        workflows: tuple[tuple[str, int], ...],
+        app: App,
         lease_seconds: float,
         level: Callable[[], CommonLevel],
         version: str,
         clock: Clock,
         calls: TrackedCalls | None = None,
-        keep: Keep | None = None,
-        declarations: tuple[Declaration, ...] = (),
-        release: int = 0,
         observer: Observer = ignore,
     ) -> None:
+        declarations, release = app.declarations, app.release
         self._group: Final = group
         self._node: Final = node
-        self._keep: Final = keep
+        self._keep: Final = app.keep
+        self._handler: Final = app.handler
         self._declarations: Final = declarations
         self._app: Final = DeclareApp(node, incarnation, release, declarations)
         self._undescribed_app: Final = _undescribed(self._app)
         self._observer: Final = observer
-        self._announcement: Final = AnnounceNode(node, incarnation, workflows, disk)
+        self._announcement: Final = AnnounceNode(node, incarnation, app.registered, disk)
         self._lease_ticks: Final = lease_seconds / TICK_SECONDS
         self._level: Final = level
         self._level_ticks = 0  # spent waiting for the level
@@ -143,6 +142,8 @@ class OwnerLeases:
                 self._propose(self._node, encode(ReassignRuns(self._node, self._group.status.term)))
         elif self._must_declare:
             self._propose(_RETENTION_KEY, encode(DeclareRetention(self._node, self._keep)))
+        elif self._must_declare_handler:
+            self._propose(_HANDLER_KEY, encode(DeclareHandler(self._node, self._handler)))
         elif undeclared := self._undeclared:
             self._propose(_DECLARATIONS_KEY, encode(undeclared))
         elif self._is_registered:
@@ -205,6 +206,8 @@ class OwnerLeases:
         """
         if self.awaits_sealing:
             return None
+        if self._handler and self._group.machine.level < FAILURE_HANDLERS and self._awaits_level():
+            return None  # a run could fail here before the group knows the handler
         suspects = self._calls.suspects
         if suspects and self._group.machine.level >= SUSPECTS:
             return evolve(self._announcement, suspects=suspects)
@@ -226,6 +229,7 @@ class OwnerLeases:
         elif (
             not (self._is_registered and self._registered.done)
             or self._must_declare
+            or self._must_declare_handler
             or self._undeclared
         ):
             return True
@@ -238,6 +242,13 @@ class OwnerLeases:
         return (
             machine.level >= RETENTION and machine.retention.declared.get(self._node) != self._keep
         )
+
+    @property
+    def _must_declare_handler(self) -> bool:
+        """Like ``_must_declare``, for the failure handler."""
+        machine = self._group.machine
+        is_other = machine.alerts.handlers.get(self._node) != self._handler
+        return is_other and machine.level >= FAILURE_HANDLERS
 
     @property
     def _undeclared(self) -> Declare | DeclareApp | None:

@@ -55,7 +55,7 @@ from flowactor.limits import (
 )
 from flowactor.machine.entries import ClientOperation
 from flowactor.machine.fingerprints import stored_form
-from flowactor.machine.level import CONTEXTS
+from flowactor.machine.level import CONTEXTS, SEARCHABLE_CONTEXTS
 from flowactor.machine.messages.operations import Lane
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.queues.queued_runs import QUEUED_RUNS
@@ -79,6 +79,7 @@ from flowactor.machine.requests import (
     UpdateRun,
     WriteVariable,
 )
+from flowactor.machine.retention.attributes import with_attributes
 from flowactor.machine.sealed_records import plain_bytes, sealed, sealed_copy
 from flowactor.machine.sessions import is_expired
 from flowactor.machine.state import RunSummary
@@ -86,6 +87,7 @@ from flowactor.protocol import requests, validation
 from flowactor.protocol.peers import Peers
 from flowactor.protocol.requests import Answer, Request, name_of
 from flowactor.workflow import App, Signature
+from flowactor.workflow.searchable import context_attributes
 
 T = TypeVar("T")
 
@@ -161,6 +163,8 @@ class RequestContext:
             await self.leases.announced()
             self.check_level(body)
         body = at_level(self.spans.with_trace(body, request), self.group.machine.level)
+        if self.app.searchable and self.group.machine.level >= SEARCHABLE_CONTEXTS:
+            body = self._with_attributes(body)
         if self.group.sealer.lacks_key and plain_bytes(body):
             raise Unavailable(f"the cluster encrypts, so node {self.node} {KEY_LACKING}")
         if self.group.sealer.is_on:
@@ -205,6 +209,15 @@ class RequestContext:
     def stored_fingerprint(self, fingerprint: bytes) -> bytes:
         """Return the fingerprint of a request in the form in which it enters the log."""
         return fingerprint and stored_form(fingerprint, self.group.sealer.ring)
+
+    def _with_attributes(self, body: Any) -> Any:
+        """Give the run that a change starts the searchable keys of its context."""
+        if isinstance(body, StartRun):
+            found = context_attributes(self.app.searchable, body.arguments)
+            return evolve(body, filing=with_attributes(body.filing, found))
+        if isinstance(body, ForkRun | SignalRun | UpdateRun) and body.start:
+            return evolve(body, start=self._with_attributes(body.start))
+        return body
 
     async def seal(self, body: ClientRequest) -> ClientRequest:
         """Return a change in the form in which it enters the log."""

@@ -14,6 +14,7 @@ from flowactor.cluster.user_code.interface import (
     Ticket,
 )
 from flowactor.errors import DeterminismViolation
+from flowactor.identity import BUILT_IN_TYPES
 from flowactor.machine.actors.rows import StatePage
 from flowactor.machine.call_identities import digest_of
 from flowactor.machine.commands import ScheduleStep
@@ -68,6 +69,8 @@ class _HostedActor(HostedRun):
     def _open(self, first: StatePage) -> None:
         definition, rows = _parts(self._source, first)
         self._actor = ActorInterpreter(definition, self._source.info, rows, self._source.call)
+        if self._source.receivers and definition.name not in BUILT_IN_TYPES:
+            self._actor.searchable = self._source.receivers.searchable
 
     @property
     def progress(self) -> int:
@@ -102,6 +105,6 @@ class _HostedActor(HostedRun):
             now_ns, request.consumed, self._events(request), request.level
         )
         advance = Advance(ticket.run_id, ticket.epoch, ticket.position, now_ns, consumed, commands)
-        advance = self.recorded(advance)
+        advance = self.recorded(self._searchable(advance, request.level))
         calls = self._calls(each.step for each in commands if isinstance(each, ScheduleStep))
         return Activated(advance, encode_kept(advance), calls, actor.unfinished, None)

@@ -45,11 +45,13 @@ from flowactor.errors import (
     by_code,
 )
 from flowactor.identity import StepKey
-from flowactor.machine.commands import ScheduleStep, Send
+from flowactor.machine.commands import Command, ScheduleStep, Send
 from flowactor.machine.entries import encode_kept
 from flowactor.machine.events import RunEvent
 from flowactor.machine.failures import Failure
 from flowactor.machine.history import HistoryRecord
+from flowactor.machine.level import SEARCHABLE_CONTEXTS
+from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.record_values import Conversion, converted
 from flowactor.machine.sealed_records import opened, sealed
@@ -68,6 +70,7 @@ from flowactor.workflow import (
 from flowactor.workflow.engine.interpreter import UnhandledSignal, UnreadableValue
 from flowactor.workflow.guards.set_order import unordered_code
 from flowactor.workflow.keyed.interpreter import ActorInterpreter
+from flowactor.workflow.searchable import context_attributes
 
 _HIDDEN: Final = records.encode_plain("...")
 _HIDING: Final = Conversion(
@@ -119,6 +122,12 @@ def query_history(source: CodeSource, rows: Iterable[bytes], name: str, argument
     finally:
         run.close()
     raise sendable
+
+
+def _with_attributes(command: Command, searchable: tuple[str, ...]) -> Command:
+    if not (isinstance(command, Send) and isinstance(command.message, StartChild)):
+        return command
+    return evolve(command, attributes=context_attributes(searchable, command.message.arguments))
 
 
 class HostedRun:
@@ -242,7 +251,7 @@ class HostedRun:
 
     def _activate(self, ticket: Ticket, request: Activate) -> Generator[None, None, Activated]:
         interpreter = self._opened()
-        interpreter.live = request.last_turn is None  # otherwise its lines are written already
+        interpreter.live = True
         activation = yield from interpreter.activate_in_slices(
             request.now_ns, self._events(request), request.last_turn
         )
@@ -258,7 +267,7 @@ class HostedRun:
             request.last_turn,
             activation.loop_turns,
         )
-        advance = self.recorded(advance)
+        advance = self.recorded(self._searchable(advance, request.level))
         scheduled = [item.step for item in activation.commands if isinstance(item, ScheduleStep)]
         return Activated(
             advance,
@@ -276,6 +285,14 @@ class HostedRun:
         return tuple(
             opened(event, sealer) if type(at) is InboxRef else event for at, event in pairs
         )
+
+    def _searchable(self, advance: Advance, level: int) -> Advance:
+        """Give the children that an activation starts the searchable keys of their context."""
+        receivers = self._source.receivers
+        if not (receivers and receivers.searchable and level >= SEARCHABLE_CONTEXTS):
+            return advance
+        commands = (_with_attributes(each, receivers.searchable) for each in advance.commands)
+        return evolve(advance, commands=tuple(commands))
 
     def recorded(self, advance: Advance) -> Advance:
         """Return an activation in the form in which it enters the log."""

@@ -74,8 +74,8 @@ class Activate:
     Attributes:
         consumed: ``events`` as the ``Advance`` refers to them.
         last_turn: see ``Interpreter.activate``.
-        level: the group's level, for the messages that a keyed actor begins.
-        origin: the origin of the cluster, for the same messages.
+        level: the group's level.
+        origin: the origin of the cluster, for the messages that a keyed actor begins.
     """
 
     now_ns: int

@@ -37,12 +37,16 @@ class Receivers:
         app: the code of this node.
         machines: returns the execution groups of this node.
         in_engine: see ``UserCode``.
+
+    Attributes:
+        searchable: the context keys that become attributes of the receivers.
     """
 
     def __init__(
         self, app: App, machines: Callable[[], Iterable[Machine]], in_engine: Callable[[Any], Any]
     ) -> None:
         self._app: Final = app
+        self.searchable: Final = app.searchable
         self._machines: Final = machines
         self._code_of: Final[Callable[[str], WorkflowDefinition | None]] = in_engine(self._find)
 

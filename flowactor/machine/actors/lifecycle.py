@@ -57,7 +57,13 @@ from flowactor.machine.events import (
     is_actor_message,
 )
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import EXPIRING_UPDATE_IDS, FAILED_MESSAGES, KEYED_ACTORS, LONG_LIVES
+from flowactor.machine.level import (
+    EXPIRING_UPDATE_IDS,
+    FAILED_MESSAGES,
+    KEYED_ACTORS,
+    LONG_LIVES,
+    SEARCHABLE_CONTEXTS,
+)
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.migration.slots import Slots
 from flowactor.machine.notices import ActorHandled, ActorIdled, ActorWoke
@@ -300,10 +306,16 @@ class KeyedActors:
                 self.rows.clear_large(run.run_id, prefix, self._live.batch_rows)
                 if not prefix and run.workflow_type not in BUILT_IN_TYPES:
                     run.closed_ns = self._live.clock_ns
+                    if self._live.level >= SEARCHABLE_CONTEXTS:
+                        self._live.retention.remove(run.slot, run.run_id, self._live.level)
             for key in [key for key, _ in self.rows.between(run.run_id, prefix, prefix + PAST_ALL)]:
                 self._write(run, key, b"")
         for key, value in end.writes:
             self._write(run, key, value)
+        if end.attributes and not run.closed_ns:
+            known = dict((self._live.retention.filing_of(run.run_id) or Filing()).attributes)
+            if new := tuple(each for each in end.attributes if each[0] not in known):
+                self._live.retention.set_attributes(run, new)
 
     def _write(self, run: RunState, key: bytes, value: bytes) -> None:
         if key.startswith(REMINDER):

@@ -67,6 +67,8 @@ class Exchange:
                 send = self._with_turn(lane, number, send, send.message)
             if isinstance(send.message, StartChild) and not self._slots.serves_all:
                 send = self._with_holders(lane, send, send.message)
+            if isinstance(send.message, StartChild) and self._state.alerts.handlers:
+                send = self._state.alerts.marked(lane, send, send.message)
             self._live.notices.append(MessageSent(lane, number, send))
             answer = None
             is_here = self._slots.elsewhere(lane.target) is None

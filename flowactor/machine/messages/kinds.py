@@ -17,7 +17,7 @@ from flowactor.codec.payloads.marks import InputDigest, NotPayload, Payload, Sta
 from flowactor.codec.record_layouts import record, since
 from flowactor.codec.records import encode_plain
 from flowactor.identity import RunId, StepKey
-from flowactor.machine.events import Outcome
+from flowactor.machine.events import Alert, Outcome
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import Filing
 from flowactor.machine.start_policy import IfTaken, QueuePlace
@@ -97,7 +97,7 @@ class SlotHolder:
 @frozen
 class StartChild:
     """Start a run, as ``StartRun`` does. Its outcome is the reply. The machine adds ``trace``,
-    ``of_fork``, ``rerun``, ``turn`` and ``holders``.
+    ``of_fork``, ``rerun``, ``turn``, ``holders`` and ``of_alert``.
     """
 
     workflow_type: str
@@ -116,6 +116,7 @@ class StartChild:
     digest: InputDigest = since(6, default=b"")  # noqa: RUF009
     turn: QueueTurn | None = since(8, default=None)  # noqa: RUF009
     holders: tuple[SlotHolder, ...] = since(8, default=())
+    of_alert: bool = since(8, default=False)
 
     @property
     def level(self) -> int:
@@ -236,9 +237,20 @@ class TellOrigin:
     status: RunStatus
 
 
+@record(1989)
+@frozen
+class StartAlert:
+    """Start the app's failure handler (``machine.alerts``). Only the machine sends this."""
+
+    level = 8
+
+    alert: Alert
+
+
 Message = (
     TellQueue
     | TellOrigin
+    | StartAlert
     | Admit
     | Postpone
     | StartChild
@@ -287,6 +299,8 @@ def describe_message(message: Message) -> str:
             return f"queue {message.what}"
         case TellOrigin():
             return f"fork {message.status.value}"
+        case StartAlert():
+            return "alert"
         case Admit():
             return "admit"
         case Postpone():

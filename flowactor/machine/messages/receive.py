@@ -22,6 +22,7 @@ from flowactor.machine.messages.kinds import (
     SendSignal,
     SendTerminate,
     SendUpdate,
+    StartAlert,
     StartChild,
     TellOrigin,
     TellQueue,
@@ -37,13 +38,15 @@ def receive(
     state: MachineState, sender: Address, send: Send, *, late: bool
 ) -> Done | Rejected | None:
     """Handle a message and return its answer. None means that it has to wait, and nothing has
-    changed. A message that is ``late`` never waits.
+    changed. A message that is ``late`` never waits, unless it starts an alert.
     """
     reply = _apply(state, sender, send)
     if isinstance(reply, Ending):
         reply = Rejected("Overloaded", f"{send.target!r} is about to end and accepts no messages")
     if not isinstance(reply, Rejected):
         return reply if isinstance(reply, Done) else Done()
+    if isinstance(send.message, StartAlert) and state.alerts.handlers:
+        late = False  # nobody would learn of the refusal
     return None if not late and _may_pass(state, send, reply) else reply
 
 
@@ -75,6 +78,8 @@ def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
             return state.declarations.note(send.target, sender, message)
         case TellOrigin():
             return _note_fork(state, sender, send, message)
+        case StartAlert(alert):
+            return state.alerts.start(state, send, alert)
         case Admit() | Postpone():
             run = state.open_run(send.target, send.run_id)
             if isinstance(run, Rejected):

@@ -17,6 +17,7 @@ from flowactor.machine.queues.scheduled_times import time_of_new_run
 from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
 from flowactor.machine.requests import StartRun
 from flowactor.machine.requests.state import MachineState
+from flowactor.machine.retention.attributes import with_attributes
 from flowactor.machine.start_policy import IfTaken, StartPolicy
 from flowactor.machine.state import RunState, RunSummary
 
@@ -51,7 +52,7 @@ def start_child(state: MachineState, parent: Address, send: Send, start: StartCh
         _origin(state, parent),
         start.timeout_ns,
         trace=start.trace,
-        filing=start.filing,
+        filing=with_attributes(start.filing, send.attributes),
         policy=StartPolicy(IfTaken.BY_INPUT, IfTaken.REPLACE, start.delay_ns, start.place),
         digest=start.digest,
     ).apply(state, time_of_new_run(parent.workflow_id, send.target, live.level), cause, start.turn)
@@ -59,6 +60,8 @@ def start_child(state: MachineState, parent: Address, send: Send, start: StartCh
         live.outbox.relations.set_parent((slot_of(send.target), run_id), parent)
         if run_id in live.open:
             live.queued.inherit(run_id, start)
+            if start.of_alert:
+                state.alerts.never_report(run_id)
         if rerun := start.rerun:
             live.lineage.set_starter(run_id, Starter(parent.run_id, rerun.original, send.key))
             live.lineage.set_rerun(run_id, _rerun_of_child(state, parent, start, rerun, other))

@@ -24,7 +24,7 @@ from flowactor.identity import (
 )
 from flowactor.machine.actors.refusals import NOT_STARTED
 from flowactor.machine.call_identities import digest_of
-from flowactor.machine.events import RunStarted
+from flowactor.machine.events import Alert, RunStarted
 from flowactor.machine.fingerprints import (
     FINGERPRINTS,
     KEY_REUSED,
@@ -47,7 +47,7 @@ from flowactor.machine.queues.queued_runs import QueuedRun
 from flowactor.machine.replies import Rejected, Reply, RunStatus, Started
 from flowactor.machine.requests import rules
 from flowactor.machine.requests.state import MachineState
-from flowactor.machine.retention.attributes import Filing
+from flowactor.machine.retention.attributes import Filing, with_attributes
 from flowactor.machine.rows.tables import INTEGER_MAX
 from flowactor.machine.start_policy import IfTaken, QueuePlace, StartPolicy
 from flowactor.machine.state import Parking, RunState, RunSummary
@@ -106,25 +106,32 @@ class StartRun:
         scheduled: str = "",
         cause: bytes = b"",
         turn: QueueTurn | None = None,
+        alert: Alert | None = None,
     ) -> Reply:
         """Open the run. Without a policy it is idempotent by workflow id: a repeated start with the
-        same type and input returns the existing run. For ``scheduled`` see ``RunStarted``.
-        ``cause`` is the identity of the call that starts a child, and ``turn`` its turn in a queue.
+        same type and input returns the existing run. See ``RunStarted`` for ``scheduled`` and
+        ``alert``. ``cause`` is the identity of the call that starts a child, and ``turn`` its turn
+        in a queue.
         """
         if not self.key:
-            return self._start(state, scheduled, cause, turn)
+            return self._start(state, scheduled, cause, turn, alert)
         keys, now_ns = state.live.signal_ids, state.live.clock_ns
         if earlier := keys.find_start(self.workflow_id, self.key, now_ns):
             if contradict(earlier.fingerprint, self.fingerprint):
                 return KEY_REUSED
             return Started(self.workflow_id, earlier.run_id, earlier.version, created=False)
-        reply = self._start(state, scheduled, cause, turn)
+        reply = self._start(state, scheduled, cause, turn, alert)
         if isinstance(reply, Started):
             keys.add_start(reply, self.key, now_ns, self.fingerprint)
         return reply
 
     def _start(
-        self, state: MachineState, scheduled: str, cause: bytes, turn: QueueTurn | None
+        self,
+        state: MachineState,
+        scheduled: str,
+        cause: bytes,
+        turn: QueueTurn | None,
+        alert: Alert | None,
     ) -> Reply:
         live, policy = state.live, self.policy or _DEFAULT
         existing = None if self._is_malformed else live.find(self.workflow_id, "")
@@ -135,7 +142,7 @@ class StartRun:
             return run
         identity = cause and digest_of(cause, self.workflow_id, run.input_digest)
         started = RunStarted(self.arguments, live.level, scheduled=scheduled, identity=identity)
-        live.enqueue(run, started)
+        live.enqueue(run, started if alert is None else evolve(started, alert=alert))
         if self.fingerprint:
             sent = StartFingerprint(self.fingerprint)
             live.records.table(START_FINGERPRINTS).put(run.run_id, "", sent)
@@ -312,8 +319,4 @@ def _same_or_conflict(
 
 def _with_queue(filing: Filing | None, place: QueuePlace | None) -> Filing | None:
     """A queued run has the attribute ``queue``, unless its start gives it another value."""
-    if place is None:
-        return filing
-    filing = filing or Filing()
-    attributes = {"queue": f"s{place.queue}"} | dict(filing.attributes)
-    return evolve(filing, attributes=tuple(sorted(attributes.items())))
+    return filing if place is None else with_attributes(filing, (("queue", f"s{place.queue}"),))

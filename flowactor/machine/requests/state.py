@@ -10,6 +10,7 @@ from flowactor.machine.state import RunState
 
 if TYPE_CHECKING:
     from flowactor.machine.actors.lifecycle import KeyedActors
+    from flowactor.machine.alerts import Alerts
     from flowactor.machine.cluster_variables import Variables
     from flowactor.machine.forks.imports import Imports
     from flowactor.machine.live_state import LiveState
@@ -29,6 +30,7 @@ class MachineState:
     deletion: "Deletion"
     imports: "Imports"
     declarations: "Declarations"
+    alerts: "Alerts"
 
     def receiver(self, workflow_id: str, run_id: str, salt: str = "") -> RunState | Rejected:
         """Like ``open_run``, for a signal or an update: the first one creates a keyed actor."""

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from flowactor.codec.old_wording import worded
 from flowactor.codec.record_layouts import record
@@ -140,6 +140,14 @@ def check_filing(filing: Filing) -> None:
             raise InvalidInput(
                 f"a retention is at least {RETENTION_SECONDS_MIN} s, not {span_ns} ns"
             )
+
+
+def with_attributes(filing: Filing | None, defaults: Attributes) -> Filing | None:
+    """Add the attributes that the filing does not have yet."""
+    if not defaults:
+        return filing
+    filing = filing or Filing()
+    return evolve(filing, attributes=tuple(sorted(dict((*defaults, *filing.attributes)).items())))
 
 
 def text_of(value: str) -> str:

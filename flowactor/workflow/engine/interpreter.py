@@ -87,6 +87,7 @@ from flowactor.workflow.engine.run_tasks import RunTasks
 from flowactor.workflow.engine.run_updates import Refusals, RunUpdates, refusals_in
 from flowactor.workflow.engine.scheduler import RunInfo, Scheduler, StopReason
 from flowactor.workflow.engine.stand_ins import StandIns
+from flowactor.workflow.failed_runs import failed_run
 from flowactor.workflow.guards import awaits, nondeterminism
 from flowactor.workflow.guards.endless_loops import turns_allowed
 from flowactor.workflow.guards.nondeterminism import warn_of_calls
@@ -168,7 +169,7 @@ class Interpreter:
         closed: the code has ended; further events have no effect.
         unfinished: the last activation reached its size limit (``Activation.more``).
         live: set by the owner for activations that happen for the first time, so that their log
-            lines are written.
+            lines are written. With a ``last_turn``, that holds only for the late handlers.
     """
 
     def __init__(
@@ -266,6 +267,7 @@ class Interpreter:
 
     def _conclude(self, work: "_Work") -> Activation:
         scheduler = self._scheduler
+        scheduler.repeated_handlers = None
         if scheduler.unreadable:
             raise UnreadableValue(scheduler.unreadable)
         if work.recorded and scheduler.steps:
@@ -300,7 +302,7 @@ class Interpreter:
 
     def _run_slice(self, work: "_Work") -> bool:
         """Continue an activation. Returns False at its end."""
-        self._scheduler.live = self.live
+        self._scheduler.live = self.live and work.last_turn is None
         with ActiveRun(self._scheduler, self._strict):
             if self.live:
                 with warn_of_calls(self.definition.cls):
@@ -486,6 +488,8 @@ class Interpreter:
         work.turns += 1
         for event in events:
             self._deliver(event, work)
+            if work.last_turn is not None and self.live and work.turns > work.last_turn:
+                self._root.begin_new_handlers()  # the first attempt has ended with this event
         self._scheduler.expect_turns(turns_allowed(self._scheduler.level, work.loop_turns))
         return True
 
@@ -557,6 +561,9 @@ class Interpreter:
         try:
             args, kwargs = self.definition.run.decode(event.arguments)
             self._scheduler.values = context_of(event.arguments)
+            if event.alert is not None:
+                args = (failed_run(event.alert),)
+                self._scheduler.values = context_of(event.alert.context)
             self._instance = self.definition.cls()
             if around := self.definition.around:
                 call = Invocation("run", self.definition.name, is_async=True)

@@ -47,6 +47,11 @@ class RunTasks:
         path, status = (*self._scheduler.root_path, -self._handlers), scope or self._scheduler.root
         return self._scheduler.spawn(body, path, parent or self, status, site)
 
+    def begin_new_handlers(self) -> None:
+        """In an activation that is repeated, the handlers from here on run for the first time."""
+        if self._scheduler.repeated_handlers is None:
+            self._scheduler.repeated_handlers = self._handlers
+
     def child_finished(self, task: Task, value: Any, error: BaseException | None) -> None:
         self._open -= 1
         if task is self._main:

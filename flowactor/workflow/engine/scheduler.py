@@ -178,6 +178,7 @@ class Scheduler:
         "patches",
         "promises",
         "recorded",
+        "repeated_handlers",
         "root",
         "scheduled",
         "seed",
@@ -224,6 +225,7 @@ class Scheduler:
         self._pause_at = SLICE_TURNS_MAX
         self._exits_raised = 0
         self.live = False
+        self.repeated_handlers: int | None = None  # see ``RunTasks.begin_new_handlers``
         self.disposed = False
         self.forgotten = ForgottenAwaits()
         self._read_only = ""

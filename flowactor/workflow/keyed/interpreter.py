@@ -52,6 +52,7 @@ class ActorInterpreter:
     Attributes:
         live: see ``Interpreter``.
         identity: for the messages that it begins; see ``machine.call_identities``.
+        searchable: the context keys that become attributes of the actor.
         begun: how many messages it has begun.
     """
 
@@ -66,6 +67,7 @@ class ActorInterpreter:
     ) -> None:
         self.identity = b""
         self.live = False
+        self.searchable: tuple[str, ...] = ()
         self.begun = 0
         self._definition: Final = definition
         self._info: Final = info
@@ -172,7 +174,7 @@ class ActorInterpreter:
     def _go_on(
         self, message: MessageInterpreter, now_ns: int, events: Sequence[RunEvent]
     ) -> Generator[None, None, tuple[Command, ...]]:
-        message.live = self.live
+        message.live, message.searchable = self.live, self.searchable
         try:
             activation = yield from message.activate_in_slices(now_ns, events)
         except UnreadableValue as error:

@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, get_args
 
+from attrs import evolve
+
 from flowactor.codec import records
 from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import api as payloads
@@ -22,7 +24,7 @@ from flowactor.machine.events import (
     handler_name,
 )
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import FAILED_MESSAGES
+from flowactor.machine.level import FAILED_MESSAGES, SEARCHABLE_CONTEXTS
 from flowactor.machine.replies import Done
 from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition
@@ -41,6 +43,7 @@ from flowactor.workflow.keyed.state import ActorObject
 from flowactor.workflow.logs import logger
 from flowactor.workflow.messaging.handles import RunHandle
 from flowactor.workflow.reminders import HANDLING, Handling
+from flowactor.workflow.searchable import context_attributes
 
 
 class MessageInterpreter(Interpreter):
@@ -51,6 +54,7 @@ class MessageInterpreter(Interpreter):
 
     Attributes:
         name: the handler's name.
+        searchable: see ``ActorInterpreter``.
     """
 
     def __init__(
@@ -66,6 +70,7 @@ class MessageInterpreter(Interpreter):
     ) -> None:
         super().__init__(definition, info, call_user_code, strict=strict)
         self.name = handler_name(message.event)
+        self.searchable: tuple[str, ...] = ()
         self._actor = definition
         self._number, self._event = message.number, message.event
         self._level, self._identity = message.level, message.identity
@@ -189,6 +194,9 @@ class MessageInterpreter(Interpreter):
         end = EndMessage(
             self._number, self.name, idle_ns, cleared, writes, failure, site, self._level, identity
         )
+        if self.searchable and self._is_accepted and self._level >= SEARCHABLE_CONTEXTS:
+            arguments = getattr(self._event, "arguments", b"")
+            end = evolve(end, attributes=context_attributes(self.searchable, arguments))
         self._rows.apply(end)
         return end
 

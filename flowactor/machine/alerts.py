@@ -1,0 +1,229 @@
+"""Alerts: the runs of an app's failure handler. Since level 8.
+
+A run that fails or times out sends ``StartAlert`` in the log entry that closes it, so there is
+exactly one alert, whatever happens to the nodes or to the run. A parked run sends the message once
+for each position at which it is parked. The target's group chooses the handler, and starts it in
+the queue ``ALERT_QUEUE``, which sets the pace. Alerts and their descendants start no alerts.
+
+One entry can park thousands of runs, so parked runs are reported in batches by the following
+entries. They are not reported while no node could run the handler, as in a restart of the cluster.
+
+**Why.** A hook on the owner would be lost in a crash, and a run that is parked or times out may not
+have an owner.
+
+**Costs.** The state machine cannot take the context out of a sealed input, so the alert stores a
+copy of that whole input. The interpreter builds the handler's argument from the ``Alert``.
+"""
+
+from contextlib import suppress
+from heapq import nsmallest
+from typing import TYPE_CHECKING, Any, Final
+
+from attrs import evolve, frozen
+
+from flowactor.codec import records
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.context_envelope import context_of, with_context
+from flowactor.codec.record_layouts import record
+from flowactor.codec.sealing import is_sealed, missing_key_of
+from flowactor.errors import InvalidInput
+from flowactor.identity import ALERT_QUEUE, BUILT_IN_TYPES, NodeId, RunId
+from flowactor.limits import ALERTS_AT_ONCE_MAX, QUEUE_KEY_BYTES_MAX, SWEEP_NS
+from flowactor.machine.actors.lifecycle import KeyedActors
+from flowactor.machine.alert_handlers import DeclareHandler, Handler
+from flowactor.machine.commands import Send
+from flowactor.machine.events import Alert
+from flowactor.machine.level import FAILURE_HANDLERS
+from flowactor.machine.live_state import LiveState
+from flowactor.machine.messages.kinds import StartAlert, StartChild, Wanted, id_of_message
+from flowactor.machine.messages.operations import Lane
+from flowactor.machine.notices import RunArrived, RunParked
+from flowactor.machine.ownership import Ownership
+from flowactor.machine.replies import Rejected, Reply
+from flowactor.machine.requests import StartRun
+from flowactor.machine.retention.attributes import Filing
+from flowactor.machine.rows.chained import ChainedRows
+from flowactor.machine.rows.run_records import StoredTable
+from flowactor.machine.rows.schema import declare_table
+from flowactor.machine.start_policy import QueuePlace, StartPolicy
+from flowactor.machine.state import RunState, RunSummary
+
+if TYPE_CHECKING:
+    from flowactor.machine.requests.state import MachineState
+
+_NO_ARGUMENTS: Final = records.encode_plain(())
+
+
+@record(1987)
+@frozen
+class Reported:
+    """The position at which a run was last reported as parked. None for a descendant of an alert,
+    which is never reported.
+    """
+
+    position: int | None
+
+
+HANDLERS: Final = declare_table("failure_handlers", (("node", "INTEGER"),), (("handler", "BLOB"),))
+REPORTED: Final = StoredTable[Reported]("reported_runs")
+_NEVER: Final = Reported(None)
+
+
+class Alerts:
+    """Sends and receives the messages that start alerts.
+
+    Attributes:
+        handlers: the handler of each node whose app has one. Read-only.
+        waiting: the parked runs that are due to be reported. Read-only.
+    """
+
+    def __init__(
+        self, rows: ChainedRows, live: LiveState, ownership: Ownership, actors: KeyedActors
+    ) -> None:
+        self._rows: Final = rows
+        self._live: Final = live
+        self._ownership: Final = ownership
+        self._actors: Final = actors
+        self._reported: Final = live.records.table(REPORTED)
+        self.handlers: Final[dict[NodeId, Handler]] = {
+            node: records.decode(data) for node, data in rows.scan(HANDLERS.name)
+        }
+        self.waiting: Final[set[RunId]] = set()
+        self._is_current = False  # whether ``waiting`` has followed all earlier entries
+        live.on_failure = self.failed
+        self.note_parked()
+
+    def declare(self, operation: DeclareHandler) -> None:
+        node, handler = operation.node, operation.handler
+        self.handlers.pop(node, None)
+        if handler is not None:
+            self.handlers[node] = handler
+        row = None if handler is None else (records.encode(handler),)
+        self._rows.put(HANDLERS.name, (node,), row)
+        self._forget_parked()
+
+    def _handler(self, *, must_be_up: bool = False) -> Handler | None:
+        """The newest handler of the voters, preferably of a voter that takes runs."""
+        found = [
+            (is_up, handler.version, -voter, handler)
+            for voter in self._ownership.voters
+            if (handler := self.handlers.get(voter))
+            and (node := self._live.nodes.get(voter))
+            and node.has(handler.workflow_type, handler.version)
+            and ((is_up := node.alive and not node.draining) or not must_be_up)
+        ]
+        return max(found)[-1] if found else None
+
+    # -- which runs are reported ------------------------------------------------------------------
+
+    def failed(self, run: RunState) -> None:
+        """Report a run that has just failed or timed out."""
+        handler = self.handlers and self._handler()
+        if handler and run.workflow_type not in BUILT_IN_TYPES and not self._is_of_alert(run):
+            self._send(run, handler, f"alert-{run.run_id}")
+
+    def note_parked(self) -> None:
+        """End a log entry: bring ``waiting`` up to date."""
+        live = self._live
+        if self._handler(must_be_up=True) is None:
+            self._forget_parked()
+            return
+        noticed = (each.run_id for each in live.notices if isinstance(each, RunParked | RunArrived))
+        self.waiting.update(filter(self._is_due, noticed if self._is_current else live.parked))
+        self.waiting.difference_update([each for each in self.waiting if each not in live.parked])
+        self._is_current = True
+
+    def _forget_parked(self) -> None:
+        self.waiting.clear()
+        self._is_current = False
+
+    @property
+    def next_due_ns(self) -> int | None:
+        """The time at which the next log entry is needed."""
+        return (self._live.clock_ns // SWEEP_NS + 1) * SWEEP_NS if self.waiting else None
+
+    def report_parked(self) -> None:
+        """Report one batch of the waiting runs."""
+        for run_id in nsmallest(ALERTS_AT_ONCE_MAX, self.waiting):
+            self.waiting.remove(run_id)
+            if self._is_due(run_id) and (handler := self._handler(must_be_up=True)):
+                run = self._live.parked[run_id]
+                self._reported.put(run_id, "", Reported(run.position))
+                self._send(run, handler, f"alert-{run_id}-{run.position}")
+
+    def _is_due(self, run_id: RunId) -> bool:
+        run = self._live.parked.get(run_id)
+        if run is None or run.workflow_type in BUILT_IN_TYPES or self._is_of_alert(run):
+            return False
+        return self._reported.get(run_id) != Reported(run.position)
+
+    def _is_of_alert(self, run: RunState | RunSummary) -> bool:
+        """True for an alert, a fork of an alert, and their descendants."""
+        is_alert = any(run.workflow_type == each.workflow_type for each in self.handlers.values())
+        return is_alert or self._reported.get(run.run_id) == _NEVER
+
+    def marked(self, lane: Lane, send: Send, start: StartChild) -> Send:
+        """Mark the start of a child if it descends from an alert."""
+        parent = self._live.find(lane.sender, lane.run_id)
+        is_marked = parent is not None and self._is_of_alert(parent)
+        return evolve(send, message=evolve(start, of_alert=True)) if is_marked else send
+
+    def never_report(self, run_id: RunId) -> None:
+        """Note that a new run is an alert, or descends from an alert."""
+        self._reported.put(run_id, "", _NEVER)
+
+    # -- the message ------------------------------------------------------------------------------
+
+    def _send(self, run: RunState, handler: Handler, alert_id: str) -> None:
+        live = self._live
+        parent = live.outbox.relations.of((run.slot, run.run_id)).parent
+        alert = Alert(
+            run.workflow_id,
+            run.run_id,
+            run.workflow_type,
+            run.version,
+            records.decode(parent).workflow_id if parent else "",
+            run.status,
+            run.reason,
+            run.failure,
+            b"" if missing_key_of(run.reason) else self._context_of(run),
+        )
+        filing = live.retention.filing_of(run.run_id) or Filing()
+        inherited = tuple(each for each in filing.attributes if each[0] in handler.searchable)
+        key = ((), alert_id, 0)
+        run_id = id_of_message(run.run_id, key)
+        send = Send(key, alert_id, run_id, StartAlert(alert), Wanted.NONE, attributes=inherited)
+        live.outbox.send(run, send)
+
+    def _context_of(self, run: RunState) -> bytes:
+        """Arguments with the context of a run, or of the message at which an actor is parked."""
+        event: object = None
+        if (actor := self._actors.active.get(run.run_id)) is None:
+            event = self._live.history.started(run.run_id)
+        elif actor.current is not None:
+            event = actor.current.event
+        elif run.inbox:
+            event = self._live.inbox.event(run, min(run.inbox))
+        arguments: bytes = getattr(event, "arguments", b"")
+        if is_sealed(arguments):
+            return arguments
+        with suppress(InvalidInput):
+            return with_context(_NO_ARGUMENTS, context_of(arguments))
+        return b""
+
+    def start(self, state: "MachineState", send: Send, alert: Alert) -> Reply:
+        """Start the handler. Its stored input has only what needs no encryption."""
+        level, handler = self._live.level, self._handler()
+        place = QueuePlace(ALERT_QUEUE, alert.workflow_type[: QUEUE_KEY_BYTES_MAX // 4], 0)
+        if level < FAILURE_HANDLERS or handler is None or state.declarations.refusal(place):
+            return Rejected("Overloaded", "no node has declared a failure handler yet")
+        names = ("workflow_id", "run_id", "workflow_type", "version", "parent_id")
+        shown = {name: getattr(alert, name) for name in names} | {"status": alert.status.value}
+        arguments = payloads.encode_payload([shown], Any, "alert", level=level, described=False)
+        run_id, code = RunId(send.run_id), (handler.workflow_type, handler.version)
+        start = StartRun(send.target, run_id, *code, arguments, NodeId(0))
+        start = evolve(start, filing=Filing(send.attributes), policy=StartPolicy(place=place))
+        reply = start.apply(state, alert=alert)
+        if run_id in self._live.open:
+            self.never_report(run_id)
+        return reply
