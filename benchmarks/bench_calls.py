@@ -21,7 +21,7 @@ from types import CodeType, FrameType
 
 from common import checkout
 from system_flowactor import WORKFLOWS, app
-from workload import STYLES, VALUES
+from workload import PASSED, STYLES
 
 import flowactor as fa
 
@@ -46,7 +46,7 @@ def package_of(code: CodeType) -> str:
 
 async def count(chosen: argparse.Namespace) -> dict[str, dict[str, float]]:
     """Return the calls of one run, by package and by function."""
-    run, value = WORKFLOWS[chosen.value, chosen.style].run, VALUES[chosen.value].make()
+    run, value = WORKFLOWS[chosen.value, chosen.style].run, PASSED[chosen.value].make()
     config = fa.NodeConfig(data=Path(chosen.child) / "node", listen="127.0.0.1:0", bootstrap=True)
     async with fa.Node(app, config) as node:
 
@@ -73,7 +73,7 @@ def main() -> None:
     """Count in one process for each version, and print them side by side."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--against", metavar="COMMIT", help="compare with a commit or a checkout")
-    parser.add_argument("--value", choices=VALUES, default="model")
+    parser.add_argument("--value", choices=PASSED, default="model")
     parser.add_argument("--style", choices=STYLES, default="async")
     parser.add_argument("--load", type=int, default=1, help="runs at once")
     parser.add_argument("--runs", type=int, default=100)

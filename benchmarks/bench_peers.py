@@ -12,6 +12,7 @@ Install the peers into a folder, with the same Python version that runs flowacto
     npm install --prefix peers --ignore-scripts @restatedev/restate-server
 
     python benchmarks/bench_peers.py peers
+    python benchmarks/bench_peers.py peers --setups embedded --values chat api records query
 """
 
 import argparse
@@ -28,7 +29,7 @@ from rounds import (
     parser_with_rounds,
     print_table,
 )
-from workload import STYLES, VALUES
+from workload import PASSED, STYLES, VALUES
 
 FIGURES = {"steps_per_second": "steps per second", "cpu_ms_per_step": "CPU time per step, ms"}
 PRINT_VERSION = "import sys, importlib.metadata as m; print(sys.argv[1], m.version(sys.argv[1]))"
@@ -67,6 +68,8 @@ def main() -> None:
     add("--postgres", metavar="PROGRAM", help="the server program, if it is not Debian's")
     add("--dbos-steps", choices=STYLES, default="plain", help="how DBOS declares its steps")
     chosen = parser.parse_args()
+    if chosen.setups != ["embedded"] and (others := set(chosen.values) - set(PASSED)):
+        parser.error(f"{min(others)} can only be compared with DBOS: add --setups embedded")
     columns = [(name, load) for name in chosen.values for load in chosen.loads]
     plan, pairs, versions = {}, [], []
     for setup in chosen.setups:

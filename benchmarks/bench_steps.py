@@ -23,7 +23,7 @@ from rounds import (
     positive,
     print_table,
 )
-from workload import VALUES
+from workload import PASSED, VALUES
 
 FIGURES = {
     "steps_per_second": "Steps per second",
@@ -66,7 +66,7 @@ def report(
 
 
 def main() -> None:
-    parser = parser_with_rounds(__doc__, VALUES, seconds=1.0)
+    parser = parser_with_rounds(__doc__, PASSED, seconds=1.0)
     add = parser.add_argument
     add(
         "--plain",

@@ -22,9 +22,9 @@ from common import describe_machine, progress
 from rounds import positive, print_table
 from workload import (
     FIRST_WARM_UP_RUNS,
+    PASSED,
     START_SECONDS_MAX,
     STEPS,
-    VALUES,
     checked_run,
     declared,
     free_ports,
@@ -44,7 +44,7 @@ PLACES = {"local": None, "remote": "bench"}
 
 STEPS_OF = {
     (name, place): fa.step(name=f"{name}-{place}", on=label)(step_function(name, "async"))
-    for name in VALUES
+    for name in PASSED
     for place, label in PLACES.items()
 }
 SLEPT: list[float] = []
@@ -59,7 +59,7 @@ def workflow_of(name: str, place: str) -> Any:
             value = await step(value)
         return value
 
-    return fa.workflow(declared(run, f"{name}_{place}", VALUES[name].hint))
+    return fa.workflow(declared(run, f"{name}_{place}", PASSED[name].hint))
 
 
 @fa.step(on="sleepy")
@@ -76,7 +76,7 @@ async def keep_napping(seconds: float) -> None:
 
 WORKFLOWS = {key: workflow_of(*key) for key in STEPS_OF}
 app = fa.App([*WORKFLOWS.values(), keep_napping], loop="asyncio")
-worker_app = fa.App([STEPS_OF[name, "remote"] for name in VALUES], loop="asyncio")
+worker_app = fa.App([STEPS_OF[name, "remote"] for name in PASSED], loop="asyncio")
 sleepy_app = fa.App([nap], loop="asyncio")
 
 
@@ -104,7 +104,7 @@ class Bench:
                         await self.run_of(name, place)()
                     await repeat(self.run_of(name, place), 8, 2.0, FIRST_WARM_UP_RUNS)
                 for load in self.chosen.loads:
-                    progress(f"{VALUES[name].title}, {load} at once ...")
+                    progress(f"{PASSED[name].title}, {load} at once ...")
                     rounds = [
                         [await self.cpu_per_step(name, place, load) for place in PLACES]
                         for _ in range(self.chosen.rounds)
@@ -112,7 +112,7 @@ class Bench:
                     local, remote = map(statistics.median, zip(*rounds, strict=True))
                     ratio = statistics.median(far / max(near, 1e-9) for near, far in rounds)
                     figures = (f"{local:.3f}", f"{remote:.3f}", f"{ratio:.2f}")
-                    rows.append([VALUES[name].title, str(load), *figures])
+                    rows.append([PASSED[name].title, str(load), *figures])
         headings = ["value", "runs at once", "local", "remote", "ratio"]
         print_table("The node's CPU time per step in ms (aim: a ratio up to 1.5)", headings, rows)
 
@@ -194,7 +194,7 @@ def main() -> None:
     )
     add, parts = parser.add_argument, ["idle", "cpu", "scaling"]
     add("--parts", nargs="+", choices=parts, default=parts, help="what to measure")
-    add("--values", nargs="+", choices=VALUES, default=["integer", "model", "work"])
+    add("--values", nargs="+", choices=PASSED, default=["integer", "model", "work"])
     add("--loads", nargs="+", type=positive, default=[1, 32], help="runs at once")
     add("--workers", nargs="+", type=positive, default=[1, 2, 4, 8, 16], help="numbers to compare")
     add("--sleep", type=float, default=0.2, help="seconds that a sleeping step takes")

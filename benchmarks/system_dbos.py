@@ -22,10 +22,13 @@ from workload import (
     STYLES,
     VALUES,
     declared,
+    first_step_function,
     free_ports,
+    replaced,
     serve,
     server,
     step_function,
+    summary,
     wait_until,
 )
 
@@ -33,17 +36,20 @@ POOL_SIZE = 40
 
 
 def workflow_of(name: str, style: str) -> Any:
-    step = DBOS.step()(step_function(name, style))
+    step, merge = DBOS.step()(step_function(name, style)), VALUES[name].merge
+    first = DBOS.step()(first_step_function(name, style)) if merge else step
 
     async def asynchronous(value):
-        for _ in range(STEPS):
-            value = await step(value)
-        return value
+        value = await first(value)
+        for _ in range(STEPS - 1):
+            value = (merge or replaced)(value, await step(value))
+        return summary(value) if merge else value
 
     def plain(value):
-        for _ in range(STEPS):
-            value = step(value)
-        return value
+        value = first(value)
+        for _ in range(STEPS - 1):
+            value = (merge or replaced)(value, step(value))
+        return summary(value) if merge else value
 
     run = plain if style == "plain" else asynchronous
     return DBOS.workflow()(declared(run, f"{name}_{style}", VALUES[name].hint))

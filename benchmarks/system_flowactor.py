@@ -17,10 +17,12 @@ from workload import (
     STYLES,
     VALUES,
     declared,
+    first_step_function,
     free_ports,
     serve,
     server,
     step_function,
+    summary,
     wait_for_port,
 )
 
@@ -36,7 +38,17 @@ def workflow_of(name: str, style: str) -> Any:
             value = await step(value)
         return value
 
-    methods = {"run": declared(run, "run", VALUES[name].hint)}
+    async def run_with_merges(_self, value):
+        value = await first(value)
+        for _ in range(STEPS - 1):
+            value = merge(value, await step(value))
+        return summary(value)
+
+    if merge := VALUES[name].merge:
+        first = fa.step(first_step_function(name, style))
+        methods = {"run": declared(run_with_merges, "run", str)}
+    else:
+        methods = {"run": declared(run, "run", VALUES[name].hint)}
     return fa.workflow(type(f"{name}_{style}".replace("-", "_"), (), methods))
 
 

@@ -16,9 +16,9 @@ from typing import Any
 import restate
 from restate.serde import BytesSerde, JsonSerde, PydanticJsonSerde
 from workload import (
+    PASSED,
     STEPS,
     STYLES,
-    VALUES,
     Order,
     free_ports,
     serve,
@@ -37,7 +37,7 @@ PROBES = 100
 """Enough runs to reach every partition, so that all are running before anything is measured."""
 SERDES = {
     name: {bytes: BytesSerde(), Order: PydanticJsonSerde(Order)}.get(value.hint, JsonSerde())
-    for name, value in VALUES.items()
+    for name, value in PASSED.items()
 }
 service = restate.Service("Benchmark")
 
@@ -57,7 +57,7 @@ def add_handler(name: str, style: str) -> None:
         return value
 
 
-for each_name in VALUES:
+for each_name in PASSED:
     for each_style in STYLES:
         add_handler(each_name, each_style)
 app = restate.app([service])

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any
 
 import pydantic
+import shapes
 
 STEPS = 5
 WAIT_SECONDS = 0.005
@@ -110,10 +111,22 @@ class Value:
     is_large: bool = False
     does_work: bool = False
     """The steps also wait for a server, query some rows, and work on them."""
+    merge: Callable[[Any, Any], Any] | None = None
+    """If set, the value never leaves the run. Its first step makes it, and the run merges the
+    result of each further step into it. Only flowactor's nodes and DBOS run these.
+    """
 
     @property
     def hint(self) -> Any:
-        return self.advance.__annotations__["return"]
+        return next(iter(self.advance.__annotations__.values()))
+
+
+def replaced(_value: Any, result: Any) -> Any:
+    return result
+
+
+def summary(value: Any) -> str:
+    return repr(value[-1] if isinstance(value, list) else value["items"][-1])
 
 
 VALUES = {
@@ -126,7 +139,15 @@ VALUES = {
     "large-model": Value("100 KB model", lambda: order_of(1000), next_order, is_large=True),
     "bytes-1mb": Value("1 MB of bytes", lambda: os.urandom(10**6), next_bytes, is_large=True),
     "rows-1mb": Value("10,000 rows (1 MB)", lambda: rows_of(10_000), next_rows, is_large=True),
+    "chat": Value(
+        "chat", shapes.conversation, shapes.reply, is_large=True, merge=lambda x, y: [*x, y]
+    ),
+    "api": Value("api", shapes.response, shapes.rescore, is_large=True, merge=replaced),
+    "records": Value("records", shapes.invoices, shapes.remind, is_large=True, merge=replaced),
+    "query": Value("query", shapes.query_result, shapes.count, is_large=True, merge=lambda x, _: x),
 }
+PASSED = {name: value for name, value in VALUES.items() if not value.merge}
+"""The values that are the argument and the result of a run."""
 STYLES = ("async", "plain")
 """Whether steps are declared with ``async def`` or ``def``."""
 
@@ -155,7 +176,23 @@ def step_function(name: str, style: str) -> Any:
         return advance(value)
 
     function = plain if style == "plain" else asynchronous
-    return declared(function, f"{name}_{style}_step", VALUES[name].hint)
+    declared(function, f"{name}_{style}_step", VALUES[name].hint)
+    function.__annotations__["return"] = advance.__annotations__["return"]
+    return function
+
+
+def first_step_function(name: str, style: str) -> Any:
+    """The undecorated step that makes a value which has ``merge``."""
+
+    async def asynchronous(value):  # noqa: ARG001
+        return VALUES[name].make()
+
+    def plain(value):  # noqa: ARG001
+        return VALUES[name].make()
+
+    function = declared(plain if style == "plain" else asynchronous, f"{name}_{style}_first", str)
+    function.__annotations__["return"] = VALUES[name].hint
+    return function
 
 
 Execute = Callable[[str, str, Any], Awaitable[Any]]
@@ -190,9 +227,12 @@ async def settle() -> None:
 
 
 def checked_run(execute: Execute, name: str, style: str) -> Callable[[], Awaitable[None]]:
-    value = expected = VALUES[name].make()
-    for _ in range(STEPS):
-        expected = VALUES[name].advance(expected)
+    kind = VALUES[name]
+    value = expected = kind.make()
+    for _ in range(STEPS - bool(kind.merge)):
+        expected = (kind.merge or replaced)(expected, kind.advance(expected))
+    if kind.merge:
+        value, expected = "", summary(expected)
 
     async def run() -> None:
         result = await execute(name, style, value)
