@@ -8,6 +8,10 @@ each row stands, without any clock:
 - ``counter < first``: it does not.
 - Otherwise it was taken during the batch, and the row is like one whose relay has died.
 
+While the group with the counter is stopped, entries are *provisional*: they have an origin of their
+own, and ``last`` only numbers their batches. They get their counter once the group is back. That
+must wait while a cluster has yet to recover from a takeover, or new rows could overtake lost ones.
+
 A restored cluster could instead repeat the rows since the time of its backup, with a margin for
 clocks. But once the backup is a day old, it no longer recognizes the signals within that margin.
 ``tests/ext/outbox/model.py`` runs the relay through crashes and restores.
@@ -16,7 +20,7 @@ clocks. But once the backup is a day old, it no longer recognizes the signals wi
 from collections.abc import Sequence
 from typing import Any, Final
 
-from attrs import asdict, field, frozen
+from attrs import asdict, evolve, field, frozen
 
 from flowactor.ext.outbox.rows import Message, Row, Start
 from flowactor.ext.outbox.tables import (
@@ -31,6 +35,9 @@ from flowactor.ext.outbox.tables import (
 )
 
 PAGE_ROWS: Final = 200
+_PROVISIONAL: Final = "provisional "
+_RECOVERING: Final = "recovering"
+"""The key and the origin of an entry that stands for no row."""
 
 
 @frozen
@@ -80,6 +87,11 @@ class Span:
 def record(tables: Tables, rows: Sequence[Row], span: Span) -> None:
     """Add delivered rows. If one was delivered before, another backup may have that delivery."""
     is_listed: Condition = ("key", "in", [row.key for row in rows])
+    if not span.last:
+        origin = _PROVISIONAL + span.origin
+        # A number is not used again, because a slow relay may still be about to confirm it.
+        number = max(newest(tables, origin) + 1, int(span.ended * 1e6))
+        span = evolve(span, origin=origin, last=number)
     tables.update("journal", is_listed, origin=span.origin, last=span.last, at=span.ended)
     known = {key for (key,) in tables.select("journal", ["key"], is_listed)}
     attempts: dict[str, float] = {}  # an overlapping relay may have marked a row, or removed it
@@ -117,6 +129,35 @@ def newest(tables: Tables, origin: str) -> int:
         "journal", ["last"], ("origin", "exact", origin), order=["-last"], limit=1
     )
     return int(found[0][0]) if found else 0
+
+
+def provisional_batches(tables: Tables, origin: str) -> list[int]:
+    """The numbers of the first batches that have no counter yet."""
+    where: Condition = ("origin", "exact", _PROVISIONAL + origin)
+    found = tables.select("journal", ["last"], where, order=["last"], limit=PAGE_ROWS)
+    return sorted({last for (last,) in found})
+
+
+def confirm(tables: Tables, origin: str, batches: Sequence[int], last: int, now: float) -> None:
+    """Give provisional batches the counters up to ``last``."""
+    where: Condition = ("origin", "exact", _PROVISIONAL + origin)
+    for counter, batch in enumerate(batches, last - len(batches) + 1):
+        tables.update(
+            "journal", where, ("last", "exact", batch), origin=origin, last=counter, at=now
+        )
+
+
+def is_recovering(tables: Tables) -> bool:
+    """True from a takeover until the new holder has put back what its backup lacks."""
+    return bool(tables.count("journal", ("key", "exact", _RECOVERING)))
+
+
+def set_recovering(tables: Tables, since: float | None) -> None:
+    """Note a takeover, or with None the end of its recovery."""
+    tables.delete("journal", [_RECOVERING])
+    if since is not None:
+        entry = Entry(_RECOVERING, "", b"", 0, since, 0.0, 0.0, _RECOVERING, 0, 0, since)
+        tables.insert("journal", [asdict(entry)])
 
 
 def counter_at(tables: Tables, origin: str, time: float, counter: int) -> int:

@@ -116,8 +116,8 @@ class State:
 
 
 class Round:
-    """One run of the relay. Requests about other runs go through ``impatient``, so that a stopped
-    group does not hold up the rows of the others.
+    """One run of the relay. Its requests go through ``impatient``, so that a stopped group does not
+    hold up the rows of the others.
     """
 
     def __init__(
@@ -133,7 +133,7 @@ class Round:
         self._impatient: Final = impatient or client
         self._use: Final = retrying(use_tables)
         self._keep: Final = keep
-        self._variable: Final = client.variable(f"flowactor.outbox/{name}", dict[str, Any])
+        self._variable: Final = self._impatient.variable(f"flowactor.outbox/{name}", dict[str, Any])
         self._lease: Lease | None = None  # None with the tables of version 0.3.0
         self._overtaken: set[str] | None = None  # see delivery.next_batch
 
@@ -145,17 +145,23 @@ class Round:
             return None
         origin, cluster, restores = await lineage(self._client)
         expired = anyio.current_time() + LEASE_SECONDS
-        while has_lease:
-            own, began = Lease(origin, cluster, system.now()), anyio.current_time()
-            if not (other := await self._acquire(own, is_told=is_told, is_scheduled=is_scheduled)):
-                break
-            if is_scheduled or began > expired or await self._is_alive(other):
-                return await self._report_holder(other)
-            # The caller expects a delivery, and the holder may be a test that has just ended.
-            await anyio.sleep(POLL_SECONDS)
-            until = anyio.current_time() + ROUND_SECONDS
-        state = await self._recover(restores)
-        is_pruning, has_more = self._keep < math.inf, False
+        try:
+            while has_lease:
+                own, began = Lease(origin, cluster, system.now()), anyio.current_time()
+                other = await self._acquire(own, is_told=is_told, is_scheduled=is_scheduled)
+                if not other:
+                    break
+                if is_scheduled or began > expired or await self._is_alive(other):
+                    return await self._report_holder(other)
+                # The caller expects a delivery, and the holder may be a test that has just ended.
+                await anyio.sleep(POLL_SECONDS)
+                until = anyio.current_time() + ROUND_SECONDS
+            state, is_pruning = await self._recover(restores), self._keep < math.inf
+        except fa.Unavailable:  # the group with the state is stopped
+            if has_lease and not await self._keeps_lease(Lease(origin, cluster, system.now())):
+                raise
+            state, is_pruning = State(), False
+        has_more = False
         overtime = 0 if is_scheduled else _OVERTIME_SECONDS
         while anyio.current_time() < until + overtime * has_more:
             next_poll = min(anyio.current_time() + POLL_SECONDS, until)
@@ -180,6 +186,12 @@ class Round:
 
         return State.of(await self._variable.update(changed))
 
+    async def _advance(self) -> int:
+        """Advance the counter and return it, or 0 if its group is stopped."""
+        with suppress(fa.Unavailable):
+            return (await self._change(advance=1)).counter
+        return 0
+
     # -- the lease --------------------------------------------------------------------------------
 
     async def _acquire(self, own: Lease, *, is_told: bool, is_scheduled: bool) -> Lease | None:
@@ -203,11 +215,27 @@ class Round:
             if is_own or is_told
             else [*_held_by(lease), ("renewed", "exact", lease.renewed)]
         )
-        if new is not None and await self._use(lambda x: x.update("lease", *where, **values) > 0):
+
+        def take(tables: Tables) -> bool:
+            is_taken = tables.update("lease", *where, **values) > 0
+            if is_taken and not is_own:
+                journal.set_recovering(tables, own.renewed)
+            return is_taken
+
+        if new is not None and await self._use(take):
             self._lease, watch, _HOLDERS[new.holder] = new, Watch(), self._client
         if watch != known:
             await self._change(watch=astuple(watch))
         return None if self._lease else lease
+
+    async def _keeps_lease(self, own: Lease) -> bool:
+        """True if this cluster may deliver rows without reading its state."""
+        lease = await self._read_lease(own)
+        if lease.holder != own.holder or await self._use(journal.is_recovering):
+            return False
+        self._lease = lease
+        await self._use(self._check_lease)
+        return True
 
     async def _is_alive(self, lease: Lease) -> bool:
         """True if the holder runs in this process, or has been seen to renew its lease."""
@@ -244,20 +272,53 @@ class Round:
         new_restores = restores[state.restores :]
         is_behind = state.counter < newest
         if not (is_behind or new_restores or state.has_taken_over):
+            await self._confirm(origin, None)
+            await self._end_recovery()
             return state
-        gap = state.gap
+        newest, gap = await self._confirm(origin, max(newest, state.counter)), state.gap
         # Without a counter or a takeover, somebody has deleted the variable, and nothing is lost.
         if self._lease is not None and (state.counter or state.has_taken_over):
             await self._requeue(origin, state.counter, newest, min(new_restores, default=now))
             gap = now if self._lease.pruned > state.counter else gap
         # The counter jumps past the values in the backups of all related clusters.
-        return await self._change(
+        state = await self._change(
             at_least=max(newest, int(now * 1e6)),
             restores=len(restores),
             has_taken_over=False,
             uprooted=now if is_behind or new_restores else state.uprooted,
             gap=gap,
         )
+        await self._end_recovery()
+        return state
+
+    async def _end_recovery(self) -> None:
+        def end(tables: Tables) -> None:
+            if journal.is_recovering(tables):
+                self._check_lease(tables)
+                journal.set_recovering(tables, None)
+
+        if self._lease:
+            await self._use(end)
+
+    async def _confirm(self, origin: str, after: int | None) -> int:
+        """Give the provisional entries their counters, and return the last one. If this cluster
+        may lack their rows, they come ``after`` a counter that it has not reached.
+        """
+
+        def confirm(tables: Tables) -> None:
+            self._check_lease(tables)
+            journal.confirm(tables, origin, batches, last, system.now())
+
+        last = after or 0
+        while self._lease and (
+            batches := await self._use(lambda x: journal.provisional_batches(x, origin))
+        ):
+            if after is None:
+                last = (await self._change(advance=len(batches))).counter
+            else:
+                last += len(batches)
+            await self._use(confirm)
+        return last
 
     async def _requeue(self, origin: str, counter: int, newest: int, time: float) -> None:
         """Repeat the rows after ``counter``, and those after ``time``: if a cluster was restored
@@ -296,9 +357,11 @@ class Round:
         if not batch.sequences:
             return overtaken is not None
 
-        def mark(tables: Tables) -> None:
+        def mark(tables: Tables) -> int:
             self._check_lease(tables)
             delivery.mark(tables, batch, began)
+            # An earlier counter only makes a restored cluster more careful.
+            return counter or (journal.newest(tables, lease.origin) if lease else 0)
 
         def settle(tables: Tables) -> None:
             self._check_lease(tables)
@@ -307,11 +370,11 @@ class Round:
                 journal.record(tables, delivered, span)
             delivery.settle(tables, outcomes, began, system.now())
 
-        first = (await self._change(advance=1)).counter if lease else 0
-        await self._use(mark)
+        counter = await self._advance() if lease else 0
+        first = await self._use(mark)
         outcomes = await delivery.send(self._impatient, batch)
         delivered = [each.row for each in outcomes if each.is_delivered]
-        last = (await self._change(advance=1)).counter if lease and delivered else 0
+        last = await self._advance() if lease and delivered else 0
         await self._use(settle)
         return has_more or not all(each.is_sent for each in outcomes)
 

@@ -68,9 +68,15 @@ class Cluster:
             self.state.variable = function(self.state.variable)
             return self.state.variable
 
+        def request(effect):
+            self.world.is_stopped ^= self.world.happens(0.05)
+            if self.world.is_stopped:
+                raise fa.Unavailable("the group with the variable is stopped")
+            return self.request(effect)
+
         return SimpleNamespace(
-            read=lambda: self.request(lambda: SimpleNamespace(value=self.state.variable)),
-            update=lambda function: self.request(lambda: update(function)),
+            read=lambda: request(lambda: SimpleNamespace(value=self.state.variable)),
+            update=lambda function: request(lambda: update(function)),
         )
 
     async def start(self, call, **options):
@@ -120,6 +126,7 @@ class World:
         metadata.create_all(self.engine)
         self.cluster, self.backups = Cluster(self, State()), []
         self.committed = copy.deepcopy(self.cluster.state.logs)
+        self.is_stopped = False
         self.back_up()
 
     def happens(self, probability):
@@ -183,6 +190,7 @@ class World:
 
     async def play(self):
         for _ in range(8):
+            self.is_stopped = self.happens(0.3)
             for _ in range(self.random.randrange(6)):
                 self.write()
             async with trio.open_nursery() as relays:
@@ -193,7 +201,7 @@ class World:
             await trio.sleep(self.random.choice([1, 70, 70, 70, 2 * DAY]))
             if self.random.random() < 0.3:
                 self.restore()
-        self.has_faults = False
+        self.has_faults = self.is_stopped = False
         for _ in range(6):
             await trio.sleep(1000)
             await self.relay()

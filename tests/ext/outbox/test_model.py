@@ -40,6 +40,8 @@ ROW = journal.Entry.row
 MUTANTS = {
     "nothing is repeated": (journal, "newest", lambda *_: 0),
     "no doubt about a batch": (journal.Entry, "row", lambda *x: evolve(ROW(*x), attempted=0)),
+    "never confirmed": (journal, "provisional_batches", lambda *_: []),
+    "no wait for the recovery": (journal, "is_recovering", lambda _: False),
     "ids last for good": (delivery, "_SIGNAL_ID_SECONDS", 1e12),
     "no order": (delivery, "in_order", lambda starts, rest: [[x] for x in (*rest, *starts)]),
 }

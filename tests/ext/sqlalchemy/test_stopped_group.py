@@ -20,7 +20,8 @@ async def ship() -> None:
     pass
 
 
-async def test_a_stopped_group_holds_up_only_its_own_rows(small_shop, tmp_path):
+@pytest.mark.parametrize("has_counter", [False, True])
+async def test_a_stopped_group_holds_up_only_its_own_rows(small_shop, tmp_path, has_counter):
     """The other rows are delivered meanwhile, and the remaining ones when the group is back."""
     shop, names = small_shop, [f"order-{number}" for number in range(450)]
     app = fa.App([ship, shop.db.relay], schedules=[shop.db.schedule])
@@ -34,6 +35,7 @@ async def test_a_stopped_group_holds_up_only_its_own_rows(small_shop, tmp_path):
         slots = c.node(1).controller.topology.slots
         with_state = slots[slot_of(f"flowactor.outbox/{shop.db.schedule.name}")]
         stopped = 3 if with_state == 2 else 2  # the number of a group and of its only member
+        stopped = with_state if has_counter else stopped
         c.kill(stopped)
         with Session(shop.engine) as session:
             for name in names:
