@@ -623,12 +623,10 @@ WARM_SECONDS: Final = 1.0
 """A warm standby follows a run that has been open for so long. That is less than an owner's lease,
 so the replay is usually done before the run can change its owner.
 """
-WARM_LARGE_BYTES: Final = 16 * 1024
-"""While the steps of a run have arguments or results of this size, warm standbys keep waiting. Such
-a value costs a standby more than all the other work of its step.
-"""
 WARM_RENEWALS_MAX: Final = 9
-"""How often they wait for another ``WARM_SECONDS``. It bounds the replay after a failover."""
+"""How often it waits for another ``WARM_SECONDS`` while the run is busy with steps. This bounds the
+replay after a failover.
+"""
 WARM_SAMPLE_RUNS: Final = 100
 """Warm standbys follow one of so many runs from its start, to check the code of short runs."""
 IDLE_RUNS_MAX: Final = 20_000

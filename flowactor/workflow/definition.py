@@ -193,7 +193,7 @@ def workflow(
         name: the workflow type; defaults to the name of the function or class.
         standby: when nodes other than the owner also run the code and compare its commands. With
             ``"warm"``, they start once a run has been open for a second (immediately for one run in
-            a hundred, and after up to ten seconds while its steps pass large values). With
+            a hundred, and after up to ten seconds while it is busy with steps). With
             ``"hot"``, they always do. With ``"cold"``, they never do, which suits code that is
             expensive to run; after a failover, the new owner must replay the run first.
 

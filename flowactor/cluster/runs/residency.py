@@ -9,8 +9,8 @@ time in proportion to the history, so a run with a longer history must be idle f
 ``YoungRuns`` delays following new runs (``standby="warm"``). Most runs end within moments, and a
 new owner can replay a short history at once, so a node becomes a standby only if the run stays
 open. A sample of runs is followed from the start, to detect nondeterminism in short runs too. A run
-that passes large values stays young for longer: it is slow because of these values, and every
-standby would decode and encode all of them again.
+that is busy with steps stays young for longer. It may only be slow because its values are large or
+the cluster is overloaded, and standbys would make that worse.
 
 The price is that nondeterminism in short runs is found later; ``standby="hot"`` finds it
 immediately. A node that gets a query for a young run replays it, so queries do not depend on the
@@ -30,12 +30,10 @@ from flowactor.limits import (
     IDLE_RUNS_MAX,
     IDLE_SECONDS_PER_ACTIVATION,
     NANOSECONDS,
-    WARM_LARGE_BYTES,
     WARM_RENEWALS_MAX,
     WARM_SAMPLE_RUNS,
 )
 from flowactor.machine.commands import ScheduleStep
-from flowactor.machine.events import StepCompleted
 from flowactor.machine.operations import Advance
 from flowactor.machine.state import RunState
 from flowactor.ports import Clock
@@ -126,7 +124,7 @@ class YoungRuns:
         self._clock: Final = clock
         self._young_ns: Final = round(seconds * NANOSECONDS)
         self._until_ns: Final[dict[RunId, int]] = {}  # earliest first
-        self._large: Final[set[RunId]] = set()
+        self._waiting: Final[set[RunId]] = set()
         self._renewals: Final[dict[RunId, int]] = {}
 
     def __len__(self) -> int:
@@ -149,19 +147,17 @@ class YoungRuns:
     def discard(self, run_id: RunId) -> None:
         """Forget a run because it has ended or this node now follows it."""
         self._until_ns.pop(run_id, None)
-        self._large.discard(run_id)
+        self._waiting.discard(run_id)
         self._renewals.pop(run_id, None)
 
     def advanced(self, advance: Advance) -> None:
-        """Note an activation of a young run. If it has a large value, the run stays young for
-        another period, up to ``WARM_RENEWALS_MAX`` times.
+        """Note an activation of a young run. While its latest one has scheduled a step, the run
+        stays young for another period, up to ``WARM_RENEWALS_MAX`` times.
         """
-        for event in advance.consumed:
-            if type(event) is StepCompleted and len(event.result) >= WARM_LARGE_BYTES:
-                self._large.add(advance.run_id)
-        for command in advance.commands:
-            if type(command) is ScheduleStep and len(command.arguments) >= WARM_LARGE_BYTES:
-                self._large.add(advance.run_id)
+        if ScheduleStep in map(type, advance.commands):
+            self._waiting.discard(advance.run_id)
+        else:
+            self._waiting.add(advance.run_id)
 
     def take_expired(self) -> list[RunId]:
         """Remove and return the runs that are no longer young."""
@@ -169,7 +165,7 @@ class YoungRuns:
         expired = []
         for run_id in list(takewhile(lambda run_id: until_ns[run_id] <= now_ns, until_ns)):
             renewals = self._renewals.get(run_id, 0)
-            stays_young = run_id in self._large and renewals < WARM_RENEWALS_MAX
+            stays_young = run_id not in self._waiting and renewals < WARM_RENEWALS_MAX
             self.discard(run_id)
             if stays_young:
                 until_ns[run_id], self._renewals[run_id] = now_ns + self._young_ns, renewals + 1

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.limits import WARM_LARGE_BYTES, WARM_RENEWALS_MAX, WARM_SAMPLE_RUNS, WARM_SECONDS
+from flowactor.limits import WARM_RENEWALS_MAX, WARM_SAMPLE_RUNS, WARM_SECONDS
 from flowactor.observability.events import RunDiverged
 from tests.cluster.harness import OUTSIDE, Cluster, cluster
 from tests.cluster.runs.test_residency import Collects, in_memory
@@ -27,8 +27,8 @@ class Unsteady:
 
 
 @fa.step
-async def load_document() -> bytes:
-    return bytes(WARM_LARGE_BYTES)
+async def load_document() -> None:
+    await trio.sleep(WARM_SECONDS * 0.8)
 
 
 @fa.workflow
@@ -36,7 +36,6 @@ class LoadsDocuments:
     async def run(self, count: int) -> None:
         for _ in range(count):
             await load_document()
-            await fa.sleep(WARM_SECONDS * 0.8)
         await fa.sleep(60)
 
 
@@ -63,10 +62,10 @@ async def test_standbys_begin_after_a_second(tmp_path, autojump_clock):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("documents", "periods"), [(3, 3), (30, WARM_RENEWALS_MAX + 1)])
-async def test_standbys_wait_while_a_run_passes_large_values(
+async def test_standbys_wait_while_a_run_is_busy_with_steps(
     tmp_path, autojump_clock, documents, periods
 ):
-    """They start once a period has passed without a large value, or the limit is reached."""
+    """They start once it waits for something else, or the limit is reached."""
     async with cluster(tmp_path, APP, warm_seconds=WARM_SECONDS) as c:
         await c.client(1).start(LoadsDocuments.run, documents)
         await trio.sleep(WARM_SECONDS * (periods - 0.5))
