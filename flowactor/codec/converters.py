@@ -5,13 +5,13 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from flowactor.codec.changes import descriptions
-from flowactor.codec.generated import readers as payload_readers
-from flowactor.codec.generated import writers as payload_writers
 from flowactor.codec.payloads import decoder as payload_decoder
 from flowactor.codec.payloads import encoder as payload_encoder
 from flowactor.codec.payloads.converter_registry import Converter, add_converter
 from flowactor.codec.payloads.declared_classes import declare
 from flowactor.codec.payloads.value_classes import announce
+from flowactor.codec.shortcuts import readers as payload_readers
+from flowactor.codec.shortcuts import writers as payload_writers
 
 T = TypeVar("T")
 S = TypeVar("S")

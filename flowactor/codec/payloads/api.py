@@ -1,7 +1,7 @@
 """The codec of user values: inputs, results, signals, variables, fields of exceptions.
 
 ``payloads.types`` defines the wire form; ``payloads.encoder`` and ``payloads.decoder`` convert to
-and from it, and ``generated.writers`` and ``generated.readers`` do the same faster for ordinary
+and from it, and ``shortcuts.writers`` and ``shortcuts.readers`` do the same faster for ordinary
 values. The functions here add error messages that name the place. Equal values of one type have
 equal bytes on every node, whatever its hash seed (rule *canonical_bytes*), because standbys compare
 bytes.
@@ -39,10 +39,6 @@ from flowactor.codec.changes.reader import (
     read_undescribed,
     stored_arguments,
 )
-from flowactor.codec.generated import recent_values
-from flowactor.codec.generated.common import tree_test
-from flowactor.codec.generated.readers import reader_of
-from flowactor.codec.generated.writers import writer_of
 from flowactor.codec.json.numbers import parse_number
 from flowactor.codec.json.untyped import from_json_form, to_json_form
 from flowactor.codec.old_wording import worded
@@ -80,6 +76,10 @@ from flowactor.codec.payloads.forms import (
 from flowactor.codec.payloads.guard import from_caller
 from flowactor.codec.payloads.input_shape import excess_in_json, excess_in_payload
 from flowactor.codec.payloads.types import TypeMismatch, bare
+from flowactor.codec.shortcuts import recent_values
+from flowactor.codec.shortcuts.common import tree_test
+from flowactor.codec.shortcuts.readers import reader_of
+from flowactor.codec.shortcuts.writers import writer_of
 from flowactor.codec.truncation import shown
 from flowactor.errors import InvalidInput, UnencodableValue, WorkflowMisuse
 from flowactor.limits import LEVEL, PAYLOAD_BYTES_MAX

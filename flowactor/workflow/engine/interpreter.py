@@ -37,9 +37,9 @@ from attrs import define, evolve
 
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec.changes.classes import ADVICE
-from flowactor.codec.generated import recent_values
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context_envelope import context_of
+from flowactor.codec.shortcuts import recent_values
 from flowactor.errors import DeterminismViolation, InvalidInput, NotFound, QueryFailed
 from flowactor.identity import StepKey, describe_key
 from flowactor.machine.call_identities import STABLE_KEYS

@@ -20,8 +20,6 @@ from typing_extensions import TypedDict
 
 import flowactor as fa
 from flowactor.codec.changes.envelope import without_description
-from flowactor.codec.generated import readers as payload_readers
-from flowactor.codec.generated import writers as payload_writers
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.api import (
     decode_arguments,
@@ -31,6 +29,8 @@ from flowactor.codec.payloads.api import (
     payload_to_json,
 )
 from flowactor.codec.payloads.compact_form import comparable, without_short_models
+from flowactor.codec.shortcuts import readers as payload_readers
+from flowactor.codec.shortcuts import writers as payload_writers
 from tests.codec import random_classes
 from tests.codec.random_classes import ZONES, Colour, Mode, Name, Point, Right, Size, same
 

@@ -5,7 +5,7 @@ error. Generated code is only a shortcut for ordinary values. It hands any unusu
 reference, and after an exception the reference processes the whole value again. The source is made
 of the names of fields, never of data.
 
-``tests/codec/generated/test_generated_code.py`` compares bytes, values and errors with the
+``tests/codec/shortcuts/test_generated_code.py`` compares bytes, values and errors with the
 reference for random types, and ``benchmarks/bench_codec.py`` compares the speed with pickle.
 """
 

@@ -16,14 +16,15 @@ import pydantic
 import pytest
 
 import flowactor as fa
-from flowactor.codec.generated import recent_values
-from flowactor.codec.generated.common import CAN_FIND_TREES
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import ACTIVE
 from flowactor.codec.payloads.forms import first_form
+from flowactor.codec.shortcuts import recent_values
+from flowactor.codec.shortcuts.common import CAN_FIND_TREES
 from flowactor.limits import LEVEL, RECENT_VALUES_BYTES_MAX
 from flowactor.workflow import Signature
-from tests.codec.generated.test_generated_code import (
+from tests.codec.random_classes import same
+from tests.codec.shortcuts.test_generated_code import (
     Item,
     Line,
     Open,
@@ -32,7 +33,6 @@ from tests.codec.generated.test_generated_code import (
     random_hint,
     random_value,
 )
-from tests.codec.random_classes import same
 
 NEEDS_TREES = pytest.mark.skipif(not CAN_FIND_TREES, reason="this Python cannot watch values")
 

@@ -14,9 +14,9 @@ from operator import is_
 from typing import Any, Final, NamedTuple
 
 from flowactor.codec.cbor import ARRAY, head
-from flowactor.codec.generated.common import CAN_FIND_TREES, Function, tree_parts
-from flowactor.codec.generated.copies import Snapshot, Test, snapshot_of
 from flowactor.codec.payloads.context import ACTIVE, CALL
+from flowactor.codec.shortcuts.common import CAN_FIND_TREES, Function, tree_parts
+from flowactor.codec.shortcuts.copies import Snapshot, Test, snapshot_of
 from flowactor.limits import RECENT_VALUES_BYTES_MAX
 
 BYTES_MIN: Final = 4096

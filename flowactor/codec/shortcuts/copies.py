@@ -13,7 +13,12 @@ from itertools import chain
 from operator import attrgetter, is_
 from typing import Any, Final, Protocol
 
-from flowactor.codec.generated.common import (
+from flowactor.codec.payloads.fields import layout_of
+from flowactor.codec.payloads.guard import constructor_code
+from flowactor.codec.payloads.models import uses_enum_values
+from flowactor.codec.payloads.types import TEXTS
+from flowactor.codec.payloads.value_classes import announce
+from flowactor.codec.shortcuts.common import (
     ATOMS,
     CAN_FIND_TREES,
     Functions,
@@ -23,11 +28,6 @@ from flowactor.codec.generated.common import (
     shape_of,
     slot_of,
 )
-from flowactor.codec.payloads.fields import layout_of
-from flowactor.codec.payloads.guard import constructor_code
-from flowactor.codec.payloads.models import uses_enum_values
-from flowactor.codec.payloads.types import TEXTS
-from flowactor.codec.payloads.value_classes import announce
 
 _LEAVES: Final = frozenset({*ATOMS, *TEXTS})
 _LONG: Final = 16

@@ -1,4 +1,4 @@
-"""Generates a function for each type that writes the bytes of its values. See ``generated.common``.
+"""Generates a function for each type that writes the bytes of its values. See ``shortcuts.common``.
 
 A writer is called as ``write(value, out, depth)`` and appends to the bytearray ``out``. For a
 dataclass with the field ``sku: str``::
@@ -25,24 +25,6 @@ from cbor2 import dumps
 
 from flowactor._support.lazy_annotations import required_keys
 from flowactor.codec.cbor import ARRAY, count_opening_bytes, head, load_one
-from flowactor.codec.generated.common import (
-    ATOMS,
-    DICT_DEPTH,
-    KEYS,
-    SAFE_DEPTH,
-    Function,
-    Functions,
-    Shape,
-    Source,
-    Unusual,
-    atom_types,
-    indented,
-    key_types,
-    model_hints,
-    object_hints,
-    shape_of,
-    tree_test,
-)
 from flowactor.codec.payloads.context import CALL
 from flowactor.codec.payloads.encoder import (
     findable,
@@ -65,6 +47,24 @@ from flowactor.codec.payloads.types import (
     origin_of,
     tag_of,
     type_name,
+)
+from flowactor.codec.shortcuts.common import (
+    ATOMS,
+    DICT_DEPTH,
+    KEYS,
+    SAFE_DEPTH,
+    Function,
+    Functions,
+    Shape,
+    Source,
+    Unusual,
+    atom_types,
+    indented,
+    key_types,
+    model_hints,
+    object_hints,
+    shape_of,
+    tree_test,
 )
 
 _STRING, _MAP = 0x60, 0xA0

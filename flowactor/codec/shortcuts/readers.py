@@ -1,5 +1,5 @@
 """Generates a function for each type that converts the wire form to values. See
-``generated.common``.
+``shortcuts.common``.
 
 Arrays and maps inside a tag are decoded as ``tuple`` and ``FrozenMap``, and elsewhere as ``list``
 and ``dict``. Nobody else has a reference to the latter, so a reader may return them as they are.
@@ -15,21 +15,6 @@ from cbor2 import CBORTag
 from flowactor._support.lazy_annotations import required_keys
 from flowactor.codec.cbor import FrozenMap
 from flowactor.codec.changes.reader import read_undescribed
-from flowactor.codec.generated.common import (
-    ATOMS,
-    Function,
-    Functions,
-    Shape,
-    Source,
-    atom_types,
-    indented,
-    key_types,
-    model_hints,
-    object_hints,
-    shape_of,
-    slot_of,
-    tree_test,
-)
 from flowactor.codec.payloads.compact_form import MODEL_KEY, expanded
 from flowactor.codec.payloads.decoder import decoder_of
 from flowactor.codec.payloads.fields import field_hints, layout_of
@@ -58,6 +43,21 @@ from flowactor.codec.payloads.types import (
     type_name,
 )
 from flowactor.codec.payloads.value_classes import announce
+from flowactor.codec.shortcuts.common import (
+    ATOMS,
+    Function,
+    Functions,
+    Shape,
+    Source,
+    atom_types,
+    indented,
+    key_types,
+    model_hints,
+    object_hints,
+    shape_of,
+    slot_of,
+    tree_test,
+)
 
 _MAPS: Final = (dict, FrozenMap)
 _MODEL_PARTS: Final = 4

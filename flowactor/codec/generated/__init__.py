@@ -1,1 +1,0 @@
-"""Generates a fast reader and writer for each type. The reference codec defines the format."""
