@@ -1,15 +1,17 @@
-"""A workload that passes large values from step to step, so that its activations share them.
+"""A workload that passes large values from step to step, so that they are stored as deltas.
 
-The run continues as new a few times, and at node depth its hash slot migrates meanwhile.
+The run continues as new a few times, and at node depth its hash slot migrates meanwhile. In some
+scenarios, an actor's large attribute also grows until the actor has deleted a part of its history.
 """
 
+from dataclasses import dataclass
 from random import Random
 from typing import Final
 
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.limits import LARGE_BYTES_MIN
+from flowactor.limits import ACTOR_HISTORY_ROWS, LARGE_BYTES_MIN
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Depth, Scenario, Start
 from flowactor.simulation.world import World
@@ -17,13 +19,20 @@ from simulations.families import moves_near
 
 NAME: Final = "documents"
 ROUNDS: Final = 3
-TEXT: Final = ",".join(map(str, range(100)))
+TEXT: Final = ",".join(map(str, range(1100)))
+NOTEBOOK_SHARE: Final = 0.25
+_NOTES_AT_ONCE: Final = 30
 
 
 @fa.step
 async def revise(text: str) -> str:
     """Change the middle of a text, and keep its length and both ends."""
     return _revised(text)
+
+
+@fa.step
+async def revise_in_checkpoint(text: str) -> str:
+    return await fa.compute("revise", _revised, text)
 
 
 @fa.step
@@ -47,7 +56,7 @@ class Document:
         counts = await fa.gather(
             differences(first, second), differences(second, second), differences(text, first)
         )
-        third = await revise(_revised(second))
+        third = await revise_in_checkpoint(_revised(second))
         if list(counts) != [1, 0, 1]:
             return f"the steps found {counts} differences"
         return fa.continue_as_new(self.run, third, rounds - 1) if rounds > 1 else third
@@ -70,7 +79,31 @@ class Archivist:
         await fa.execute_child(Archive.run, {"z": "z" * LARGE_BYTES_MIN, "a": "a"})
 
 
-WORKFLOWS: Final = (Document, Archive, Archivist)
+@fa.actor
+@dataclass
+class Notebook:
+    """Has a large attribute that grows with each message."""
+
+    key: str
+    text: str = TEXT
+
+    @fa.signal
+    def note(self, number: int) -> None:
+        self.text += f";{number}"
+
+
+@fa.workflow
+class Diarist:
+    """Sends so many messages that the actor deletes its oldest rows."""
+
+    async def run(self) -> None:
+        notebook = fa.get_actor(Notebook, "diary")
+        for first in range(0, 2 * ACTOR_HISTORY_ROWS, _NOTES_AT_ONCE):
+            numbers = range(first, first + _NOTES_AT_ONCE)
+            await fa.gather(*(notebook.signal(Notebook.note, number) for number in numbers))
+
+
+WORKFLOWS: Final = (Document, Archive, Archivist, Notebook, Diarist)
 
 
 def check_documents(world: World) -> None:
@@ -82,15 +115,16 @@ def check_documents(world: World) -> None:
         raise CheckFailed("results", f"{NAME} ended with {outcome!r}, not with {expected!r}")
 
 
-def with_documents(scenario: Scenario, depth: Depth) -> Scenario:
-    """Add this workload to a scenario."""
+def with_documents(scenario: Scenario, depth: Depth, share: float = NOTEBOOK_SHARE) -> Scenario:
+    """Add this workload to a scenario. ``share`` is the probability that it has the actor."""
     rng = Random(f"documents {scenario.seed}")
     start = Start(round(rng.uniform(0, scenario.seconds / 3), 3), "Document", NAME, (TEXT, ROUNDS))
     archive = Start(start.at, "Archivist", "archivist", ())
     moves = moves_near(rng, [start], scenario.seconds) if depth is Depth.NODE else ()
+    diary = [Start(start.at, "Diarist", "diarist", ())] if rng.random() < share else []
     return evolve(
         scenario,
-        acts=tuple(sorted((*scenario.acts, start, archive), key=lambda act: act.at)),
+        acts=tuple(sorted((*scenario.acts, start, archive, *diary), key=lambda act: act.at)),
         invariants=(*scenario.invariants, check_documents),
         changes=(*scenario.changes, *moves),
     )

@@ -205,6 +205,7 @@ def test_import_everything_leaves_nothing_for_workflow_code_to_import():
             inner = re.findall(r"^ +(?:from (\S+) import |import (\S+)$)", source, re.MULTILINE)
             needed.update(map("".join, inner))
     needed.remove("pydantic.json_schema")  # optional, and only the HTTP API's document needs it
+    needed.remove("backports" if sys.version_info >= (3, 14) else "compression")  # alternatives
     needed = {name for name in needed if not name.startswith("cryptography.")}  # when a key is read
     program = "from flowactor._support.lazy_names import import_everything; import_everything()"
     assert needed - set(modules_after(program)) == set()

@@ -151,7 +151,7 @@ def check_keys(store: Store, backups: Iterable[Backup], ring: KeyRing) -> None:
                 if (key_id, fingerprint) in checked:
                     continue
                 try:
-                    sealer.open(envelope)
+                    sealer.check(envelope)
                 except UnsealError as error:
                     raise type(error)(f"in the backup {backup.name}, {error}", key_id) from None
                 checked.add((key_id, fingerprint))

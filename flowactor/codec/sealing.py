@@ -9,13 +9,19 @@ compressed value follows. With a key, there follow its fingerprint, a random sal
 ciphertext of AES-256-GCM. Each value has its own AES key, which keyed BLAKE2b derives from the
 salt, so the nonce is constant and a key can encrypt any number of values. The tag also
 authenticates everything before the ciphertext.
+
+Since level 8, the first byte of the box can instead say that it holds a delta (``codec.deltas``).
+The number of that version follows in two bytes. The envelope is then followed by its base in stored
+form: a plain payload, an envelope, or another delta with its base. So a stored value is always
+complete, although histories leave out the bytes that they already have. A delta is made before it
+is encrypted, and has the same key as its base.
 """
 
 import hmac
 import re
 import zlib
 from collections.abc import Callable, Iterator
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
@@ -23,10 +29,11 @@ import cbor2
 from attrs import frozen
 
 from flowactor.codec.blob_ids import find_blob_ids
+from flowactor.codec.deltas import DEPTH_MAX, apply_delta, base_number, make_delta
 from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.codec.payloads.forms import first_form
 from flowactor.errors import KeyMissing, UnsealError
-from flowactor.limits import OPERATION_BYTES_MAX
+from flowactor.limits import OPENED_DELTAS_BYTES_MAX, OPERATION_BYTES_MAX, PAYLOAD_BYTES_MAX
 from flowactor.security.keys import (
     FINGERPRINT_BYTES,
     KEY_BYTES,
@@ -60,7 +67,9 @@ _UP_TO_KEY: Final = (
 )
 # Both sizes always take four bytes, so that one match finds every part.
 _ENVELOPE: Final = re.compile(
-    _UP_TO_KEY + rb"(.{4})(?:\x80|\x9f(?:\x78\x27\w{39})++\xff)\x5a(.{4})([\x00\x01])", re.DOTALL
+    _UP_TO_KEY
+    + rb"(.{4})(?:\x80|\x9f(?:\x78\x27\w{39})++\xff)\x5a(.{4})([\x00\x01]|\x02(?!\0\0)(..))",
+    re.DOTALL,
 )
 _MISSING: Final = "a value is encrypted with the key "
 _SALT_BYTES: Final = 16
@@ -72,6 +81,9 @@ _MISSED_MAX: Final = 100
 """Missing keys that are remembered for the status. Damaged values may name any number."""
 _TAG_BYTES: Final = 16
 _NONCE: Final = bytes(12)
+_PLAIN, _ZLIB, _DELTA = b"\x00", b"\x01", b"\x02"
+_WITH_BASE_BYTES_MAX: Final = PAYLOAD_BYTES_MAX * 5 // 4
+_OPENED_MAX: Final = 128
 _ZLIB_LEVEL: Final = 1
 """About three times as fast as the default, for a slightly larger result."""
 
@@ -105,8 +117,18 @@ def envelopes_in(data: bytes) -> Iterator[tuple[str, bytes, bytes]]:
     for found in _ENVELOPE.finditer(data):
         if found[1]:
             at = found.end()
-            envelope = data[found.start() : at - 1 + int.from_bytes(found[3])]
+            envelope = data[found.start() : _end(found)]
             yield found[1].decode(), data[at : at + FINGERPRINT_BYTES], envelope
+
+
+def _end(found: re.Match[bytes]) -> int:
+    return found.start(4) + int.from_bytes(found[3])
+
+
+def _version_at(data: bytes, at: int = 0) -> tuple[int, int]:
+    """The number of the delta at this offset, and the offset of its base. 0 if it is no delta."""
+    found = _ENVELOPE.match(data, at)
+    return (int.from_bytes(found[5]), _end(found)) if found and found[5] else (0, at)
 
 
 def missing_key_of(reason: str) -> str:
@@ -174,6 +196,7 @@ class Sealer:
         self._token_hex: Final = token_hex
         self._unused: Final[list[tuple[_Key, bytes, AESGCM]]] = []
         self._missed: Final[dict[str, bytes]] = {}
+        self._opened: tuple[tuple[KeyRing | None, bytes, bytes], ...] = ()  # the latest deltas
         if keys is not None:
             _cryptography()  # now, so that sealing never starts an import
 
@@ -232,18 +255,64 @@ class Sealer:
         if is_start:
             compared = first_form(without_context(data))
             start = _WITH_FIRST + hmac.new(ring.hmac_key, compared, "sha256").digest() + b"\x84"
-        salt, cipher = self._new_cipher(key)
-        size = FINGERPRINT_BYTES + _SALT_BYTES + len(body) + _TAG_BYTES
-        header = _header(start + key.encoded_id, data, size, is_compressed=body is not data)
-        header += key.fingerprint + salt
-        return header + cipher.encrypt(_NONCE, body, header)
+        header = partial(_header, start + key.encoded_id, data, _PLAIN if body is data else _ZLIB)
+        return _encrypted(header, body, key, *self._new_cipher(key))
+
+    def seal_as_delta(self, data: bytes, similar: bytes) -> tuple[bytes, int] | None:
+        """Like ``seal``, for the version that follows the stored payload ``similar``.
+
+        Returns: the stored form and the length of its base, which is the end of ``similar``. None
+            if a delta saves too little, or if ``similar`` does not have the key that is in use.
+        """
+        ring = self.ring
+        key_id = (ring and self._key_in_use(ring)) or ""
+        number, at = _version_at(similar)[0] + 1, 0
+        wanted = base_number(number)
+        if wanted is None or not similar or key_id_of(similar) != key_id or is_sealed(data):
+            return None
+        while (version := _version_at(similar, at))[0] > wanted:
+            at = version[1]
+        base = similar[at:]
+        room = min(2 * len(data), _WITH_BASE_BYTES_MAX) - len(base)
+        try:
+            earlier = self.open(base)
+        except UnsealError:
+            return None
+        body = make_delta(data, earlier)
+        start, form = _NO_FIRST + cbor2.dumps(key_id), _DELTA + number.to_bytes(2)
+        header = partial(_header, start, data, form, base=earlier)
+        if ring is not None and key_id:
+            key = _prepared(key_id, ring.secrets[key_id])
+            delta = _encrypted(header, body, key, *self._new_cipher(key))
+        else:
+            delta = header(len(body)) + body
+        if len(delta) > min(room, len(data) * 3 // 4):
+            return None
+        stored = delta + base
+        self._remember(stored, data, earlier)
+        return stored, len(base)
+
+    def without_delta(self, data: bytes) -> bytes:
+        """Return a stored payload in a form that every version can read, with the same key. Every
+        node gets the same bytes, so an export can continue on another node in the middle of a row.
+        A delta that this node cannot open stays as it is.
+        """
+        try:
+            plain = self.open(data) if _version_at(data)[0] else data
+        except UnsealError:
+            return data
+        if plain is data or (key := self._key(key_id_of(data))) is None:
+            return data if key_id_of(data) else plain
+        salt = blake2b(data, digest_size=_SALT_BYTES).digest()  # repeats only with the same value
+        header = partial(_header, _NO_FIRST + key.encoded_id, plain, _PLAIN)
+        return _encrypted(header, plain, key, salt, key.for_salt(salt))
 
     def _compressed_only(self, data: bytes, *, is_start: bool) -> bytes:
         must_wrap = data.startswith(_PREFIXES)
         if not must_wrap and (is_start or not self.compress or len(data) < COMPRESS_BYTES_MIN):
             return data
         body = zlib.compress(data, _ZLIB_LEVEL)
-        sealed = _header(_NO_FIRST + b"\x60", data, len(body), is_compressed=True) + body
+        sealed = _header(_NO_FIRST + b"\x60", data, _ZLIB, len(body)) + body
         return sealed if must_wrap or len(sealed) < len(data) else data
 
     def _new_cipher(self, key: _Key) -> "tuple[bytes, AESGCM]":
@@ -272,15 +341,63 @@ class Sealer:
         found = _ENVELOPE.match(data)
         if found is None:
             raise _damaged("")
-        key_id, size, at = found[1].decode(), int.from_bytes(found[2]), found.end()
-        if int.from_bytes(found[3]) != len(data) - at + 1 or size > OPERATION_BYTES_MAX:
-            raise _damaged(key_id)
-        body = self._decrypted(data, at, key_id) if key_id else data[at:]
-        if data[at - 1]:
+        if found[5]:
+            return self._open_delta(data, found[1].decode())
+        key_id, size, body = self._body(data, found)
+        if found[4] == _ZLIB:
             body = _decompressed(body, size, key_id)
         if len(body) != size:
             raise _damaged(key_id)
         return body
+
+    def check(self, envelope: bytes) -> None:
+        """Raise like ``open`` for a result of ``envelopes_in``, which may lack its base."""
+        self._body(envelope, _ENVELOPE.match(envelope))
+
+    def _body(self, envelope: bytes, found: re.Match[bytes] | None) -> tuple[str, int, bytes]:
+        """Return the key id, the plain size and the decrypted contents of one envelope."""
+        if found is None:
+            raise _damaged("")
+        key_id, size, at = found[1].decode(), int.from_bytes(found[2]), found.end()
+        if _end(found) != len(envelope) or size > OPERATION_BYTES_MAX:
+            raise _damaged(key_id)
+        return key_id, size, self._decrypted(envelope, at, key_id) if key_id else envelope[at:]
+
+    def _open_delta(self, data: bytes, key_id: str) -> bytes:
+        """Apply the deltas, starting from the newest version that was opened recently."""
+        ring, deltas, at = self.ring, list[bytes](), 0
+        recent = {len(each[1]): each for each in self._opened if each[0] is ring}
+        while (known := recent.get(len(data) - at)) is None or not data.endswith(known[1]):
+            number, end = _version_at(data, at)
+            if not number:
+                known = None
+                break
+            deltas.append(data[at:end])
+            if len(deltas) > DEPTH_MAX or key_id_of(deltas[-1]) != key_id:
+                raise _damaged(key_id)
+            at = end
+        if key_id_of(base := data[at:]) != key_id:
+            raise _damaged(key_id)
+        first = value = self.open(base) if known is None else known[2]
+        for delta in reversed(deltas):
+            _, size, body = self._body(delta, _ENVELOPE.match(delta))
+            try:
+                value = apply_delta(body, value, size)
+            except ValueError:
+                raise _damaged(key_id) from None
+        self._remember(data, value, first)
+        return value
+
+    def _remember(self, stored: bytes, plain: bytes, replaced: bytes) -> None:
+        """The next version is usually opened soon. A race between threads only loses an entry."""
+        kept = [(self.ring, stored, plain)]
+        room = OPENED_DELTAS_BYTES_MAX - len(stored) - len(plain)
+        for each in self._opened[:_OPENED_MAX]:
+            if each[2] is not replaced:
+                if (room := room - len(each[1]) - len(each[2])) < 0:
+                    break
+                kept.append(each)
+        self._opened = tuple(kept)
 
     def _decrypted(self, data: bytes, at: int, key_id: str) -> bytes:
         salt_at = at + FINGERPRINT_BYTES
@@ -316,13 +433,23 @@ class Sealer:
         return KeyMissing(f"{_MISSING}{key_id}, {advice}", key_id)
 
 
-def _header(start: bytes, plain: bytes, body_size: int, *, is_compressed: bool) -> bytes:
-    """Everything up to and including the first byte of the box. ``start`` ends with the key id."""
+def _header(start: bytes, plain: bytes, form: bytes, body_size: int, base: bytes = b"") -> bytes:
+    """Everything up to and including ``form``, which begins the box. ``start`` ends with the key
+    id. A delta does not list the blobs of its base again.
+    """
     blobs = b"\x80"
-    if ids := find_blob_ids(plain):
+    if (ids := find_blob_ids(plain)) and (ids := sorted({*ids} - {*find_blob_ids(base)})):
         blobs = b"\x9f%b\xff" % b"".join(map(cbor2.dumps, ids))
-    sizes = len(plain).to_bytes(4), (body_size + 1).to_bytes(4)
-    return b"%b\x1a%b%b\x5a%b%c" % (start, sizes[0], blobs, sizes[1], is_compressed)
+    sizes = len(plain).to_bytes(4), (body_size + len(form)).to_bytes(4)
+    return b"%b\x1a%b%b\x5a%b%b" % (start, sizes[0], blobs, sizes[1], form)
+
+
+def _encrypted(
+    header: Callable[[int], bytes], body: bytes, key: _Key, salt: bytes, cipher: "AESGCM"
+) -> bytes:
+    start = header(FINGERPRINT_BYTES + _SALT_BYTES + len(body) + _TAG_BYTES)
+    start += key.fingerprint + salt
+    return start + cipher.encrypt(_NONCE, body, start)
 
 
 def _decompressed(body: bytes, size: int, key_id: str) -> bytes:

@@ -56,7 +56,7 @@ from flowactor.machine.notices import Advanced
 from flowactor.machine.operations import Advance, Consumed, InboxRef
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.runs.inbox import waiting_signals
-from flowactor.machine.shared_values import SharedAdvance
+from flowactor.machine.shared_values import SharedAdvance, restored
 from flowactor.machine.state import PendingStep, RunState, StepState
 from flowactor.machine.traces import child_trace, traced_commands
 
@@ -86,14 +86,14 @@ def apply_advance(live: LiveState, advance: Advance, kept: bytes | None) -> int:
     return commit_advance(live, run, advance, kept)
 
 
-def whole_advance(live: LiveState, shared: SharedAdvance) -> Advance:
+def whole_advance(live: LiveState, shared: SharedAdvance, kept: bytes | None) -> Advance:
     """Put the shared values of an activation back in place. A stale activation may refer to rows
     that are gone, so it is returned without its content, and will be refused.
     """
     run = live.open.get(shared.run_id)
     advance = Advance(shared.run_id, shared.epoch, shared.position, 0, (), ())
     if run is not None and not _stale(run, advance):
-        data = shared.whole(partial(live.history.stored, run.run_id))
+        data = restored(kept or records.encode(shared), partial(live.history.stored, run.run_id))
         assert data is not None, "only an activation can make the rows of an open run obsolete"
         advance = records.decode(data)
     return advance

@@ -246,9 +246,9 @@ CONTINUE_IN_NEW_VERSION: Final = 6
 that started below this level can move too, and record a patch mark when they do.
 """
 
-SHARED_VALUES: Final = 6
-"""From this level on, an activation refers to a value that its run has already recorded, instead of
-repeating it.
+DELTAS: Final = 8
+"""From this level on, a large value can be stored as a delta against an earlier one, and a keyed
+actor deletes its history in whole blocks.
 """
 
 APP_ROLLBACKS: Final = 6

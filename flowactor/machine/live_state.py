@@ -11,7 +11,7 @@ from typing import Any
 
 from flowactor.codec import records
 from flowactor.codec.old_wording import worded
-from flowactor.identity import NodeId, RunId, Slot, TimerKey, slot_of
+from flowactor.identity import ACTOR_VERSION, NodeId, RunId, Slot, TimerKey, slot_of
 from flowactor.limits import SWEEP_ROWS
 from flowactor.machine.events import RunEvent, TimerFired
 from flowactor.machine.failures import Failure
@@ -65,6 +65,7 @@ from flowactor.machine.runs.part import RunPart
 from flowactor.machine.runs.steps import PendingSteps
 from flowactor.machine.runs.timers import Timers
 from flowactor.machine.runs.variables import RUN_VARIABLES, RunVariables
+from flowactor.machine.shared_values import outlives_base
 from flowactor.machine.state import (
     Hold,
     RunState,
@@ -429,12 +430,16 @@ class LiveState:
         self, run: RunState, entry: HistoryRecord, ordinals: int = 1, kept: bytes | None = None
     ) -> None:
         """Add a row to the run's history and mark the run as changed."""
+        if kept and run.version == ACTOR_VERSION and outlives_base(kept, run.history_length + 1):
+            kept = None
         self.journal.append(run, entry, ordinals, kept)
         self._changed_runs[run.run_id] = self.load.changed[run.run_id] = None
 
-    def record_checkpoint(self, run: RunState, checkpoint: Checkpoint) -> None:
+    def record_checkpoint(
+        self, run: RunState, checkpoint: Checkpoint, kept: bytes | None = None
+    ) -> None:
         """Add a checkpoint to the history, as the newest one of its step."""
-        self.record(run, checkpoint)
+        self.record(run, checkpoint, kept=kept)
         self.checkpoints.added(run.run_id, checkpoint, run.history_length)
 
     def enqueue(self, run: RunState, event: RunEvent, instead_of: int = 0) -> None:

@@ -202,7 +202,8 @@ class Machine:
         self.may_recover = self._ownership.may_recover
         self.hold_of = self._live.hold_of
         self.inbox_event = self._live.inbox.event
-        self.history_row_from = self._live.history.row_from
+        self.history = self._live.history
+        """The rows of histories, read-only."""
         self.nodes: Mapping[NodeId, RegisteredNode] = MappingProxyType(self._live.nodes)
         """The announcement of each node, read-only."""
         self.outbox = self._live.outbox
@@ -226,7 +227,9 @@ class Machine:
             self._sessions.expire(self._clock_ns)
             self._fire_due(batch)
         for each, kept in zip(batch.operations, batch.kept, strict=True):
-            operation = whole_advance(self._live, each) if isinstance(each, SharedAdvance) else each
+            operation = (
+                whole_advance(self._live, each, kept) if isinstance(each, SharedAdvance) else each
+            )
             if not isinstance(operation, Advance):
                 self._perform(operation, term)
             elif operation.run_id in self.actors.active:

@@ -10,22 +10,32 @@ The serving node turns errors into text and decides what fits on a page, so it m
 itself. A request therefore carries one flag that says whether its caller may see them. Planning a
 fork compares error messages and arguments, which does not work on ciphertexts.
 
-**Costs.** Every node can read every value, so the network needs TLS. With keys, an argument that
-repeats an earlier result is stored again. Stored values are never encrypted again, so an old key is
-needed until its last value is deleted. Clients below level 6 cannot read sealed histories, so
-operators who use such a client get plain exports.
+**Costs.** Every node can read every value, so the network needs TLS. Stored values are never
+encrypted again, so an old key is needed until its last value is deleted. Clients below level 6
+cannot read sealed histories, so operators who use such a client get plain exports.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import lru_cache, partial
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
+
+from attrs import evolve
 
 from flowactor.codec import records
 from flowactor.codec.sealing import Sealer, is_sealed, key_id_of, plain_size
 from flowactor.errors import UnsealError
-from flowactor.identity import QUEUE_TYPE, SCHEDULE_TYPE
+from flowactor.identity import BUILT_IN_TYPES, QUEUE_TYPE, SCHEDULE_TYPE
+from flowactor.limits import DELTA_BYTES_MIN
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD
+from flowactor.machine.commands import (
+    CompleteRun,
+    ContinueAsNew,
+    EndMessage,
+    ScheduleStep,
+    SetVariable,
+)
 from flowactor.machine.entries import ClientOperation
+from flowactor.machine.events import StepCompleted
 from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.heartbeats import ReportProgress
 from flowactor.machine.operations import Advance, FailAttempt, KeepResult, ParkRun
@@ -42,15 +52,51 @@ _PLAIN_ROWS: Final = {
 """The prefixes of the rows that the state machine, the metrics and ``status`` read without a key.
 They hold ids, times and counters, but no values.
 """
+_REPEATED_FIELDS: Final[dict[type, str]] = {
+    StepCompleted: "result",
+    ScheduleStep: "arguments",
+    SetVariable: "value",
+    ContinueAsNew: "arguments",
+    CompleteRun: "result",
+}
 _CONVERSIONS_MAX: Final = 64
 """A node needs a few. Only tests and simulations have several nodes in one process."""
 
 
-def sealed(record: T, sealer: Sealer, actor_type: str = "") -> T:
+def sealed(record: T, sealer: Sealer, actor_type: str = "", done: Collection[int] = ()) -> T:
     """Return the stored form of a record whose values are plain. If the record has rows of a keyed
-    actor, ``actor_type`` is the type of that actor.
+    actor, ``actor_type`` is the type of that actor. ``done`` has the ``id`` of each value that is
+    already sealed.
     """
-    return converted(record, _sealing(sealer, _PLAIN_ROWS.get(actor_type, ())))
+    sealing = _sealing(sealer, _PLAIN_ROWS.get(actor_type, ()))
+    if done:
+        sealing = evolve(sealing, payload=lambda x: x if id(x) in done else sealer.seal(x))
+    return converted(record, sealing)
+
+
+def has_large_values(advance: Advance, actor_type: str) -> bool:
+    """True if ``with_large_values`` finds a value."""
+    return with_large_values(advance, actor_type, lambda _: b"") is not advance
+
+
+def with_large_values(advance: Advance, actor_type: str, new: Callable[[bytes], bytes]) -> Advance:
+    """Replace, in order, the plain values of an activation that may be stored as deltas."""
+    items: list[Any] = [*advance.consumed, *advance.commands]
+    is_changed = False
+    for index, item in enumerate(items):
+        name = _REPEATED_FIELDS.get(type(item))
+        if name and len(value := getattr(item, name)) >= DELTA_BYTES_MIN:
+            items[index], is_changed = evolve(item, **{name: new(value)}), True
+        elif type(item) is EndMessage and actor_type not in BUILT_IN_TYPES:
+            rows = list(item.writes)
+            for at, (key, value) in enumerate(item.writes):
+                if len(value) >= DELTA_BYTES_MIN and key.startswith(ATTRIBUTE):
+                    rows[at], is_changed = (key, new(value)), True
+            items[index] = evolve(item, writes=tuple(rows)) if is_changed else item
+    if not is_changed:
+        return advance
+    count = len(advance.consumed)
+    return evolve(advance, consumed=tuple(items[:count]), commands=tuple(items[count:]))
 
 
 def sealed_copy(record: T, sealer: Sealer) -> T:

@@ -1,55 +1,44 @@
-"""Activations that refer to values which are already recorded, instead of repeating them.
+"""Activations and checkpoints that refer to bytes in earlier rows of their history.
 
-In ``order = await step(order)``, the argument of a step is the result of the previous step. The
-owner of the run removes such values from the encoded ``Advance``, and notes where the same bytes
-are stored. The log and the history contain only this short form. Readers get the original bytes
-back from ``restored``, so nothing else knows about it.
+A large value that resembles an earlier one is sealed as a delta, followed by its base
+(``codec.sealing``). The base is in the history already, so the owner of the run leaves it out and
+notes where it is stored (``cluster.runs.earlier_values``). The log and the history contain only
+this short form. The state machine puts the bytes back without a key, and never decompresses them.
 
-A value is shared only if its bytes are equal, so this does not depend on the form of payloads.
-
-Code that reads history rows must pass them through ``whole_row`` or ``restored``. The owner
-compares a value with the run's input and its 32 latest results of 200 bytes or more. A digest in
-place of an argument would save as much as a reference, but the dashboard and the report of a
-mismatch show arguments.
+Code that reads history rows must pass them through ``whole_row`` or ``restored``. A reference
+points at stored bytes, never at another reference, so reading a row needs only the rows it names.
+At levels 6 and 7, the references stood for whole values that an argument repeated.
 
 **Costs.** A history row can depend on an earlier row of its run, so a stored row must never be
-encoded again. Keyed actors delete old rows, and therefore share values only within one activation.
-A run that has left memory stores an earlier value again. An argument of the run is recognized only
-if it is the run's only argument or the step's only argument.
+encoded again, and it must not outlive that row. Continue-as-new and the deletion of a run hide all
+rows at once. A keyed actor deletes its rows in blocks of ``ACTOR_HISTORY_ROWS``, so a row that
+would refer to an earlier block is stored whole.
 """
 
-from collections.abc import Callable, Iterator, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
 
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor.codec import records
-from flowactor.codec.changes.envelope import only_value, without_description
 from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
-from flowactor.machine.commands import CompleteRun, ScheduleStep
-from flowactor.machine.events import RunEvent, RunStarted, StepCompleted
-from flowactor.machine.operations import Advance
-
-SHARED_BYTES_MIN: Final = 200
-"""Smaller values are repeated. A reference takes up to 60 bytes, and some CPU time."""
-SOURCES_MAX: Final = 32
-"""How many of a run's latest large results an argument is compared with."""
-_EDGE_BYTES: Final = 24
-"""How much of each end of a value is kept in memory to recognize it."""
-_TRIES_MAX: Final = 2 * SOURCES_MAX
-"""Limits the search in data in which the beginning of a value occurs again and again."""
+from flowactor.limits import ACTOR_HISTORY_ROWS
 
 SAME_ROW: Final = 0
-_INPUT_ROW: Final = 2
-"""The input is in the first row after row 1 that continue-as-new has not made obsolete."""
-_TAG: Final = 1130
+_ADVANCE_TAG: Final = 1130
+_CHECKPOINT_TAG: Final = 1950
+
+Piece = tuple[int, int, int]
+"""The number of a history row, and the start and the size of a range of its stored bytes."""
+Stored = Callable[[int], bytes | None]
+"""Returns the stored bytes of a row of the run by its number, or None if it was deleted."""
 
 
 @record(1131)
 @fast_frozen
 class SharedValue:
-    """Insert ``size`` bytes at ``offset`` of ``SharedAdvance.rest``. They are at ``start`` in the
+    """Insert ``size`` bytes at ``offset`` of the record's ``rest``. They are at ``start`` in the
     stored bytes of history row ``row``, or in ``rest`` itself if that is ``SAME_ROW``.
     """
 
@@ -59,7 +48,7 @@ class SharedValue:
     size: int
 
 
-@record(_TAG)
+@record(_ADVANCE_TAG)
 @fast_frozen
 class SharedAdvance:
     """An encoded ``Advance`` without the ``values``, which are in order. Since level 6."""
@@ -70,166 +59,96 @@ class SharedAdvance:
     values: tuple[SharedValue, ...]
     rest: NotPayload
 
-    def whole(self, stored: Callable[[int], bytes | None]) -> bytes | None:
-        """Return the encoded ``Advance``. See ``restored``."""
-        pieces, rest, done = [], memoryview(self.rest), 0
-        for value in self.values:
-            source = self.rest if value.row == SAME_ROW else stored(value.row)
-            if source is None:
-                return None
-            end = value.start + value.size
-            pieces += [rest[done : value.offset], memoryview(source)[value.start : end]]
-            done = value.offset
-        return b"".join([*pieces, rest[done:]])
+
+@record(_CHECKPOINT_TAG)
+@fast_frozen
+class SharedCheckpoint:
+    """The same for a ``Checkpoint``. Since level 8."""
+
+    values: tuple[SharedValue, ...]
+    rest: NotPayload
 
 
-_HEAD: Final = records.encode_plain((_TAG, *[0] * 5))[:-5]
-"""The first bytes of every encoded ``SharedAdvance``."""
+_HEADS: Final = tuple(
+    records.encode_plain((tag, *[0] * fields))[:-fields]
+    for tag, fields in ((_ADVANCE_TAG, 5), (_CHECKPOINT_TAG, 2))
+)
+"""The first bytes of these two records."""
 
 
-def restored(data: bytes, stored: Callable[[int], bytes | None]) -> bytes | None:
-    """Return the encoded record of a history row, with all shared values in place.
+def is_shared(data: bytes) -> bool:
+    """True if the stored bytes of a row contain references."""
+    return data.startswith(_HEADS)
 
-    Args:
-        data: the stored bytes of the row.
-        stored: returns the stored bytes of another row of the run by its number, or None.
+
+def restored(data: bytes, stored: Stored) -> bytes | None:
+    """Return the encoded record of a history row, with all shared bytes in place.
 
     Returns: None if a row that it refers to was deleted. This row is then about to be deleted too.
     """
-    if not data.startswith(_HEAD):
+    if not data.startswith(_HEADS):
         return data
-    shared: SharedAdvance = records.decode(data)
-    return shared.whole(stored)
+    return joined(pieces_of(data, SAME_ROW), lambda row: data if row == SAME_ROW else stored(row))
 
 
-# -- sharing, on the owner of a run ----------------------------------------------------------------
+def pieces_of(data: bytes, row: int) -> list[Piece]:
+    """The pieces that make up the encoded record of a row, given its stored bytes."""
+    if not data.startswith(_HEADS):
+        return [(row, 0, len(data))]
+    shared: SharedAdvance | SharedCheckpoint = records.decode(data)
+    rest, done = len(data) - len(shared.rest), 0
+    pieces: list[Piece] = []
+    for value in shared.values:
+        if value.offset > done:
+            pieces.append((row, rest + done, value.offset - done))
+        is_own, done = value.row == SAME_ROW, value.offset
+        pieces.append((row if is_own else value.row, value.start + is_own * rest, value.size))
+    return [*pieces, (row, rest + done, len(shared.rest) - done)]
 
 
-class Source(NamedTuple):
-    """A large value in a history row. It holds just enough to tell when to read the row."""
-
-    row: int
-    size: int
-    head: bytes
-    tail: bytes
-
-
-def with_sources(known: Sequence[Source], events: Sequence[RunEvent], row: int) -> Sequence[Source]:
-    """Add the large values of the activation in ``row`` to the known sources, newest first."""
-    for event in events:
-        if type(event) is StepCompleted and len(event.result) >= SHARED_BYTES_MIN:
-            inputs = [each for each in known[SOURCES_MAX - 1 :] if each.row == _INPUT_ROW]
-            known = (
-                _source(row, without_description(event.result)),
-                *known[: SOURCES_MAX - 1],
-                *inputs,
-            )
-        elif type(event) is RunStarted:  # after continue-as-new, the earlier rows are obsolete
-            is_large = len(event.arguments) > SHARED_BYTES_MIN
-            known = (_source(_INPUT_ROW, _items(event.arguments)),) if is_large else ()
-    return known
+def joined(pieces: Iterable[Piece], stored: Stored) -> bytes | None:
+    """The bytes of these pieces, or None if one of their rows was deleted."""
+    parts, rows = [], dict[int, bytes]()
+    for row, start, size in pieces:
+        if (source := rows.get(row) or stored(row)) is None:
+            return None
+        rows[row] = source
+        parts.append(memoryview(source)[start : start + size])
+    return b"".join(parts)
 
 
-def shortened(
-    advance: Advance,
-    encoded: bytes,
-    sources: Sequence[Source],
-    read: Callable[[int], tuple[int, bytes] | None],
-) -> bytes:
-    """Return an encoded ``SharedAdvance`` for ``advance``, or ``encoded`` if nothing is repeated.
-
-    Args:
-        advance: the activation.
-        encoded: its bytes.
-        sources: the values to look for, including those that the activation consumes.
-        read: returns the number and the stored bytes of the first valid history row from a number.
-    """
-    cursor = 0
-    for item in advance.consumed:
-        if type(item) is StepCompleted and len(item.result) >= SHARED_BYTES_MIN:
-            cursor = max(cursor, _locate(item.result, encoded, cursor) + len(item.result))
-    rows: dict[int, tuple[int, bytes] | None] = {SAME_ROW: (SAME_ROW, encoded[:cursor])}
-
-    def find(value: bytes, source: Source) -> tuple[int, int] | None:
-        if source.row not in rows:
-            rows[source.row] = read(source.row)
-        row = rows[source.row]
-        start = -1 if row is None else _locate(value, row[1], 0)
-        return None if row is None or start < 0 else (row[0], start)
-
-    values, pieces, done, removed = [], [], 0, 0
-    for payload in map(without_description, _large_payloads(advance)):
-        at = _locate(payload, encoded, cursor)
-        if at < 0:
-            continue
-        cursor = at + len(payload)
-        for offset, size, row, start in sorted(_repeats(payload, sources, find)):
-            pieces.append(encoded[done : at + offset])
-            values.append(SharedValue(at + offset - removed, row, start, size))
-            done, removed = at + offset + size, removed + size
-    if not values:
-        return encoded
-    rest = b"".join([*pieces, encoded[done:]])
-    place = (advance.run_id, advance.epoch, advance.position)
-    return records.encode(SharedAdvance(*place, tuple(values), rest))
+def part_of(pieces: Iterable[Piece], offset: int, size: int) -> Iterator[Piece]:
+    """The pieces of ``size`` bytes at ``offset`` of the given ones."""
+    for row, start, length in pieces:
+        first, stop = max(offset, 0), min(offset + size, length)
+        if first < stop:
+            yield row, start + first, stop - first
+        offset -= length
 
 
-def _large_payloads(advance: Advance) -> Iterator[bytes]:
-    for command in advance.commands:
-        if type(command) is ScheduleStep and len(command.arguments) >= SHARED_BYTES_MIN:
-            yield command.arguments
-        elif type(command) is CompleteRun and len(command.result) >= SHARED_BYTES_MIN:
-            yield command.result
-
-
-def _repeats(
-    payload: bytes,
-    sources: Sequence[Source],
-    find: Callable[[bytes, Source], tuple[int, int] | None],
-) -> list[tuple[int, int, int, int]]:
-    """The parts of a payload that are already stored, as (offset, size, row, start)."""
-    found: list[tuple[int, int, int, int]] = []
-    left = len(payload)
-    for source in sources:
-        if left < SHARED_BYTES_MIN:
-            break
-        for offset, size in _candidates(payload, source):
-            overlaps = any(offset < at + length and at < offset + size for at, length, *_ in found)
-            if not overlaps and (place := find(payload[offset : offset + size], source)):
-                found.append((offset, size, *place))
-                left -= size
-                break
-    return found
-
-
-def _candidates(payload: bytes, source: Source) -> Iterator[tuple[int, int]]:
-    """The offset and size of each part of a payload that may be stored at ``source``."""
-    offset, last = -1, len(payload) - source.size
-    if last <= 0 and source.row == _INPUT_ROW:  # it may be one of several arguments of the run
-        yield 1, len(payload) - 1
-    for _ in range(_TRIES_MAX if last >= 0 else 0):
-        offset = payload.find(source.head, offset + 1, last + _EDGE_BYTES)
-        if offset < 0:
-            return
-        if payload.startswith(source.tail, offset + source.size - _EDGE_BYTES):
-            yield offset, source.size
-
-
-def _locate(value: bytes, data: bytes, start: int) -> int:
-    """Like ``data.find(value, start)``, which is slow for a long value. It may give up early."""
-    head = value[:_EDGE_BYTES]
-    for _ in range(_TRIES_MAX):
-        start = data.find(head, start)
-        if start < 0 or data.startswith(value, start):
+def locate(value: bytes, data: bytes, start: int = 0) -> int:
+    """Like ``data.index(value, start)``, which is slow for a long value."""
+    for _ in range(8):
+        start = data.index(value[:64], start)
+        if data.startswith(value, start):
             return start
         start += 1
-    return -1
+    return data.index(value, start)
 
 
-def _source(row: int, value: bytes) -> Source:
-    return Source(row, len(value), value[:_EDGE_BYTES], value[-_EDGE_BYTES:])
+def shared_checkpoint(encoded: bytes, value: bytes, base: tuple[Piece, ...]) -> bytes:
+    """The stored bytes for an encoded checkpoint whose ``value`` ends with the bytes ``base``."""
+    end = locate(value, encoded) + len(value)
+    offset = end - sum(size for _, _, size in base)
+    values = tuple(SharedValue(offset, *piece) for piece in base)
+    return records.encode(SharedCheckpoint(values, encoded[:offset] + encoded[end:]))
 
 
-def _items(arguments: bytes) -> bytes:
-    """Encoded arguments without the first byte, which says how many there are."""
-    return only_value(arguments)[1:]
+def block_start(row: int) -> int:
+    """The first of the rows that a keyed actor deletes together with this one."""
+    return row - row % ACTOR_HISTORY_ROWS
+
+
+def outlives_base(data: bytes, row: int) -> bool:
+    """True if these stored bytes, as this row of a keyed actor, would refer to an earlier block."""
+    return is_shared(data) and any(piece[0] < block_start(row) for piece in pieces_of(data, row))

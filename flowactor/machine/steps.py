@@ -16,11 +16,13 @@ takes over the attempt if it has not started. Otherwise the step ends with an un
 The path of a step, 20 of 20. The next activation begins at ``cluster.runs.run_actor`` again.
 """
 
+from functools import partial
 from typing import Final
 
 from attrs import evolve
 
 from flowactor.codec import records
+from flowactor.codec.records import encode
 from flowactor.identity import StepKey, describe_key
 from flowactor.limits import CUT_OFF_RETRY_SECONDS, NANOSECONDS, RETRY_WAIT_SECONDS_MAX
 from flowactor.machine.commands import RetryRule
@@ -32,6 +34,7 @@ from flowactor.machine.live_state import LiveState
 from flowactor.machine.notices import ProgressRecorded
 from flowactor.machine.operations import FailAttempt
 from flowactor.machine.replies import RunStatus
+from flowactor.machine.shared_values import joined, shared_checkpoint
 from flowactor.machine.state import PendingStep, RunState, StepState
 from flowactor.machine.timers import DueKind
 
@@ -104,10 +107,14 @@ def report_progress(live: LiveState, report: ReportProgress) -> None:
         return
     live.progress.apply(report, live.clock_ns)
     recorded = []
-    for key, value in report.checkpoints:
+    for index, (key, own) in enumerate(report.checkpoints):
+        base = report.bases[index] if report.bases else ()
         previous = live.checkpoints.last_row(run.run_id, run.steps[report.step].command)
-        recorded.append(Checkpoint(report.step, key, value, report.attempt, previous))
-        live.record_checkpoint(run, recorded[-1])
+        rest = joined(base, partial(live.history.stored, run.run_id))
+        assert rest is not None, "the history is truncated only when no step is pending"
+        recorded.append(Checkpoint(report.step, key, own + rest, report.attempt, previous))
+        kept = shared_checkpoint(encode(recorded[-1]), recorded[-1].value, base) if base else None
+        live.record_checkpoint(run, recorded[-1], kept)
     live.notices.append(ProgressRecorded(run.run_id, len(report.values), tuple(recorded)))
 
 

@@ -47,6 +47,7 @@ from flowactor.simulation.checks.deliveries import Accepted, check_deliveries
 from flowactor.simulation.checks.features.actor_calls import check_calls
 from flowactor.simulation.checks.features.actors import check_state, state_rows
 from flowactor.simulation.checks.features.answers import Observed, check_answers, check_ends
+from flowactor.simulation.checks.features.bases import check_bases
 from flowactor.simulation.checks.features.idempotency import check_keys
 from flowactor.simulation.checks.features.queues import check_queues
 from flowactor.simulation.checks.features.retention import check_retention
@@ -411,6 +412,7 @@ class Recovery:
                 for run in runs:
                     if run.workflow_id not in held:  # by a pause, or a node that was never upgraded
                         self._checkers.runs.check_awaited(run)
+                check_bases(replica, books.keys)
                 check_retention(replica, deleted)
                 calls = [call for call in self._clients.calls if call.act.id not in gone]
                 check_answers(calls, replica, books.keys)

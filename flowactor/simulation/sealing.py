@@ -82,11 +82,11 @@ class ClusterKeys:
 
     def opened(self, record: T) -> T:
         """A stored record, or a tuple of them, with plain values."""
-        return record if self.sealing is None else opened(record, self.opener)
+        return opened(record, self.opener)
 
     def opened_rows(self, rows: tuple[tuple[bytes, bytes], ...]) -> tuple[tuple[bytes, bytes], ...]:
         """The rows of a keyed actor, with plain values."""
-        return rows if self.sealing is None else converted_rows(rows, opening(self.opener))
+        return converted_rows(rows, opening(self.opener))
 
     def of(self, machine: int) -> Keys | None:
         """The keys of a machine, or None if the scenario has no encryption."""

@@ -256,6 +256,7 @@ RULES: Final = (
     "idle_worker_gets_work",
     "digest_matches_input",
     "shared_values_are_equal",
+    "bases_outlive_deltas",
     "declarations_follow_live_nodes",
     "values_are_sealed",
     "tolerance_is_kept",

@@ -1,7 +1,7 @@
 """Mutants of the values that activations share."""
 
 from hashlib import blake2b
-from typing import Final
+from typing import Any, Final
 
 from attrs import evolve
 
@@ -14,17 +14,26 @@ from simulations.mutants.workload import Workload
 
 
 def _draw(seed: int) -> Scenario:
-    return with_documents(evolve(swarm.draw(seed), acts=(), old=(), invariants=()), Depth.CORE)
+    return with_documents(
+        evolve(swarm.draw(seed), acts=(), old=(), invariants=()), Depth.CORE, share=1
+    )
 
 
 DOCUMENTS: Final = Workload(_draw)
 
 
-@mutant(shared_values._locate, rule="shared_values_are_equal", workload=DOCUMENTS)
-def similar_values_are_shared(original: Original, value: bytes, data: bytes, start: int) -> int:
-    """A value is taken for an earlier one that only begins and ends in the same way."""
-    found: int = original(value, data, start)
-    return found if found >= 0 else data.find(value[:24], start)
+@mutant(shared_values.part_of, rule="shared_values_are_equal", workload=DOCUMENTS)
+def base_is_taken_from_the_start(original: Original, pieces: Any, offset: int, size: int) -> Any:
+    """A reference to a base points at the start of a delta, not at the base that follows it."""
+    pieces = list(pieces)
+    is_end = offset + size == sum(piece[2] for piece in pieces)
+    return original(pieces, 0 if is_end else offset, size)
+
+
+@mutant(shared_values.outlives_base, rule="bases_outlive_deltas", workload=DOCUMENTS)
+def row_refers_to_earlier_block(original: Original, data: bytes, row: int) -> bool:
+    """An actor deletes a block of history rows that later rows still refer to."""
+    return False
 
 
 @mutant(input_digests.digest_in_advance, rule="digest_matches_input", workload=DOCUMENTS)

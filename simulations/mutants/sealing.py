@@ -15,6 +15,7 @@ from flowactor.identity import ACTOR_VERSION
 from flowactor.machine import sealed_records
 from flowactor.machine.actors.rows import REMINDER
 from flowactor.machine.commands import MarkUndo
+from flowactor.machine.entries import encode_kept
 from flowactor.machine.requests.fork import ForkRun
 from flowactor.simulation.scenario import Depth
 from flowactor.simulation.sealing import Sealing
@@ -46,30 +47,36 @@ def direct_write_is_plain(original: Original, context: RequestContext, body: Any
     return body
 
 
+def _as_is(advance: Any) -> tuple[Any, bytes]:
+    return advance, encode_kept(advance)
+
+
 @_leak(HostedRun.recorded)
 def activation_of_a_run_is_plain(original: Original, run: HostedRun, advance: Any) -> Any:
     """Only the activations of keyed actors are encrypted."""
-    return original(run, advance) if run._source.info.version == ACTOR_VERSION else advance
+    return original(run, advance) if run._source.info.version == ACTOR_VERSION else _as_is(advance)
 
 
 @_leak(HostedRun.recorded)
 def activation_of_an_actor_is_plain(original: Original, run: HostedRun, advance: Any) -> Any:
     """The activations of keyed actors are not encrypted."""
-    return advance if run._source.info.version == ACTOR_VERSION else original(run, advance)
+    return _as_is(advance) if run._source.info.version == ACTOR_VERSION else original(run, advance)
 
 
 @_leak(HostedRun.recorded)
 def step_result_is_plain(original: Original, run: HostedRun, advance: Any) -> Any:
     """The commands of an activation are encrypted, but not the step results that it consumed."""
-    return evolve(original(run, advance), consumed=advance.consumed)
+    stored, encoded = original(run, advance)
+    return _as_is(evolve(stored, consumed=advance.consumed)) if encoded else (stored, encoded)
 
 
 @_leak(HostedRun.recorded)
 def error_of_a_saga_is_plain(original: Original, run: HostedRun, advance: Any) -> Any:
     """The mark of a saga keeps the message of the error that started its compensations."""
-    stored = original(run, advance)
+    stored, encoded = original(run, advance)
     pairs = zip(advance.commands, stored.commands, strict=True)
-    return evolve(stored, commands=tuple(a if isinstance(a, MarkUndo) else b for a, b in pairs))
+    commands = tuple(a if isinstance(a, MarkUndo) else b for a, b in pairs)
+    return _as_is(evolve(stored, commands=commands)) if encoded else (stored, encoded)
 
 
 def _record_plain(kind: str, original: Original, reports: Any, key: Any, operation: Any) -> None:

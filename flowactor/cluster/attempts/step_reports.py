@@ -18,14 +18,17 @@ from attrs import define, field
 
 from flowactor.cluster.attempts.at_most_once import StartRecords
 from flowactor.cluster.attempts.steps import DueAttempt, StepRunner
+from flowactor.cluster.runs.earlier_values import EarlierValues
 from flowactor.cluster.runs.pending_proposals import PendingProposals
+from flowactor.cluster.user_code import UserCode
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.codec.payloads.forms import with_payloads
 from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
 from flowactor.errors import UnsealError
-from flowactor.identity import StepKey
+from flowactor.identity import RunId, StepKey
+from flowactor.limits import DELTA_BYTES_MIN
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.interaction.heartbeats import ReportProgress, StepProgress
 from flowactor.machine.operations import FailAttempt, KeepResult
@@ -53,13 +56,15 @@ class StepReports:
         unreadable: set if something that an earlier attempt has recorded cannot be opened.
     """
 
-    __slots__ = ("_active", "_proposals", "_starts", "runner", "unreadable")
+    __slots__ = ("_active", "_earlier", "_proposals", "_side", "_starts", "runner", "unreadable")
 
-    def __init__(self, runner: StepRunner, proposals: PendingProposals) -> None:
+    def __init__(self, runner: StepRunner, proposals: PendingProposals, side: UserCode) -> None:
+        self._side: Final = side
         self.runner: Final = runner
         self._proposals: Final = proposals
         self._active: Final[dict[AttemptReports, _Reporting]] = {}
         self._starts: StartRecords | None = None  # few runs need them
+        self._earlier: EarlierValues | None = None
         self.unreadable: UnsealError | None = None
 
     @property
@@ -96,6 +101,12 @@ class StepReports:
         if self._starts is None:
             self._starts = StartRecords(self._proposals)
         return self._starts
+
+    def earlier_values(self, run_id: RunId) -> EarlierValues:
+        """Return what records the large values of the run."""
+        if self._earlier is None:
+            self._earlier = self.runner.earlier_values(run_id, self._side)
+        return self._earlier
 
     def open(
         self, call: StepCall, attempt: tuple[StepKey, int], wake: Callable[[], None]
@@ -154,6 +165,12 @@ class StepReports:
         sealer = self.runner.sealer
         if self.runner.level < DESCRIBED_VALUES:
             operation = with_payloads(operation, without_descriptions)
+        if type(operation) is ReportProgress and any(
+            len(value) >= DELTA_BYTES_MIN for _, value in operation.checkpoints
+        ):
+            earlier = self.earlier_values(operation.run_id)
+            earlier.pack_report(operation, self._proposals.reserve(key))
+            return
         if not sealer.is_on:
             self._proposals.add(key, encode(operation))
             return

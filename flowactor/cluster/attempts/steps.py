@@ -31,10 +31,12 @@ from flowactor.cluster.attempts.flight_recorder import HARDLY
 from flowactor.cluster.attempts.recorded_checkpoints import RecordedCheckpoints
 from flowactor.cluster.attempts.step_probe import PROBES, ProbedStep, RunBody
 from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.cluster.runs.earlier_values import EarlierValues
 from flowactor.cluster.runs.large_sealing import RunBySize, run_at_once
 from flowactor.cluster.runs.large_values import LargeValues
 from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.cluster.system_clock import SystemClock
+from flowactor.cluster.user_code import UserCode
 from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.cluster.workers.loans import Loan, NotHeld
 from flowactor.codec.sealing import Sealer
@@ -140,6 +142,10 @@ class StepRunner:
     def sealer(self) -> Sealer:
         """The sealer of the group."""
         return self._group.sealer
+
+    def earlier_values(self, run_id: RunId, side: UserCode) -> EarlierValues:
+        """Return a new object that records the large values of a run."""
+        return EarlierValues(self._group, run_id, self.run_by_size, side.in_engine)
 
     def last_details(self, run: RunState, step: StepKey) -> bytes:
         """Return the details of the step's last recorded heartbeat. Raises ``UnsealError``."""

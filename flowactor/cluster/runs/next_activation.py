@@ -135,6 +135,9 @@ def why_unrecordable(outcome: Activated, level: int) -> str:
         return end.failure.message  # with file and line
     if level < LEVEL and level < level_of(advance):
         return awaits_level(level_of(advance))
-    if len(outcome.encoded) > OPERATION_BYTES_MAX:
-        return _TOO_LARGE.format(len(outcome.encoded))
     return ""
+
+
+def why_too_large(encoded: bytes) -> str:
+    """Return why no log can take this encoded activation; empty if it can."""
+    return _TOO_LARGE.format(len(encoded)) if len(encoded) > OPERATION_BYTES_MAX else ""

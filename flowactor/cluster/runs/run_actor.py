@@ -45,7 +45,7 @@ from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
 from flowactor.cluster.runs.code_session import CodeSession, QueryRequest
 from flowactor.cluster.runs.large_values import LargeValuesOfRun
-from flowactor.cluster.runs.next_activation import next_activation, why_unrecordable
+from flowactor.cluster.runs.next_activation import next_activation, why_too_large, why_unrecordable
 from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.cluster.runs.replay_history import replay_of, source_of, with_state
 from flowactor.cluster.runs.trio_isolation import without_trio
@@ -72,16 +72,10 @@ from flowactor.machine.advance import Terminal, is_overtaken, leaves_signals
 from flowactor.machine.commands import CancelStep, ContinueAsNew, EndMessage
 from flowactor.machine.entries import kept_bytes
 from flowactor.machine.events import StepCompleted
-from flowactor.machine.level import PARKED_RUNS_RECOVER, SHARED_VALUES
+from flowactor.machine.level import PARKED_RUNS_RECOVER
 from flowactor.machine.notices import Advanced, OperationRefused, OwnerChanged, StepsDue
 from flowactor.machine.operations import Advance, FailAttempt, ParkRun, RecoverRun
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.shared_values import (
-    SAME_ROW,
-    Source,
-    shortened,
-    with_sources,
-)
 from flowactor.machine.state import Parking, RunState, StepState
 from flowactor.observability.events import Observer, RunDiverged
 from flowactor.ports import Clock
@@ -167,7 +161,6 @@ class RunActor:
         self._followed = 0  # advances passed to the interpreter, without a proposed one
         self._ownership: tuple[int, bool] = (0, False)
         self._proposed: Advance | None = None  # the activation that this owner is ahead of the log
-        self._sources: Sequence[Source] = ()  # recorded values that activations need not repeat
         self._is_mismatch = False  # ``diverged`` is about the code, so other code may do better
         self._divergence: Diverged | None = None  # the details, if the code has reported it
         self._has_new_keys = False  # since the last attempt to open a value failed
@@ -178,7 +171,7 @@ class RunActor:
         self._results: Final[dict[StepKey, StepCompleted]] = {}
         # Keys: _ADVANCE, _PARK, _RECOVER, and (step, attempt) for failed attempts.
         self._proposals: Final = PendingProposals(group.propose, clock)
-        self._steps: Final = StepReports(steps, self._proposals)
+        self._steps: Final = StepReports(steps, self._proposals, self._side)
         self._queries: Final[list[QueryRequest]] = []
         self._has_left = False
         self._large: LargeValuesOfRun | None = None
@@ -371,8 +364,6 @@ class RunActor:
         """
         # Its commands may have scheduled or cancelled steps.
         self._check_steps |= bool(committed.advance.commands)
-        if not self._is_keyed:  # a keyed actor deletes its old rows
-            self._sources = with_sources(self._sources, committed.events, committed.row)
         if not self._code.is_open or committed.advance.position != self._followed:
             return
         commands = committed.advance.commands
@@ -561,14 +552,22 @@ class RunActor:
             self._refuse(run, reason)
         else:
             self._proposed, self._blocked = advance, 0
-            kept, encoded = kept_bytes(outcome.encoded), outcome.encoded
-            sources = with_sources(self._sources, request.events, SAME_ROW)
-            # Equal values have different ciphertexts, so there is nothing to share.
-            if sources and machine.level >= SHARED_VALUES and not self._group.sealer.encrypts:
-                read = partial(machine.history_row_from, self.run_id)
-                kept = shortened(advance, kept, sources, read)
-                encoded = as_string(kept)
-            self._group.known[kept] = advance
+            if outcome.encoded:
+                self._propose(advance, advance, kept_bytes(outcome.encoded), outcome.encoded)
+            else:
+                self._proposals.reserve(_ADVANCE)
+                earlier = self._steps.earlier_values(self.run_id)
+                earlier.pack_advance(advance, partial(self._propose, advance))
+
+    def _propose(self, made: Advance, advance: Advance, kept: bytes, encoded: bytes = b"") -> None:
+        """Propose the sealed form of the activation ``made``, unless that was discarded."""
+        run, encoded = self._group.machine.runs.get(self.run_id), encoded or as_string(kept)
+        if self._proposed is not made or run is None:
+            return
+        if reason := why_too_large(encoded):
+            self._refuse(run, reason)
+        else:
+            self._proposed = self._group.known[kept] = advance
             self._proposals.add(_ADVANCE, encoded)
 
     def _is_due(self, run: RunState, ticket: Ticket) -> bool:

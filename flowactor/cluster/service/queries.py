@@ -41,8 +41,9 @@ from flowactor.errors import InvalidInput, NotFound, StorageError, Unavailable
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey
 from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
 from flowactor.machine.level import REPEATABLE_CANCELLATIONS, WORKERS
+from flowactor.machine.record_values import Conversion, converted
 from flowactor.machine.sealed_failures import names_a_key
-from flowactor.machine.sealed_records import opened, plain_bytes
+from flowactor.machine.sealed_records import opening, plain_bytes
 from flowactor.machine.shared_values import restored
 from flowactor.machine.state import RunState, RunSummary
 from flowactor.protocol.requests import (
@@ -320,7 +321,7 @@ class RunQueries:
                     raise Unavailable(
                         f"the history of {summary.workflow_id} was truncated: try again"
                     )
-                data = await self._opened(row.data, code) if asked.opened else row.data
+                data = await self._exported(row.data, code, is_opened=asked.opened)
                 piece = data[offset : offset + room]
                 pieces.append(piece)
                 room -= len(piece)
@@ -340,12 +341,18 @@ class RunQueries:
         details = details_of(self._group.machine, summary)
         return part if details is None else evolve(part, stamps=tuple(stamps), details=details)
 
-    async def _opened(self, row: bytes, code: UserCode) -> bytes:
+    async def _exported(self, row: bytes, code: UserCode, *, is_opened: bool) -> bytes:
+        """An export has no deltas, so older clients can read it."""
         if HEAD not in row:
             return row
         record, sealer = records.decode(row), self._group.sealer
-        size = plain_bytes(record)
-        return await by_size(code, size, lambda: records.encode(opened(record, sealer)))
+        whole = Conversion(sealer.without_delta, sealer.without_delta, lambda failure: failure)
+
+        def export() -> bytes:
+            new = converted(record, opening(sealer) if is_opened else whole)
+            return row if new is record else records.encode(new)
+
+        return await by_size(code, plain_bytes(record), export)
 
     def _check_exists(self, summary: RunSummary) -> None:
         machine = self._group.machine

@@ -18,7 +18,6 @@ from flowactor.identity import BUILT_IN_TYPES
 from flowactor.machine.actors.rows import StatePage
 from flowactor.machine.call_identities import digest_of
 from flowactor.machine.commands import ScheduleStep
-from flowactor.machine.entries import encode_kept
 from flowactor.machine.operations import Advance
 from flowactor.machine.record_values import converted_rows
 from flowactor.machine.sealed_records import opening
@@ -105,6 +104,6 @@ class _HostedActor(HostedRun):
             now_ns, request.consumed, self._events(request), request.level
         )
         advance = Advance(ticket.run_id, ticket.epoch, ticket.position, now_ns, consumed, commands)
-        advance = self.recorded(self._searchable(advance, request.level))
+        advance = self._searchable(advance, request.level)
         calls = self._calls(each.step for each in commands if isinstance(each, ScheduleStep))
-        return Activated(advance, encode_kept(advance), calls, actor.unfinished, None)
+        return Activated(*self.recorded(advance), calls, actor.unfinished, None)

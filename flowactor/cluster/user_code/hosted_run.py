@@ -54,7 +54,7 @@ from flowactor.machine.level import SEARCHABLE_CONTEXTS
 from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.record_values import Conversion, converted
-from flowactor.machine.sealed_records import opened, sealed
+from flowactor.machine.sealed_records import has_large_values, opened, sealed
 from flowactor.protocol.validation import query_error
 from flowactor.workflow import (
     Activated as ReplayedActivation,
@@ -267,11 +267,10 @@ class HostedRun:
             request.last_turn,
             activation.loop_turns,
         )
-        advance = self.recorded(self._searchable(advance, request.level))
+        advance = self._searchable(advance, request.level)
         scheduled = [item.step for item in activation.commands if isinstance(item, ScheduleStep)]
         return Activated(
-            advance,
-            encode_kept(advance),
+            *self.recorded(advance),
             self._calls(scheduled),
             activation.more,
             activation.unread_from,
@@ -294,17 +293,19 @@ class HostedRun:
         commands = (_with_attributes(each, receivers.searchable) for each in advance.commands)
         return evolve(advance, commands=tuple(commands))
 
-    def recorded(self, advance: Advance) -> Advance:
-        """Return an activation in the form in which it enters the log."""
+    def recorded(self, advance: Advance) -> tuple[Advance, bytes]:
+        """Return an activation and its encoded form, as ``Activated`` has them."""
         source = self._source
         for command in advance.commands:
             if type(command) is Send and command.given:
                 commands = source.call(completed, advance.commands, source.receivers)
                 advance = evolve(advance, commands=commands)
                 break
-        if not source.sealer.is_on:
-            return advance
-        return sealed(advance, source.sealer, source.info.workflow_type)
+        if has_large_values(advance, source.info.workflow_type):
+            return advance, b""
+        if source.sealer.is_on:
+            advance = sealed(advance, source.sealer, source.info.workflow_type)
+        return advance, encode_kept(advance)
 
     def _proceed(self) -> Answer:
         assert self._activating is not None, "only a paused activation proceeds"

@@ -150,7 +150,8 @@ class Activated:
     """The outcome of an activation.
 
     Attributes:
-        advance: what to propose, and ``encoded`` for the log.
+        advance: what to propose, and ``encoded`` for the log. If the advance has large values, it
+            is not sealed yet and ``encoded`` is empty (``cluster.runs.earlier_values``).
         calls: how to execute the steps that it schedules.
         continues: as in ``CaughtUp``.
         unread_from: see ``Activation``.

@@ -58,6 +58,7 @@ from flowactor.machine.events import (
 )
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import (
+    DELTAS,
     EXPIRING_UPDATE_IDS,
     FAILED_MESSAGES,
     KEYED_ACTORS,
@@ -77,6 +78,7 @@ from flowactor.machine.retention.old_answers import ANSWER_NS
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.run_records import StoredTable
 from flowactor.machine.rows.tables import INTEGER_MAX
+from flowactor.machine.shared_values import block_start
 from flowactor.machine.state import Parking, RunState, RunSummary
 from flowactor.machine.timers import DueKind, DueQueue, earliest
 
@@ -362,7 +364,9 @@ class KeyedActors:
     def _trim(self, run: RunState, state: ActorState, row: int) -> ActorState:
         """Periodically delete old history rows and answers, faster than new ones are added."""
         rows = range(state.first_row, row - ACTOR_HISTORY_ROWS)
-        if len(rows) < ACTOR_HISTORY_ROWS:
+        if self._live.level >= DELTAS:  # rows refer to earlier rows of their block
+            rows = range(rows.start, block_start(rows.stop))
+        if len(rows) < (1 if self._live.level >= DELTAS else ACTOR_HISTORY_ROWS):
             return state
         self._live.history.forget(run.run_id, rows)
         first, old_ns = state.first_answer, self._live.clock_ns - ANSWER_NS

@@ -68,13 +68,13 @@ class StepCheckpoints:
         """True if this history row is a checkpoint of the call's step."""
         if not 0 < row <= self.last_row(run_id, call):
             return False
-        data = self._history.stored(run_id, row)
+        data = self._history.whole(run_id, row)
         found = None if data is None else records.decode(data)
         return isinstance(found, Checkpoint) and found.step == call.step
 
     def read(self, run_id: RunId, row: int) -> Checkpoint:
         """A checkpoint in the chain of a pending step."""
-        data = self._history.stored(run_id, row)
+        data = self._history.whole(run_id, row)
         assert data is not None, "the history is truncated only when no step is pending"
         checkpoint: Checkpoint = records.decode(data)
         return checkpoint

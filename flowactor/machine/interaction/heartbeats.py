@@ -20,7 +20,7 @@ from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.interaction.streams import Streams
-from flowactor.machine.level import STEP_CHECKPOINTS, STEP_HOLDERS
+from flowactor.machine.level import DELTAS, STEP_CHECKPOINTS, STEP_HOLDERS
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords
 from flowactor.machine.rows.tables import pack_key
 from flowactor.machine.state import RunState, StepState
@@ -36,6 +36,8 @@ class ReportProgress:
         values: (stream, payload), in the order in which they were sent.
         checkpoints: (key, payload) of the calls of ``fa.compute`` that have ended.
         holder: identifies the worker that runs the attempt; empty if that is not news.
+        bases: for each checkpoint, where the history has the rest of its payload
+            (``machine.shared_values``). Empty if all payloads are whole.
     """
 
     run_id: RunId
@@ -47,6 +49,7 @@ class ReportProgress:
     values: tuple[tuple[str, Payload], ...]
     checkpoints: tuple[tuple[str, Payload], ...] = since(STEP_CHECKPOINTS, default=())
     holder: str = since(STEP_HOLDERS, default="")
+    bases: tuple[tuple[tuple[int, int, int], ...], ...] = since(DELTAS, default=())
 
 
 @record(581)

@@ -113,14 +113,14 @@ class HistoryRows:
         """The stored bytes of a row, if it exists."""
         return _stored(self._rows(), run_id, number)
 
-    def row_from(self, run_id: RunId, number: int) -> tuple[int, bytes] | None:
-        """The number and the stored bytes of the first row from ``number`` that is not obsolete."""
-        rows = self._rows()
-        number = max(number, history_start(rows, run_id))
-        if (data := _stored(rows, run_id, number)) is not None:
-            return number, data
-        page = rows.page(HISTORY.name, (run_id,), number, 1)
-        return (page[0][1], page[0][-1]) if page else None
+    def whole(self, run_id: RunId, number: int) -> bytes | None:
+        """The encoded record of a row with its shared values in place, if it exists."""
+        data = self.stored(run_id, number)
+        return data and restored(data, partial(self.stored, run_id))
+
+    def first_visible(self, run_id: RunId) -> int:
+        """Like ``first``, for the rows that are not obsolete."""
+        return max(self.first(run_id), history_start(self._rows(), run_id))
 
     def started(self, run_id: RunId) -> RunStarted | None:
         """The first event of a workflow's current history. Only an imported run can lack it."""

@@ -251,8 +251,6 @@ class RunsChecker:
                 check_state(actor, machine, self.books.keys)
 
     def _with_plain_values(self, notice: notices.Notice) -> notices.Notice:
-        if self.books.keys.sealing is None:
-            return notice
         opened = self.books.keys.opened
         match notice:
             case notices.Advanced(run_id, position, advance, events, row):

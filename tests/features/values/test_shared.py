@@ -1,11 +1,11 @@
-"""Arguments that repeat a recorded value are stored once, and every reader sees them in full."""
+"""A run stores only what is new in its large values, and every reader sees them in full."""
 
 import pytest
 import trio
 
 import flowactor as fa
 from flowactor.machine.history import HISTORY
-from flowactor.machine.level import SHARED_VALUES
+from flowactor.machine.level import DELTAS
 from flowactor.testing.replay import replay_histories
 from tests.cluster.harness import cluster
 
@@ -71,11 +71,11 @@ async def arguments(run):
 
 @pytest.mark.parametrize(
     ("level", "stored"),
-    [(SHARED_VALUES, [1, 1, 2, 1]), (SHARED_VALUES - 1, [2, 4, 5, 1])],
+    [(DELTAS, [1, 0, 0, 0]), (DELTAS - 1, [2, 4, 5, 1])],
     ids=["shared", "below"],
 )
 async def test_recorded_values_are_not_stored_again(tmp_path, autojump_clock, level, stored):
-    """The input, the latest result and earlier results are shared, and readers do not notice."""
+    """From level 8 on, only the input is stored whole, and readers do not notice."""
     async with cluster(tmp_path, APP, 1, level=level) as c:
         run = await c.client(1).start(Editor.run, text("a"), "note")
         await run.signal(Editor.approve)
@@ -110,10 +110,10 @@ async def test_standbys_new_owners_and_forks_see_whole_arguments(tmp_path, autoj
 
 
 @pytest.mark.long
-async def test_continue_as_new_ends_the_sharing(tmp_path, autojump_clock):
-    """The new history refers to no obsolete row."""
+async def test_continue_as_new_keeps_the_base(tmp_path, autojump_clock):
+    """The new history begins with its own copy of the base, and refers to no obsolete row."""
     async with cluster(tmp_path, APP, 1) as c:
         run = await c.client(1).start(rounds, text("a"), 2)
         assert await run.result() == text("d")
-        assert copies(c, run) == {"a": 0, "b": 0, "c": 1, "z": 0}
+        assert copies(c, run) == {"a": 1, "b": 0, "c": 0, "z": 0}
         replay_histories(APP, [await run.export()]).check()
