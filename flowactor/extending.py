@@ -8,14 +8,16 @@ from attrs import astuple, evolve, frozen
 from flowactor import identity
 from flowactor.client.impatient import without_waiting
 from flowactor.client.messages import Message, send_message
+from flowactor.codec.deltas import apply_delta, base_number, make_delta
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.errors import InvalidInput
 from flowactor.identity import UNIQUE_ID_PREFIX
-from flowactor.machine.level import CHECKPOINT_POSITIONS
+from flowactor.machine.level import CHECKPOINT_POSITIONS, DELTAS
 from flowactor.protocol import outboxes
 from flowactor.protocol.run_views import RunView
 from flowactor.steps.inline_calls import OUTSIDE_BODY
+from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.starting.calls import Call
 from flowactor.workflow.steps.calls import current_step, step_info
 from flowactor.workflow.steps.checkpoints import Checkpoints
@@ -28,12 +30,16 @@ __all__ = [
     "CheckpointScope",
     "OutboxReport",
     "RunView",
+    "apply_delta",
+    "base_number",
     "checkpoint_scope",
     "decode_value",
     "deliver",
     "encode_value",
     "has_stopped",
     "lineage",
+    "make_delta",
+    "may_store_deltas",
     "on_change",
     "repeatable",
     "repeatable_run_id",
@@ -41,6 +47,11 @@ __all__ = [
     "result_key",
     "without_waiting",
 ]
+
+
+def may_store_deltas() -> bool:
+    """In the handler of an actor: True if all nodes of the cluster have ``apply_delta``."""
+    return has_level(DELTAS)
 
 
 def encode_value(value: object, hint: Any = None, where: str = "value") -> bytes:

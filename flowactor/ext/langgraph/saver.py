@@ -1,7 +1,8 @@
 """``Saver``: a LangGraph checkpointer that keeps each thread in a keyed actor."""
 
-from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any, NoReturn
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Any, Final, NoReturn
 
 from langchain_core.runnables import RunnableConfig
 from langgraph.checkpoint.base import (
@@ -18,7 +19,11 @@ from langgraph.checkpoint.serde.base import SerializerProtocol
 
 import flowactor as fa
 from flowactor.ext import system
-from flowactor.ext.langgraph.threads import Blob, Found, GraphThread, Stored, Write, Writer
+from flowactor.ext.langgraph.deltas import BYTES_MIN, Blob, as_delta
+from flowactor.ext.langgraph.threads import BlobKey, Found, GraphThread, Stored, Write, Writer
+
+_LATEST_BYTES_MAX: Final = 8 * 1024 * 1024
+"""A saver keeps the latest large values of channels, so that it can send the next as deltas."""
 
 
 class Saver(BaseCheckpointSaver[str]):
@@ -36,6 +41,8 @@ class Saver(BaseCheckpointSaver[str]):
     ) -> None:
         super().__init__(serde=serde)
         self._client = client
+        self._latest: dict[tuple[str, str, str], tuple[str, bytes]] = {}
+        self._sends_deltas = False
 
     async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         """The checkpoint that ``config`` names, or the latest one of its thread."""
@@ -92,7 +99,13 @@ class Saver(BaseCheckpointSaver[str]):
             {channel: str(version) for channel, version in (versions | new_versions).items()},
         )
         new = {channel: dump(values[channel]) for channel in new_versions if channel in values}
-        await self._write(thread, GraphThread.put, namespace, stored, new)
+        short = {name: self._short(thread, namespace, name, blob) for name, blob in new.items()}
+        await self._write(thread, GraphThread.put, (namespace, stored), short, new)
+        for channel, blob in new.items():
+            key = (namespace, channel, stored.versions[channel], "", 0)
+            if self._remember(thread, key, blob) and not self._sends_deltas:
+                with suppress(fa.FlowactorError):  # an older node does not have this query
+                    self._sends_deltas = await self._actor(thread).query(GraphThread.is_delta, key)
         return _config_of(thread, namespace, stored.id)
 
     async def aput_writes(
@@ -111,7 +124,9 @@ class Saver(BaseCheckpointSaver[str]):
             )
             for index, (channel, value) in enumerate(writes)
         ]
-        await self._write(thread, GraphThread.put_writes, namespace, get_checkpoint_id(config), new)
+        short = [(each, self._short(thread, namespace, each.channel, blob)) for each, blob in new]
+        place = (namespace, get_checkpoint_id(config))
+        await self._write(thread, GraphThread.put_writes, place, short, new)
 
     async def adelete_thread(self, thread_id: str) -> None:
         """Delete all checkpoints and writes of a thread."""
@@ -135,9 +150,37 @@ class Saver(BaseCheckpointSaver[str]):
             raise fa.WorkflowMisuse("outside of a step, Saver needs a client: use Saver(client)")
         return (self._client or fa.step_client()).get_actor(GraphThread, thread)
 
-    async def _write(self, thread: str, update: Callable[..., None], *args: object) -> None:
+    def _remember(self, thread: str, key: BlobKey, blob: Blob) -> bool:
+        """Keep a stored value of a channel. Return True if it replaces an earlier one."""
+        place = (thread, *key[:2])
+        if len(blob[1]) < BYTES_MIN:
+            return False
+        latest = self._latest.copy()  # steps in several threads may share a saver
+        earlier, latest[place] = latest.pop(place, None), (key[2], blob[1])
+        size = sum(len(data) for _, data in latest.values())
+        while size > _LATEST_BYTES_MAX:
+            size -= len(latest.pop(next(iter(latest)))[1])
+        self._latest = latest
+        return earlier is not None
+
+    def _short(self, thread: str, namespace: str, channel: str, blob: Blob) -> Blob:
+        version, base = self._latest.get((thread, namespace, channel), ("", b""))
+        return as_delta(blob, base, channel, version) if self._sends_deltas else blob
+
+    async def _write(
+        self, thread: str, update: Callable[..., None], place: tuple[object, ...], *forms: object
+    ) -> None:
+        """``forms`` are the new values with deltas, and without them."""
+        short, whole = ((_writer(), *place, form) for form in forms)
+        send: Callable[..., Awaitable[None]] = self._actor(thread).update
         try:
-            await self._actor(thread).update(update, _writer(), *args)
+            try:
+                await send(update, *short)
+            except fa.UpdateFailed as error:
+                if not isinstance(error.__cause__, fa.NotFound):
+                    raise
+                # The thread was deleted, together with the bases.
+                await send(update, *whole)
         except fa.InvalidInput as error:  # a retry would pay for the same nodes again
             raise fa.NonRetryableError(
                 f"the state of thread {thread!r} cannot be stored: {error}"
@@ -150,6 +193,8 @@ class Saver(BaseCheckpointSaver[str]):
             if not (page := await self._actor(thread).query(GraphThread.read, keys[len(blobs) :])):
                 return None
             blobs += page
+        for key, blob in zip(found.values.values(), blobs, strict=False):
+            self._remember(thread, key, blob)
         load, stored = self.serde.loads_typed, found.stored
         values = map(load, blobs)
         return CheckpointTuple(

@@ -5,12 +5,12 @@ from itertools import takewhile
 from typing import Final
 
 import flowactor as fa
+from flowactor.ext.langgraph.deltas import BYTES_MIN, Blob, as_delta, delta_of
+from flowactor.extending import apply_delta, base_number, may_store_deltas
 
 PAGE_BYTES: Final = 1024 * 1024
 """``read`` returns this much at a time, because a whole checkpoint may not fit into one answer."""
 
-Blob = tuple[str, bytes]
-"""A value from LangGraph's serializer: its format and its data."""
 BlobKey = tuple[str, str, str, str, int]
 """(namespace, channel, version, "", 0) for the value of a channel, and
 (namespace, "", checkpoint id, task id, index) for a write.
@@ -54,7 +54,7 @@ class Found:
 class GraphThread:
     """The checkpoints of one LangGraph thread. Add this class to your app, and use ``Saver``.
 
-    The value of a channel is stored once for each of its versions.
+    The value of a channel is stored once for each of its versions, as a delta if it is large.
     """
 
     thread: str
@@ -83,7 +83,10 @@ class GraphThread:
         self.checkpoints[namespace, stored.id] = stored
         self.latest[namespace] = max(stored.id, self.latest.get(namespace, ""))
         for channel, blob in new.items():
-            self.blobs[namespace, channel, stored.versions[channel], "", 0] = blob
+            key = _key(namespace, channel, stored.versions[channel])
+            known = self.blobs.get(key, ("", b""))
+            if len(known[1]) < BYTES_MIN and not delta_of(known):  # a base must never change
+                self.blobs[key] = self._packed(namespace, channel, stored.parent, blob)
 
     @fa.update
     def put_writes(
@@ -94,7 +97,45 @@ class GraphThread:
         for write, blob in new:
             key = (namespace, "", checkpoint_id, write.task_id, write.index)
             if write.index < 0 or key not in self.writes:
-                self.writes[key], self.blobs[key] = write, blob
+                self.writes[key] = write
+                self.blobs[key] = self._packed(namespace, write.channel, checkpoint_id, blob)
+
+    def _packed(self, namespace: str, channel: str, after: str | None, blob: Blob) -> Blob:
+        """The stored form of a new value for a channel, which follows the checkpoint ``after``."""
+        if sent := delta_of(blob):
+            version, blob = sent.version, self._whole(namespace, blob)
+        elif len(blob[1]) >= BYTES_MIN and (
+            before := self.checkpoints.get((namespace, after or ""))
+        ):
+            version = before.versions.get(channel, "")
+        else:
+            return blob
+        base = self.blobs.get(_key(namespace, channel, version))
+        if base is None or not may_store_deltas():
+            return blob
+        number = 1 + (delta.number if (delta := delta_of(base)) else 0)
+        if (wanted := base_number(number)) is None:
+            return blob
+        while (delta := delta_of(base)) and delta.number > wanted:
+            version, base = delta.version, self.blobs[_key(namespace, channel, delta.version)]
+        return as_delta(blob, self._whole(namespace, base)[1], channel, version, number)
+
+    def _whole(self, namespace: str, blob: Blob) -> Blob:
+        if (delta := delta_of(blob)) is None:
+            return blob
+        base = self.blobs.get(_key(namespace, delta.channel, delta.version))
+        try:
+            earlier = b"" if base is None else self._whole(namespace, base)[1]
+            return delta.format, apply_delta(blob[1], earlier, delta.size)
+        except ValueError as error:
+            raise fa.NotFound(
+                f"thread {self.thread!r} lacks version {delta.version} of {delta.channel}: {error}"
+            ) from None
+
+    @fa.query
+    def is_delta(self, key: BlobKey) -> bool:
+        """True if this value is stored as a delta. Then all nodes accept deltas in updates."""
+        return delta_of(self.blobs.get(key, ("", b""))) is not None
 
     @fa.query
     def find(self, namespace: str, checkpoint_id: str | None) -> Found | None:
@@ -102,9 +143,7 @@ class GraphThread:
         stored = self.checkpoints.get((namespace, checkpoint_id or self.latest.get(namespace, "")))
         if stored is None:
             return None
-        keys = {
-            name: (namespace, name, version, "", 0) for name, version in stored.versions.items()
-        }
+        keys = {name: _key(namespace, name, version) for name, version in stored.versions.items()}
         prefix = (namespace, "", stored.id)
         own = takewhile(lambda key: key[:3] == prefix, self.writes.keys_from(prefix))
         writes = [(self.writes[key], key) for key in own]
@@ -117,13 +156,17 @@ class GraphThread:
         blobs: list[Blob] = []
         size = 0
         for key in takewhile(self.blobs.__contains__, keys):
-            size += len(self.blobs[key][1])
+            size += delta.size if (delta := delta_of(blob := self.blobs[key])) else len(blob[1])
             if blobs and size > PAGE_BYTES:
                 break
-            blobs.append(self.blobs[key])
+            blobs.append(self._whole(key[0], blob))
         return blobs
 
     @fa.query
     def ids(self) -> list[tuple[str, str]]:
         """The namespace and the id of each checkpoint."""
         return list(self.checkpoints)
+
+
+def _key(namespace: str, channel: str, version: str) -> BlobKey:
+    return namespace, channel, version, "", 0

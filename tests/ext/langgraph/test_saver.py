@@ -1,6 +1,7 @@
 """``Saver`` against a real node."""
 
 import asyncio
+from random import Random
 
 import pytest
 from langgraph.checkpoint.base import empty_checkpoint
@@ -8,7 +9,7 @@ from langgraph.checkpoint.conformance import checkpointer_test, validate
 from langgraph.checkpoint.conformance.capabilities import BASE_CAPABILITIES
 
 import flowactor as fa
-from flowactor.ext.langgraph import Saver
+from flowactor.ext.langgraph import GraphThread, Saver
 from flowactor.testing import step_attempt
 
 
@@ -100,3 +101,45 @@ def test_what_is_not_supported_says_so():
         asyncio.run(Saver().aget_tuple(thread("a")))
     with pytest.raises(fa.InvalidInput, match="one thread at a time"):
         asyncio.run(anext(Saver().alist(None)))
+
+
+def test_a_growing_channel_is_stored_and_sent_as_deltas(address):
+    """Each version of a list takes little room in the actor, and all of them come back whole."""
+    lines = [Random(number).randbytes(2000) for number in range(30)]
+
+    async def test(saver):
+        config, configs = thread("growing"), []
+        for count in range(1, 31):
+            config = await put(saver, config, chat=lines[:count])
+            configs.append(config)
+        await saver.aput_writes(config, [("chat", [*lines, b"more"])], "task")
+        reader = Saver(saver._client)
+        for count, each in enumerate(configs, 1):
+            assert (await reader.aget(each))["channel_values"] == {"chat": lines[:count]}
+        found = await reader.aget_tuple(config)
+        assert found.pending_writes == [("task", "chat", [*lines, b"more"])]
+        history = await saver._client.get_handle("GraphThread/growing").history()
+        assert sum(len(event.payload) for event in history) < 4 * 30 * 2000
+        version = found.checkpoint["channel_versions"]["chat"]
+        key = ("", "chat", version, "", 0)
+        assert await saver._actor("growing").query(GraphThread.is_delta, key)
+
+        await reader.adelete_thread("growing")  # the first saver still has the latest value
+        await put(saver, thread("growing"), chat=[*lines, b"again"])
+        assert (await reader.aget(thread("growing")))["channel_values"]["chat"][-1] == b"again"
+
+    with_saver(address, test)
+
+
+def test_a_value_cannot_grow_past_the_limit(address):
+    """A small delta does not store a value that would be too large to read."""
+    large = Random(1).randbytes(4_100_000)
+
+    async def test(saver):
+        config = await put(saver, thread("limit"), chat=large)
+        config = await put(saver, config, chat=large + b"x")
+        with pytest.raises(fa.NonRetryableError, match="cannot be stored"):
+            await put(saver, config, chat=large + bytes(100_000))
+        assert (await saver.aget(config))["channel_values"] == {"chat": large + b"x"}
+
+    with_saver(address, test)
