@@ -16,6 +16,7 @@ import weakref
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from datetime import timedelta
 from functools import partial
 from types import UnionType
 from typing import (
@@ -76,7 +77,16 @@ import flowactor as fa
 from flowactor.ext.agent_deps import Snapshot, apply_changes, changes, encode_changes, snapshot
 from flowactor.extending import checkpoint_scope, decode_value, encode_value
 
-__all__ = ["TEXT", "AgentWorkflow", "Approval", "Durable", "Text", "agent_workflow"]
+__all__ = [
+    "TEXT",
+    "AgentWorkflow",
+    "Approval",
+    "ChatWorkflow",
+    "Durable",
+    "Text",
+    "agent_workflow",
+    "chat_workflow",
+]
 
 DepsT = TypeVar("DepsT")
 OutputT = TypeVar("OutputT")
@@ -471,6 +481,29 @@ class AgentWorkflow(Generic[DepsT, OutputT]):
         raise NotImplementedError
 
 
+class ChatWorkflow(Generic[DepsT, OutputT]):
+    """The interface of the workflow types that ``chat_workflow`` returns."""
+
+    async def run(self, deps: DepsT | None = None, messages: str = "") -> None:
+        """Answer prompts until the chat is idle. The arguments are as in ``AgentWorkflow``."""
+        raise NotImplementedError
+
+    async def say(self, prompt: _Prompt) -> OutputT:
+        """Update: return the agent's output. If it fails, the conversation stays as it was."""
+        raise NotImplementedError
+
+    def approvals(self) -> list[Approval]:
+        """Query: the tool calls that wait for a person."""
+        raise NotImplementedError
+
+    def messages(self) -> str:
+        """Query: the conversation in pydantic-ai's JSON format, as of the last finished step."""
+        raise NotImplementedError
+
+
+_TURNS_IN_HISTORY: Final = 100
+"""A chat then continues as new, because a replay reads the whole conversation for each turn."""
+
 _Call = tuple[str, str, dict[str, Any]]
 """The id, the tool and the arguments of a call that needs approval."""
 _NEW_DEPS: Final = ("", _CHANGES)
@@ -507,13 +540,54 @@ def agent_workflow(
     Raises:
         ConfigurationError: the agent lacks ``Durable``, or an option is invalid.
     """
+    options = (name, version, notify, usage_limits, retry, step_options)
+    return cast("type[AgentWorkflow[DepsT, OutputT]]", _build(agent, None, *options))
+
+
+def chat_workflow(
+    agent: Agent[DepsT, OutputT],
+    *,
+    idle_timeout: float | timedelta = timedelta(days=30),
+    name: str | None = None,
+    version: int = 1,
+    notify: Callable[[Approval], Awaitable[object]] | None = None,
+    usage_limits: UsageLimits | None = None,
+    retry: fa.RetryPolicy | None = None,
+    **step_options: Any,
+) -> type[ChatWorkflow[DepsT, OutputT]]:
+    """Build a workflow type whose runs each hold a whole conversation with an agent.
+
+    Such a run stores only what is new in each turn. It ends when it has had no prompt for
+    ``idle_timeout`` seconds. ``name`` defaults to the agent's name followed by ``_chat``. The other
+    arguments and the errors are as in ``agent_workflow``.
+    """
+    seconds = idle_timeout.total_seconds() if isinstance(idle_timeout, timedelta) else idle_timeout
+    if type(seconds) not in (int, float) or not seconds > 0:
+        raise fa.ConfigurationError(
+            f"chat_workflow: idle_timeout is {idle_timeout!r}, but it must be a positive duration"
+        )
+    options = (name, version, notify, usage_limits, retry, step_options)
+    return cast("type[ChatWorkflow[DepsT, OutputT]]", _build(agent, seconds, *options))
+
+
+def _build(
+    agent: Agent[Any, Any],
+    idle_seconds: float | None,
+    name: str | None,
+    version: int,
+    notify: Callable[[Approval], Awaitable[object]] | None,
+    usage_limits: UsageLimits | None,
+    retry: fa.RetryPolicy | None,
+    step_options: dict[str, Any],
+) -> object:
+    """The workflow type. It is a chat if it has ``idle_seconds``."""
     durable = Durable.from_agent(agent)
     if durable is None:
         raise fa.ConfigurationError(
             "agent_workflow needs an agent whose calls are recorded: create it with"
             ' Agent(..., name="support", capabilities=[Durable()])'
         )
-    name = name or durable.name
+    name = name or (f"{durable.name}_chat" if idle_seconds else durable.name)
     outputs = [each for each in _outputs_in(agent.output_type) if each is not DeferredToolRequests]
     are_types = all(isinstance(each, type) or get_origin(each) for each in outputs)
     output_hint: Any = Union[tuple(outputs)] if outputs and are_types else Any  # noqa: UP007
@@ -526,7 +600,7 @@ def agent_workflow(
         output, messages, calls = await _run_agent(
             agent, usage_limits, prompt, deps, messages, answers
         )
-        if calls and before is not None and snapshot(deps) != before:
+        if (calls or idle_seconds) and before is not None and snapshot(deps) != before:
             stored = encode_value(deps, deps_hint, "the changed deps")
             calls.append((*_NEW_DEPS, {"deps": stored}))
         return output, messages, calls
@@ -539,11 +613,14 @@ def agent_workflow(
         policy = attrs.evolve(policy, non_retryable_error_types=final)
     step = fa.step(name=name, loop="asyncio", retry=policy, **step_options)(turn)
     cls = _workflow_class(step, notify, deps_hint)
-    cls.run.__annotations__ |= {"deps": deps_hint, "return": output_hint}
+    cls = _chat_class(cls, idle_seconds) if idle_seconds else cls
+    cls.run.__annotations__["deps"] = deps_hint
+    (cls.say if idle_seconds else cls.run).__annotations__["return"] = output_hint
     if deps_hint not in (Any, type(None)):
         cls.run.__defaults__ = ("",)  # a start without dependencies is refused
-    workflow = fa.workflow(name=name, version=version)(cls)
-    return cast("type[AgentWorkflow[DepsT, OutputT]]", workflow)
+    if idle_seconds:
+        cls.say = fa.update(cls.say)
+    return fa.workflow(name=name, version=version)(cls)
 
 
 def _workflow_class(
@@ -558,10 +635,16 @@ def _workflow_class(
 
         async def run(self, prompt: _Prompt, deps: Any = None, messages: str = "") -> Any:
             self.conversation = messages
-            output, self.conversation, calls = await turn(prompt, deps, messages, {})
-            while calls:
-                if calls[-1][:2] == _NEW_DEPS:
+            return (await self._converse(prompt, deps))[0]
+
+        async def _converse(self, prompt: _Prompt, deps: Any) -> tuple[Any, Any]:
+            """Return the output and the new ``deps``."""
+            output, self.conversation, calls = await turn(prompt, deps, self.conversation, {})
+            while True:
+                if calls and calls[-1][:2] == _NEW_DEPS:
                     deps = decode_value(calls.pop()[2]["deps"], deps_hint, "deps")
+                if not calls:
+                    return output, deps
                 self.asked = [_ask(call) for call in calls]
                 for _, approval in self.asked:
                     if notify is not None:
@@ -573,7 +656,6 @@ def _workflow_class(
                 output, self.conversation, calls = await turn(
                     None, deps, self.conversation, answers
                 )
-            return output
 
         @fa.query
         def approvals(self) -> list[Approval]:
@@ -586,6 +668,41 @@ def _workflow_class(
             return self.conversation
 
     return AgentRun
+
+
+def _chat_class(agent_run: Any, idle_seconds: float) -> Any:
+    class Chat(agent_run):  # type: ignore[misc]
+        def __init__(self) -> None:
+            super().__init__()
+            self.deps: Any = None
+            self.has_begun, self.prompts, self.answers = False, 0, 0
+            self.one_at_a_time = fa.Lock()
+
+        async def run(self, deps: Any = None, messages: str = "") -> None:
+            self.deps, self.conversation, self.has_begun = deps, messages, True
+            while await fa.wait_condition(partial(self._has_prompt, self.answers), idle_seconds):
+                await fa.wait_condition(lambda: self.answers == self.prompts)
+                if self.answers >= _TURNS_IN_HISTORY:
+                    fa.continue_as_new(self.run, self.deps, self.conversation)
+
+        def _has_prompt(self, answered: int) -> bool:
+            return self.prompts > answered
+
+        async def say(self, prompt: _Prompt) -> Any:
+            self.prompts += 1
+            async with self.one_at_a_time:
+                await fa.wait_condition(lambda: self.has_begun)
+                before = self.conversation
+                try:
+                    output, self.deps = await self._converse(prompt, self.deps)
+                except Exception:
+                    self.conversation, self.asked = before, list[Any]()
+                    raise
+                finally:
+                    self.answers += 1
+            return output
+
+    return Chat
 
 
 def _ask(call: _Call) -> tuple[fa.Promise[bool], Approval]:

@@ -1,0 +1,90 @@
+"""Conversations that live in one run."""
+
+import json
+from dataclasses import dataclass
+from random import Random
+
+import pytest
+from pydantic_ai import Agent, RunContext
+from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
+from pydantic_ai.models.function import FunctionModel
+
+import flowactor as fa
+from flowactor.ext.pydantic_ai import Durable, chat_workflow
+
+
+@dataclass
+class Basket:
+    cups: int = 0
+
+
+async def respond(messages, _):
+    """Orders tea or fails when asked to, and otherwise says how long the conversation is."""
+    part = messages[-1].parts[0]
+    if part.content == "fail":
+        raise fa.NonRetryableError("the model is down")
+    if part.content in ("order", "pay"):
+        return ModelResponse([ToolCallPart(part.content, {})])
+    is_result = part.part_kind == "tool-return"
+    return ModelResponse([TextPart(f"{part.content} cups" if is_result else str(len(messages)))])
+
+
+agent = Agent(FunctionModel(respond), name="tea", deps_type=Basket, capabilities=[Durable()])
+
+
+@agent.tool
+async def order(context: RunContext[Basket]) -> int:
+    context.deps.cups += 1
+    return context.deps.cups
+
+
+@agent.tool(requires_approval=True)
+async def pay(context: RunContext[Basket]) -> int:
+    return context.deps.cups
+
+
+@fa.step
+async def approve(approval: object) -> None:
+    await fa.step_client().resolve(approval.token, True)
+
+
+Chat = chat_workflow(agent, notify=approve)
+Brief = chat_workflow(agent, name="brief", idle_timeout=0.01)
+
+
+@pytest.fixture
+def node(tmp_path):
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(fa.App([Chat, Brief]), config) as node:
+        yield node
+
+
+def test_a_chat_keeps_its_messages_and_deps(node, monkeypatch):
+    """They survive approvals, a failed turn and continue-as-new."""
+    monkeypatch.setattr("flowactor.ext.pydantic_ai._TURNS_IN_HISTORY", 2)
+    chat = node.client.start(Chat.run, Basket())
+    assert [chat.update(Chat.say, text) for text in ("hi", "order")] == ["1", "1 cups"]
+    with pytest.raises(fa.UpdateFailed, match="the model is down"):
+        chat.update(Chat.say, "fail")
+    said = [chat.update(Chat.say, text) for text in ("order", "pay", "bye")]
+    assert said == ["2 cups", "2 cups", "15"]
+    assert len(json.loads(chat.query(Chat.messages))) == 16
+    assert "continued as new" in [event.detail for event in chat.history()]
+
+
+def test_an_idle_chat_ends(node):
+    """The run completes without a prompt, and a timeout must be positive."""
+    assert node.client.execute(Brief.run, Basket()) is None
+    with pytest.raises(fa.ConfigurationError, match="idle_timeout is 0"):
+        chat_workflow(agent, idle_timeout=0)
+
+
+def test_a_chat_stores_only_what_is_new(tmp_path):
+    """After 30 turns, the state is far smaller than 30 copies of the conversation."""
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
+    with fa.sync.Node(fa.App([Chat]), config) as node:
+        chat = node.client.start(Chat.run, Basket())
+        for turn in range(30):
+            chat.update(Chat.say, Random(turn).randbytes(5000).hex())
+        size = len(chat.query(Chat.messages))
+    assert sum(file.stat().st_size for file in tmp_path.glob("state-1*")) < 8 * size
