@@ -11,6 +11,7 @@ from typing import Final
 from attrs import evolve
 
 import flowactor as fa
+from flowactor.errors import Refused
 from flowactor.limits import ACTOR_HISTORY_ROWS, LARGE_BYTES_MIN
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Depth, Scenario, Start
@@ -32,7 +33,10 @@ async def revise(text: str) -> str:
 
 @fa.step
 async def revise_in_checkpoint(text: str) -> str:
-    return await fa.compute("revise", _revised, text)
+    try:
+        return await fa.compute("revise", _revised, text)
+    except Refused:  # the cluster is held at a level without checkpoints
+        return _revised(text)
 
 
 @fa.step
