@@ -533,6 +533,8 @@ class GroupActor(Generic[M]):
             self._refused(token, reason, batch)
         for token, index in effects.reads:
             self._answer_reads(self._reads.answer(token, index, self.applied), index)
+        if not self.is_leader and effects.write is not None and (entries := effects.write.entries):
+            self.clock.received(entries[0].index, entries[-1].index)
         self._snapshots.on_effects(effects)
         if effects.restored is not None:
             self._switch_to(effects.restored)
@@ -627,7 +629,7 @@ class GroupActor(Generic[M]):
         self._reads.applied(self.applied)
         # A new leader may still be applying entries of its predecessor, with later stamps.
         if not self.is_leader or self.clock.now_ns() < self.machine.clock_ns:
-            self.clock.follow(self.machine.clock_ns)
+            self.clock.follow_entry(self.applied, self.machine.clock_ns)
         return tuple(share)
 
     def _applied_large(self, entry: Entry) -> None:

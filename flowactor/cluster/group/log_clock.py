@@ -1,6 +1,7 @@
 """Log time: the clock for timers, timeouts and expiries in the replicated state.
 
 It starts from the stamp of the last committed batch and advances with this node's monotonic clock.
+A follower counts from the arrival of that batch, because it may learn of the commit a tick later.
 It never goes back and never stops. Wall clocks can only move it forward, and only to a time that a
 majority of them has reached.
 
@@ -24,6 +25,7 @@ up.
 - An outage counts towards the expiry of client sessions and towards ``replace_after_seconds``.
 """
 
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
@@ -61,6 +63,7 @@ class LogClock:
         self._observer: Final = observer
         self._stamp_ns = stamp_ns
         self._stamped_at_ns = clock.monotonic_ns()
+        self._arrivals: Final[deque[tuple[int, int]]] = deque()  # (last index, monotonic time)
 
     @property
     def source(self) -> Clock:
@@ -84,3 +87,19 @@ class LogClock:
         """Adopt the stamp of an applied batch."""
         self._stamp_ns = stamp_ns
         self._stamped_at_ns = self._clock.monotonic_ns()
+
+    def received(self, first: int, last: int) -> None:
+        """Note that the leader has sent the entries with these indexes."""
+        while self._arrivals and self._arrivals[-1][0] >= first:  # they are replaced
+            self._arrivals.pop()
+        self._arrivals.append((last, self._clock.monotonic_ns()))
+
+    def follow_entry(self, index: int, stamp_ns: int) -> None:
+        """Like ``follow``, for the log time after the entry ``index``. The time since the arrival
+        of the entry is added, so that this node does not lose it if it becomes the leader.
+        """
+        self.follow(stamp_ns)
+        while self._arrivals and self._arrivals[0][0] < index:
+            self._arrivals.popleft()
+        if self._arrivals:
+            self._stamped_at_ns = self._arrivals[0][1]

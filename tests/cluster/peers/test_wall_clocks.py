@@ -225,3 +225,16 @@ def test_leap_of_log_time_is_reported():
     confirmed[0] = NOON + DAY
     log.stamp()
     assert events == [LogTimeLeapt(GroupId(1), NOON + 59 * NANOSECONDS, NOON + DAY)]
+
+
+def test_a_follower_loses_no_time_when_it_learns_of_a_commit_late():
+    """It counts from the arrival of the applied entry, and not of an entry that was replaced."""
+    clock = HandClock()
+    log = LogClock(GroupId(1), clock, NOON, lambda: 0, [].append)
+    for first, last in ((5, 6), (6, 6), (7, 7)):
+        log.received(first, last)
+        clock.pass_seconds(1)
+    log.follow_entry(6, NOON + NANOSECONDS)
+    assert log.now_ns() == clock.now_ns()
+    log.follow_entry(8, NOON)
+    assert log.now_ns() == NOON

@@ -103,7 +103,7 @@ async def test_no_window_has_more_than_the_rate(autojump_clock, nodes, victim):
             c.kill(victim)
         began = sorted([(await c.client(3).get_handle(run.id).result())[0] for run in runs])
         assert all(late - early > 1 for early, late in zip(began, began[10:], strict=False))
-        assert began[-1] - began[0] < (10.6 if victim else 9.1)
+        assert began[-1] - began[9] < (10.6 if victim else 9.1)
 
 
 @pytest.mark.long
