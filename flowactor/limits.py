@@ -548,6 +548,10 @@ queue. Each costs two rows, and deeper trees are rare.
 """
 QUEUE_KEY_BYTES_MAX: Final = 400
 """Even if every byte is escaped, the key of a queued run fits into the key of a ``Map``."""
+QUEUE_KEYS_MAX: Final = 2000
+"""Keys in one answer of ``client.queues.keys``. Even the longest keys fit into a payload."""
+QUEUE_DECLARATION_SECONDS: Final = 2
+"""How long a step waits for an unknown queue. A new node needs a moment to declare it."""
 QUEUE_PRIORITY_MAX: Final = 2**62
 QUEUE_SHARDS_MAX: Final = 64
 MESSAGES_AT_ONCE_MAX: Final = 1000

@@ -36,7 +36,7 @@ SECONDS: Final = 4.0
 NODES: Final = 3
 OF_STEPS: Final = (
     *("checkpoints", "heartbeats", "streams", "promises", "at-most-once", "workers", "blobs"),
-    "retries",
+    *("retries", "queued steps"),
 )
 OF_RUNS: Final = ("continue-as-new", "queues", "retention")
 CONTAINERS: Final = {

@@ -26,6 +26,8 @@ PROGRESS: Final = fa.Stream("progress", str)
 FILES: Final = fa.Blobs("files")
 QUEUES: Final = [fa.Queue(f"level-{depth}", concurrency=1) for depth in range(DEPTH_MAX + 1)]
 """A parent that waits for a child in its own queue would deadlock."""
+CALLS: Final = fa.Queue("calls", per_key=1, rate_per_key=fa.Rate(2, per=0.3))
+"""The queue of steps."""
 QUICKLY: Final = fa.RetryPolicy(initial_interval=0.1, maximum_interval=1)
 
 
@@ -177,8 +179,11 @@ def _options(part: Part, path: str) -> dict[str, Any]:
 async def _step(flags: list[str], path: str) -> Any:
     blob = await store(path) if "blobs" in flags else None
     promise = fa.promise(str) if "promises" in flags else None
+    work = STEPS["workers" in flags, "at-most-once" in flags]
+    if "queued steps" in flags:
+        work = work.options(queue=CALLS, key="tenant")
     try:
-        items = await STEPS["workers" in flags, "at-most-once" in flags](path, flags, blob)
+        items = await work(path, flags, blob)
     except fa.StepOutcomeUnknown:
         await excuse(path)
         items = [f"{path} item {number}" for number in range(ITEMS)]
@@ -292,5 +297,8 @@ def features_of(part: Part) -> set[str]:
 def app_of(schedules: Sequence[fa.Schedule] = ()) -> fa.App:
     """The interpreter. The simulator finds the workers' steps only if they are listed."""
     return fa.App(
-        [Job, Host, Keeper, *STEPS.values()], queues=QUEUES, schedules=schedules, on_failure=alert
+        [Job, Host, Keeper, *STEPS.values()],
+        queues=[*QUEUES, CALLS],
+        schedules=schedules,
+        on_failure=alert,
     )

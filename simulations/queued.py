@@ -18,7 +18,7 @@ from flowactor.simulation.scenario import Act, Depth, Pause, Resume, Scenario, S
 from flowactor.simulation.world import World
 from flowactor.workflow import ISOLATED_NODES, has_level
 from flowactor.workflow.starting.schedules import Overlap
-from simulations import careless, marked, remote, workflows
+from simulations import careless, marked, metered, remote, workflows
 from simulations.families import moves_near
 
 CONCURRENCY: Final = 2
@@ -192,6 +192,7 @@ def app_path(scenario: Scenario) -> str:
     name = scenario.app.name
     module = {
         "club": __name__,
+        "crm": metered.__name__,
         "ward": careless.__name__,
         "studio": remote.__name__,
         "vault": marked.__name__,

@@ -56,6 +56,7 @@ from simulations.membership import (
     draw_orders,
     draw_shapes,
 )
+from simulations.metered import with_metered
 from simulations.payouts import with_payouts
 from simulations.queued import app_path, with_queued
 from simulations.remote import with_films
@@ -103,6 +104,8 @@ THROTTLED_SHARE = 0.1
 """Share of runs that also have the workload of ``simulations.throttled``."""
 QUEUED_SHARE = 0.2
 """Share of runs that also have the workload of ``simulations.queued``."""
+METERED_SHARE = 0.2
+"""Share of the runs without queues or workers that have the workload of ``simulations.metered``."""
 DOCUMENTS_SHARE = 0.15
 """Share of runs that also have the workload of ``simulations.large_values``."""
 WEBHOOKS_SHARE = 0.15
@@ -238,6 +241,8 @@ def _draw_workloads(depth: Depth, seed: int) -> Scenario:
         scenario = with_queued(scenario, depth)
     elif Random(f"has films {seed}").random() < FILMS_SHARE:
         scenario = with_films(scenario, depth)
+    elif Random(f"has metered {seed}").random() < METERED_SHARE:
+        scenario = with_metered(scenario, depth)
     if Random(f"has webhooks {seed}").random() < WEBHOOKS_SHARE:
         scenario = with_webhooks(scenario, depth)
     if Random(f"has wallets {seed}").random() < WALLETS_SHARE:

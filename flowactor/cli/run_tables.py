@@ -199,6 +199,8 @@ def step_row(view: StepView) -> Sequence[object]:
     last = view.last_failure
     why = "-" if last is None else failure_line(last)
     state = view.state
+    if view.queue:
+        state = f"waiting in the queue {view.queue}" + (view.queue_key and f" as {view.queue_key}")
     if view.label:
         state += f" on {view.worker}" if view.worker else f" with the label {view.label}"
     return view.key, view.attempt, state, day_and_time(view.due_ns), why

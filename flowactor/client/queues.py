@@ -7,10 +7,12 @@ from attrs import evolve
 
 from flowactor.client.calls.built_in_actors import BuiltInActors
 from flowactor.client.connection.request_sender import RequestSender
-from flowactor.errors import NotFound
+from flowactor.errors import InvalidInput, NotFound
 from flowactor.identity import QUEUE_TYPE, shard_id
-from flowactor.workflow import Queue, QueueView, Rate
-from flowactor.workflow.starting.queues import queue_name
+from flowactor.limits import QUEUE_KEYS_MAX
+from flowactor.workflow import Queue, QueueKeyView, QueueView, Rate
+from flowactor.workflow.starting.checks import checked_count
+from flowactor.workflow.starting.queues import checked_key, queue_name
 
 
 class Queues:
@@ -44,21 +46,63 @@ class Queues:
         concurrency: int | EllipsisType | None = ...,
         per_key: int | EllipsisType | None = ...,
         rate: Rate | EllipsisType | None = ...,
+        rate_per_key: Rate | EllipsisType | None = ...,
+        key: str | None = None,
     ) -> None:
         """Change the given limits; None removes a limit. The change lasts until an app with a
         higher ``release`` declares the queue. Runs that have already started are not affected.
+
+        With a ``key``, ``per_key`` and ``rate_per_key`` change only for that key. Such a change
+        outlasts new releases, until you call ``reset``.
         """
         given: dict[str, Any] = {"concurrency": concurrency, "per_key": per_key, "rate": rate}
+        given["rate_per_key"] = rate_per_key
         limits = {name: value for name, value in given.items() if value is not ...}
+        if key is not None and (not limits or limits.keys() - {"per_key", "rate_per_key"}):
+            raise InvalidInput(
+                f"key {key!r:.80} can have its own per_key and rate_per_key: give one or both."
+                " concurrency and rate apply to the whole queue, so change them without a key"
+            )
         view = await self.describe(queue)
-        await self._tell(view, "change", (evolve(view.queue, **limits), [*limits]))
+        changed = evolve(view.queue, **limits)
+        if key is not None:
+            await self._tell(view, "change_key", (checked_key(key), changed, [*limits]))
+            return
+        if changed.rate_per_key is None and view.queue.rate_per_key is None:
+            limits.pop("rate_per_key", None)  # older nodes do not know it
+        await self._tell(view, "change", (changed, [*limits]))
+
+    async def reset(self, queue: Queue | str, *, key: str) -> bool:
+        """Give a key the queue's limits again. Returns False if it had no limits of its own."""
+        view = await self.describe(queue)
+        return await self._tell(view, "change_key", (checked_key(key), view.queue, []))
+
+    async def keys(
+        self, queue: Queue | str, *, prefix: str = "", limit: int = 1000
+    ) -> tuple[QueueKeyView, ...]:
+        """The first ``limit`` keys with this prefix that have their own limits or are held back by
+        a ``RetryAfter``, in sorted order.
+        """
+        view, found = await self.describe(queue), dict[str, QueueKeyView]()
+        args = (checked_key(prefix), checked_count("limit", limit, 1, QUEUE_KEYS_MAX))
+        for shard in range(view.actors if view.has_key_limits else 0):
+            for each in await self._actors.query(shard_id(view.name, shard), "view_keys", *args):
+                if each.key not in found or each.running or each.held_until:  # in the key's shard
+                    found[each.key] = each
+        return tuple(found[key] for key in sorted(found)[:limit])
 
     async def pause(self, queue: Queue | str, note: str = "") -> bool:
         """Stop admitting runs. New runs can still be queued. Returns False if already paused."""
         return await self._tell(await self.describe(queue), "pause", (note or "",))
 
-    async def resume(self, queue: Queue | str) -> bool:
-        """Resume admitting runs. Returns False if the queue was not paused."""
+    async def resume(self, queue: Queue | str, *, key: str | None = None) -> bool:
+        """Resume admitting runs. Returns False if the queue was not paused.
+
+        With a ``key``, end the delay that a ``RetryAfter`` has set for that key instead. The key
+        ``""`` stands for the runs and steps without a key.
+        """
+        if key is not None:
+            return await self._tell(await self.describe(queue), "resume_key", (checked_key(key),))
         return await self._tell(await self.describe(queue), "pause", (None,))
 
     async def _tell(self, view: QueueView, name: str, args: tuple[Any, ...]) -> bool:
@@ -79,5 +123,6 @@ class Queues:
                     deadlocked=view.deadlocked + part.deadlocked,
                     oldest=min(filter(None, (view.oldest, part.oldest)), default=None),
                     paused=view.paused or part.paused,
+                    has_key_limits=view.has_key_limits or part.has_key_limits,
                 )
         return view

@@ -10,28 +10,39 @@ long the queue is.
 Rates count from when a run begins, not from its admission. A run that is parked before it begins
 keeps its share of the rate. Otherwise many runs could begin at once after a failover or a fix.
 
+An attempt of a step is treated like a run. Its "run id" also has the name of the step.
+
+The rate of a key works like a set of tokens: an admission takes one, and it comes back one window
+after the run has begun. All tokens wait in a single map that is sorted by time, so one reminder
+serves any number of keys, and a key that is not used leaves nothing behind.
+
 A run that starts a child in its own queue can deadlock. Two seconds after any change, the queue
 looks for parents whose children are still waiting and cannot get any other run's slot, and treats
 them as deadlocked.
 """
 
 import datetime as dt
+import math
 from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import islice
+from heapq import merge
+from itertools import groupby, islice, takewhile
 from typing import Final
 
 from attrs import evolve
 
-from flowactor.errors import InvalidInput, NotFound
+from flowactor.errors import InvalidInput, NotFound, Refused
 from flowactor.identity import QUEUE_TYPE
 from flowactor.workflow import (
     APP_ROLLBACKS,
+    KEY_LIMITS,
     Log,
     Map,
     Queue,
+    QueueKeyView,
     QueueView,
+    Rate,
     actor,
     admit,
     built_in,
@@ -59,6 +70,10 @@ Place = tuple[str, int, int]
 """Key, negated priority, and the number of arrival."""
 Turn = tuple[int, int]
 """The negated priority of a key's first run, and a number that rises with each turn."""
+Window = tuple[str, int]
+"""A key, and the ``per`` of its rate in nanoseconds. A rate with another ``per`` starts afresh."""
+OwnLimits = tuple[list[str], int | None, Rate | None]
+"""The names of the limits that were set for a key, its ``per_key``, and its ``rate_per_key``."""
 
 
 @actor(name=QUEUE_TYPE)
@@ -80,6 +95,12 @@ class QueueActor:
         parents: for each admitted run that waits for children in this queue: its workflow id, the
             run ids of the children, and whether it was reported as deadlocked.
         is_watching: the reminder ``look_for_deadlock`` is set.
+        own_limits: the keys that have their own limits. Every shard has all of them.
+        tokens: how many tokens each key has taken.
+        unstarted: the window of each admitted run that has a token and has not begun.
+        returns: the tokens of the runs that have begun, by the time when they come back and a
+            number. A window of length 0 stands for the end of a hold.
+        held: until when a ``RetryAfter`` holds back a key.
     """
 
     shard: str
@@ -101,6 +122,11 @@ class QueueActor:
     begun: Log[int] = field(default_factory=Log)
     parents: Map[str, tuple[str, list[str], bool]] = field(default_factory=Map)
     is_watching: bool = False
+    own_limits: Map[str, OwnLimits] = field(default_factory=Map)
+    tokens: Map[Window, int] = field(default_factory=Map)
+    unstarted: Map[str, Window] = field(default_factory=Map)
+    returns: Map[tuple[int, int], Window] = field(default_factory=Map)
+    held: Map[str, int] = field(default_factory=Map)
 
     # -- settings ---------------------------------------------------------------------------------
 
@@ -128,12 +154,46 @@ class QueueActor:
     @update
     async def change(self, queue: Queue, names: list[str]) -> None:
         """Take the limits with these names from ``queue``."""
-        if self.queue is None:
-            raise NotFound(f"queue {self.shard} is not declared yet")
+        before = self._declared(needs_key_limits="rate_per_key" in names)
         if has_level(APP_ROLLBACKS):
             self.changed = " ".join(sorted({*self.changed.split(), *names}))
             self.changed_in = max(self.changed_in, self.release)
-        await self._configure(_with_limits(self.queue, queue, names))
+        await self._configure(_with_limits(before, queue, names))
+
+    @update
+    async def change_key(self, key: str, queue: Queue, names: list[str]) -> bool:
+        """Give a key the limits with these names from ``queue``. Without names, it gets the queue's
+        limits again. Returns False if nothing has changed.
+        """
+        self._declared(needs_key_limits=True)
+        if not key:
+            raise InvalidInput("the key is empty, but runs without a key have no key limits")
+        before = self.own_limits.pop(key, None)
+        if names:
+            changed, per_key, rate = before or ([], None, None)
+            self.own_limits[key] = (
+                sorted({*changed, *names}),
+                queue.per_key if "per_key" in names else per_key,
+                queue.rate_per_key if "rate_per_key" in names else rate,
+            )
+        self._line_up(key)
+        await self.admit()
+        return before != self.own_limits.get(key)
+
+    @update
+    async def resume_key(self, key: str) -> bool:
+        """End the hold of a key. Returns False if it has none."""
+        until_ns = self.held.pop(key, 0)
+        self._line_up(key)
+        await self.admit()
+        return until_ns > time_ns()
+
+    def _declared(self, *, needs_key_limits: bool) -> Queue:
+        if self.queue is None:
+            raise NotFound(f"queue {self.shard} is not declared yet")
+        if needs_key_limits and not has_level(KEY_LIMITS):
+            raise Refused(f"limits for keys need level {KEY_LIMITS}: upgrade all nodes first")
+        return self.queue
 
     @update
     async def pause(self, note: str | None) -> bool:
@@ -152,22 +212,40 @@ class QueueActor:
             self.queue,
             len(self.places),
             len(self.running),
-            None if since_ns is None else dt.datetime.fromtimestamp(since_ns / 1e9, dt.UTC),
+            None if since_ns is None else _moment(since_ns),
             self.pause_note is not None,
             self.pause_note or "",
             self.release,
             self.actors,
             len(self._deadlocked(self.queue)),
+            bool(self.own_limits or self.held),
         )
+
+    @query
+    def view_keys(self, prefix: str, limit: int) -> list[QueueKeyView]:
+        """The first keys with this prefix that have their own limits or are held back."""
+        found = groupby(merge(self.own_limits.keys_from(prefix), self.held.keys_from(prefix)))
+        keys = takewhile(lambda key: key.startswith(prefix), (key for key, _ in found))
+        return [
+            QueueKeyView(
+                key,
+                *self._limits_of(key),
+                tuple(self.own_limits.get(key, ((),))[0]),
+                self.keys.get(key, (0, None))[0],
+                _moment(self.held[key]) if self.held.get(key, 0) > time_ns() else None,
+            )
+            for key in islice(keys, limit)
+        ]
 
     async def _configure(self, queue: Queue) -> None:
         before, self.queue = self.queue, queue
         self._watch()
-        await (self.review("") if before and before.per_key != queue.per_key else self.admit())
+        frees_keys = before and before != _with_limits(before, queue, ["per_key", "rate_per_key"])
+        await (self.review("") if frees_keys else self.admit())
 
     @signal
     async def review(self, first: str) -> None:
-        """Give a turn to the keys that a new ``per_key`` has freed."""
+        """Give a turn to the keys that a new ``per_key`` or ``rate_per_key`` has freed."""
         keys = list(islice(self.keys.keys_from(first), AT_ONCE_MAX + 1))
         if len(keys) > AT_ONCE_MAX:
             remind(self.review, keys.pop(), after=0)
@@ -191,9 +269,11 @@ class QueueActor:
                 self._line_up(key)
             elif what == "waits":
                 self._note_child(workflow_id, run_id, key)
+            elif what == "throttled":
+                self._hold(key, time_ns() + ticket)
             elif admitted := self.running.get(run_id):
-                self._began(run_id, *admitted)
-                if what == "left":
+                (self._withdrew if what == "withdrew" else self._began)(run_id, *admitted)
+                if what != "began":
                     del self.running[run_id]
                     if self.parents:
                         self.parents.pop(run_id, None)
@@ -208,6 +288,8 @@ class QueueActor:
     async def admit(self) -> None:
         """Let as many runs begin as the limits allow."""
         queue = self.queue
+        if self.returns:
+            self._return_tokens()
         if queue is None or self.pause_note is not None:
             return
         for _ in range(AT_ONCE_MAX):
@@ -222,6 +304,10 @@ class QueueActor:
 
     async def _let_begin(self, key: str, workflow_id: str, run_id: str, ticket: int) -> None:
         reports = self.queue is not None and self.queue.rate is not None
+        if rate := self._limits_of(key)[1]:
+            self.unstarted[run_id] = window = _window(key, rate)
+            self.tokens[window] = self.tokens.get(window, 0) + 1
+            reports = True
         self.running[run_id] = (key, reports)
         self.starting += reports
         self._line_up(key, +1)
@@ -231,7 +317,8 @@ class QueueActor:
         """True if a new run would be next anyway. It then costs no rows in the lines."""
         if self.queue is None or self.pause_note is not None or self.turns:
             return False
-        return not (key and key in self.keys) and self._has_room(self.queue)
+        is_free = not (key and key in self.keys) and not self._is_throttled(key)
+        return is_free and self._has_room(self.queue)
 
     def _has_room(self, queue: Queue) -> bool:
         """If only time is lacking, this sets the reminder."""
@@ -256,9 +343,17 @@ class QueueActor:
         if reports:
             self.running[run_id] = (key, False)
             self.starting -= 1
-            self.begun.append(time_ns())
-            kept = self.queue.rate.count if self.queue and self.queue.rate else 0
+            if kept := self.queue.rate.count if self.queue and self.queue.rate else 0:
+                self.begun.append(time_ns())
             self.begun.drop(min(2, len(self.begun) - kept))
+            if self.unstarted and (window := self.unstarted.pop(run_id, None)):
+                self._return_at(time_ns() + window[1] + 1000, window)
+
+    def _withdrew(self, run_id: str, _: str, reports: bool) -> None:
+        """A step did not use its admission, so it does not count against any rate."""
+        self.starting -= reports
+        if window := self.unstarted.pop(run_id, None):
+            self._return_token(window)
 
     def _remove(self, place: Place) -> tuple[str, str, int]:
         run = self.lines.pop(place)
@@ -267,7 +362,8 @@ class QueueActor:
 
     def _next_of(self, key: str, admitted: int) -> Place | None:
         """The first waiting run of a key, unless the key is at its limit."""
-        if key and self.queue and self.queue.per_key and admitted >= self.queue.per_key:
+        per_key, _ = self._limits_of(key)
+        if (per_key and admitted >= per_key) or self._is_throttled(key):
             return None
         place = next(self.lines.keys_from((key,)), None) if self.lines else None
         return place if place and place[0] == key else None
@@ -284,10 +380,59 @@ class QueueActor:
             self.number += 1
             turn = (place[1], self.number)
             self.turns[turn] = key
-        if admitted or turn:
+        if admitted or turn or self._is_throttled(key):
             self.keys[key] = (admitted, turn)
         else:
             self.keys.pop(key, None)
+
+    # -- the limits of a key ----------------------------------------------------------------------
+
+    def _limits_of(self, key: str) -> tuple[int | None, Rate | None]:
+        """The ``per_key`` and the ``rate_per_key`` that apply to a key."""
+        if not key or self.queue is None:
+            return None, None
+        own = self.own_limits.get(key) if self.own_limits else None
+        names, per_key, rate = own or ([], None, None)
+        return (
+            per_key if "per_key" in names else self.queue.per_key,
+            rate if "rate_per_key" in names else self.queue.rate_per_key,
+        )
+
+    def _is_throttled(self, key: str) -> bool:
+        """True if a key is held back, or has taken all of its tokens."""
+        if self.held and key in self.held:
+            return True
+        rate = self._limits_of(key)[1] if self.tokens else None
+        return rate is not None and self.tokens.get(_window(key, rate), 0) >= rate.count
+
+    def _hold(self, key: str, until_ns: int) -> None:
+        if until_ns > self.held.get(key, 0):
+            self.held[key] = until_ns
+            self._return_at(until_ns, (key, 0))
+            self._line_up(key)
+
+    def _return_at(self, due_ns: int, window: Window) -> None:
+        self.number += 1
+        self.returns[due_ns, self.number] = window
+
+    def _return_token(self, window: Window) -> None:
+        if taken := self.tokens.pop(window) - 1:
+            self.tokens[window] = taken
+
+    def _return_tokens(self) -> None:
+        """Return the tokens and end the holds that are due, and set a reminder for the others."""
+        now_ns = time_ns()
+        due = takewhile(lambda at: at[0] <= now_ns, self.returns)
+        for at in list(islice(due, AT_ONCE_MAX)):
+            key, window_ns = window = self.returns.pop(at)
+            if window_ns:
+                self._return_token(window)
+            elif self.held.get(key) == at[0]:
+                del self.held[key]
+            self._line_up(key)
+        if first := next(iter(self.returns), None):
+            seconds = max(first[0] - now_ns, 0) / 1e9 + 1e-9
+            remind(self.admit, after=seconds, key="keys")
 
     # -- parents that wait for children in this queue ---------------------------------------------
 
@@ -333,7 +478,7 @@ class QueueActor:
         }
         while not (queue.concurrency and len(stuck) >= self._share(queue, queue.concurrency)):
             held = Counter(self.running[run_id][0] for run_id in stuck)
-            full = {key for key in held if key and queue.per_key and held[key] >= queue.per_key}
+            full = {key for key in held if held[key] >= (self._limits_of(key)[0] or math.inf)}
             remaining = {
                 run_id: blocked
                 for run_id, places in stuck.items()
@@ -343,6 +488,14 @@ class QueueActor:
                 break
             stuck = remaining
         return {run_id: places[0] for run_id, places in stuck.items()}
+
+
+def _window(key: str, rate: Rate) -> Window:
+    return key, round(rate.per * 1e9)
+
+
+def _moment(time_ns: int) -> dt.datetime:
+    return dt.datetime.fromtimestamp(time_ns / 1e9, dt.UTC)
 
 
 def _with_limits(queue: Queue, source: Queue, names: list[str]) -> Queue:

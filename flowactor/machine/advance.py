@@ -57,7 +57,8 @@ from flowactor.machine.operations import Advance, Consumed, InboxRef
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.runs.inbox import waiting_signals
 from flowactor.machine.shared_values import SharedAdvance, restored
-from flowactor.machine.state import PendingStep, RunState, StepState
+from flowactor.machine.state import RunState, StepState
+from flowactor.machine.steps import schedule_step
 from flowactor.machine.traces import child_trace, traced_commands
 
 ENDS_TOO_EARLY: Final = "it ends the run while unseen signals are waiting"
@@ -216,8 +217,7 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
     match command:
         case ScheduleStep():
             if command.earlier is None or not reuse_step(live, run, command, command.earlier):
-                pending = PendingStep(command, 1, StepState.RUNNING, live.clock_ns)
-                live.steps.begin_attempt(run, pending)
+                schedule_step(live, run, command)
         case CompleteRun(result):
             live.close_run(run, RunStatus.COMPLETED, result=result)
         case Send():

@@ -14,6 +14,7 @@ from flowactor.machine.events import EarlierCall, RunEvent
 from flowactor.machine.failures import Failure
 from flowactor.machine.messages.kinds import Message, Wanted
 from flowactor.machine.retention.attributes import Attributes
+from flowactor.machine.start_policy import QueuePlace
 
 
 @record(20, recurs=True)
@@ -43,7 +44,8 @@ class ScheduleStep:
 
     ``name`` is the registered name of the step function. ``local`` marks a ``compute``: only the
     run's own code can find its function. A timeout of 0 means none. For ``identity`` see
-    ``call_identities``. In a fork, ``earlier`` is the same call of its origin.
+    ``call_identities``. In a fork, ``earlier`` is the same call of its origin. With a ``place``,
+    each attempt waits until that queue admits it.
     """
 
     step: StepKey
@@ -56,11 +58,12 @@ class ScheduleStep:
     site: str = field(default="", eq=False)
     identity: NotPayload = since(7, default=b"", eq=False)
     earlier: EarlierCall | None = since(8, default=None, eq=False)
+    place: QueuePlace | None = since(8, default=None)
 
     @property
     def level(self) -> int:
         """The lowest level of a group that can record this command."""
-        if self.earlier is not None:
+        if self.earlier is not None or self.place is not None:
             return 8
         return 6 if self.retry.at_most_once or self.retry.counts_only_failures else 1
 

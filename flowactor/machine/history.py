@@ -85,7 +85,8 @@ class AttemptFailed:
 @frozen
 class AttemptStarted:
     """``attempt`` starts here, because its backoff has ended or the run has a new owner. The first
-    attempt of a step starts with the activation that scheduled it.
+    attempt of a step starts with the activation that scheduled it. The attempts of a queued step,
+    including the first, start here when they are admitted.
     """
 
     step: StepKey

@@ -361,6 +361,11 @@ CHILDREN_IN_TURN: Final = 8
 A queue finds a deadlock even if the runs that wait for each other are in different groups.
 """
 
+KEY_LIMITS: Final = 8
+"""From this level on, a queue can have a rate for each key, a key can have its own limits, and the
+attempts of a step can wait in a queue.
+"""
+
 
 def version_in_reply(version: int, level: int) -> str:
     """Like ``describe_version``. Replies are state, so their text depends on the level."""

@@ -49,6 +49,7 @@ from flowactor.machine.notices import (
     StepsDue,
 )
 from flowactor.machine.queues.queued_runs import QueuedRuns
+from flowactor.machine.queues.queued_steps import QueuedSteps
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.index import RetentionIndex
 from flowactor.machine.retention.old_answers import OldAnswers
@@ -123,6 +124,7 @@ class LiveState:
         self.history = HistoryRows(rows, journal, self.records)
         self.old_answers = OldAnswers(self.records)
         self.queued = QueuedRuns(self.records, self.outbox)
+        self.queued_steps = QueuedSteps(self.records, self.outbox)
         self.updates = Updates(self.records)
         self.updates.on_answer = self.outbox.update_answered
         self.signal_ids = SignalIds(rows, journal, slots)
@@ -138,7 +140,9 @@ class LiveState:
         self.hold_of = self._holds.of
         self.load = Load(self.open, self._holds)
         self.inbox = Inboxes(rows)
-        self.steps = PendingSteps(self.due, self._holds, self.progress, self.checkpoints)
+        self.steps = PendingSteps(
+            self.due, self._holds, self.progress, self.checkpoints, self.queued_steps
+        )
         self.timers = Timers(self.due)
         self.refused_ends = RefusedEnds()
         self.suspicion = Suspicion()
@@ -353,7 +357,7 @@ class LiveState:
         """Remove all steps, timers and awaited replies of a run."""
         self.awaited.drop(run.run_id)
         self.checkpoints.clear(run.run_id)
-        for step in list(run.steps):
+        for step in sorted(run.steps):  # queued steps send messages
             self.steps.drop(run, step)
         for timer in list(run.timers):
             self.timers.disarm(run, timer)

@@ -81,8 +81,8 @@ from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.tables import LEVEL_ROW, META, META_KEY
 from flowactor.machine.sessions import Sessions, SessionState
 from flowactor.machine.shared_values import SharedAdvance
-from flowactor.machine.state import RegisteredNode, RunState, RunSummary, VariableState
-from flowactor.machine.steps import fail_attempt, report_progress, retry
+from flowactor.machine.state import RegisteredNode, RunState, RunSummary, StepState, VariableState
+from flowactor.machine.steps import fail_attempt, join_queue, report_progress, retry
 from flowactor.machine.timers import Deadlines, DueItem, DueKind, earliest
 from flowactor.ports import RowReader, RowWrite
 
@@ -194,6 +194,7 @@ class Machine:
         self.awaited = self._live.awaited
         self.streams = self._live.streams
         self.checkpoints = self._live.checkpoints
+        self.queued_steps = self._live.queued_steps
         self.progress = self._live.progress
         """The interaction of runs and their steps with the outside world, read-only."""
         self.lineage = self._live.lineage
@@ -273,6 +274,10 @@ class Machine:
         self._changed = True
         self._ownership.configure(voters)
         self.declarations.configure(voters)
+        if self.outbox.new:  # the new owner of a run has ended a queued step
+            self._exchange.begin()
+            self._exchange.handle_new()
+            self.declarations.flush()
         self._ownership.balance()
         self.alerts.note_parked()
         self._journal.end()
@@ -295,6 +300,8 @@ class Machine:
             self._live.time_out(run)
         elif kind is DueKind.TIMER:
             self._live.fire_timer(run, key, due_ns)
+        elif run.steps[key].state is StepState.QUEUED:
+            join_queue(self._live, self.declarations, run, key)
         else:
             retry(self._live, run, key)
 

@@ -19,10 +19,13 @@ from flowactor.machine.replies import RunStatus
 
 
 class StepState(enum.Enum):
-    """``RUNNING``: the owner must execute the attempt. ``BACKING_OFF``: a retry is scheduled."""
+    """``RUNNING``: the owner must execute the attempt. ``BACKING_OFF``: a retry is scheduled.
+    ``QUEUED``: the next attempt waits for its queue.
+    """
 
     RUNNING = "running"
     BACKING_OFF = "backing off"
+    QUEUED = "waiting in a queue"
 
 
 class Parking(enum.Enum):
@@ -75,8 +78,9 @@ class Hold:
 
 @define
 class PendingStep:
-    """A step without an outcome. ``attempt`` starts at 1. ``due_ns`` is the time of the retry, or
-    0.
+    """A step without an outcome. ``attempt`` counts the attempts that have started. ``due_ns`` is
+    the time of the retry, or 0. A queued step is due when it has to join its queue, and after that
+    when its ``schedule_to_close`` ends.
     """
 
     command: ScheduleStep

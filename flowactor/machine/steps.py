@@ -13,30 +13,43 @@ that is cut off, the limit of the pending step rises by one.
 An at-most-once step has a single attempt, whose start is recorded before its body runs. A new owner
 takes over the attempt if it has not started. Otherwise the step ends with an unknown outcome.
 
+A step with a place in a queue is ``QUEUED`` before each attempt, and the attempt starts when the
+queue admits it (``queues.queued_steps``).
+
 The path of a step, 20 of 20. The next activation begins at ``cluster.runs.run_actor`` again.
 """
 
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from attrs import evolve
 
 from flowactor.codec import records
 from flowactor.codec.records import encode
-from flowactor.identity import StepKey, describe_key
-from flowactor.limits import CUT_OFF_RETRY_SECONDS, NANOSECONDS, RETRY_WAIT_SECONDS_MAX
-from flowactor.machine.commands import RetryRule
+from flowactor.identity import RunId, StepKey, describe_key
+from flowactor.limits import (
+    CUT_OFF_RETRY_SECONDS,
+    NANOSECONDS,
+    QUEUE_DECLARATION_SECONDS,
+    RETRY_WAIT_SECONDS_MAX,
+)
+from flowactor.machine.commands import RetryRule, ScheduleStep
 from flowactor.machine.events import StepEnded
 from flowactor.machine.failures import Failure
 from flowactor.machine.history import AttemptFailed, AttemptStarted, Checkpoint
 from flowactor.machine.interaction.heartbeats import ReportProgress
 from flowactor.machine.live_state import LiveState
+from flowactor.machine.messages.kinds import Admit
 from flowactor.machine.notices import ProgressRecorded
 from flowactor.machine.operations import FailAttempt
+from flowactor.machine.queues.queued_steps import QueuedStep, name_in_queue
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.shared_values import joined, shared_checkpoint
 from flowactor.machine.state import PendingStep, RunState, StepState
 from flowactor.machine.timers import DueKind
+
+if TYPE_CHECKING:
+    from flowactor.machine.queues.declarations import Declarations
 
 WAIT_NS_MAX: Final = RETRY_WAIT_SECONDS_MAX * NANOSECONDS
 
@@ -64,6 +77,14 @@ def wait_after_ns(step: PendingStep, failure: Failure, now_ns: int) -> int | Non
     return None if step.deadline_ns and now_ns + wait_ns >= step.deadline_ns else wait_ns
 
 
+def schedule_step(live: LiveState, run: RunState, command: ScheduleStep) -> None:
+    """Start the first attempt of a step, or let it wait for its queue."""
+    if command.place is None:
+        live.steps.begin_attempt(run, PendingStep(command, 1, StepState.RUNNING, live.clock_ns))
+    else:
+        send_to_queue(live, run, PendingStep(command, 0, StepState.QUEUED, live.clock_ns))
+
+
 def fail_attempt(live: LiveState, operation: FailAttempt) -> None:
     """Schedule a retry of the step, or end it."""
     run = live.open.get(operation.run_id)
@@ -84,6 +105,10 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> None:
         failure = evolve(reported, was_cut_off=False, retry_after_ns=None, retry_at_ns=0)
     step.last_failure = failure
     due_ns = live.clock_ns + _delay_ns(step, reported, live.clock_ns)
+    if (place := step.command.place) is not None:
+        if reported.retry_after_ns is not None:
+            live.queued_steps.hold_key(run, key, place.key, due_ns - live.clock_ns)
+        live.queued_steps.leave(run, key)
     if not _may_retry(step.rule, step.attempt, reported):
         _end(live, run, step, failure)
     elif step.deadline_ns and due_ns >= step.deadline_ns:
@@ -91,11 +116,7 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> None:
     else:
         if reported.was_cut_off:
             _leave_uncounted(step)
-        step.state = StepState.BACKING_OFF
-        step.due_ns = due_ns
-        live.steps.put(run, step)
-        if not live.hold_of(run.run_id):
-            live.due.add((due_ns, run.run_id, DueKind.RETRY, key))
+        live.steps.change(run, step, StepState.BACKING_OFF, due_ns)
         live.record(run, AttemptFailed(key, step.attempt, failure, due_ns))
 
 
@@ -106,6 +127,8 @@ def report_progress(live: LiveState, report: ReportProgress) -> None:
         live.refuse(report.run_id, "ReportProgress", "it is repeated, or its attempt is over")
         return
     live.progress.apply(report, live.clock_ns)
+    if report.has_begun:
+        live.queued_steps.began(run, report.step)
     recorded = []
     for index, (key, own) in enumerate(report.checkpoints):
         base = report.bases[index] if report.bases else ()
@@ -124,14 +147,11 @@ def retry(live: LiveState, run: RunState, key: StepKey) -> None:
     """
     step = run.steps[key]
     if step.deadline_ns and live.clock_ns >= step.deadline_ns:
-        ended = StepEnded(key, step.attempt, _out_of_time(step))
-        live.steps.drop(run, key)
-        live.enqueue(run, ended)
-        return
-    step.state = StepState.RUNNING
-    step.due_ns = 0
-    _next_attempt(live, run, step)
-    live.steps.mark_due(run, key)
+        _give_up(live, run, step, _out_of_time(step))
+    elif step.command.place is not None:
+        send_to_queue(live, run, step)
+    else:
+        _start_now(live, run, step)
 
 
 def retry_at_once(live: LiveState, run: RunState, key: StepKey) -> None:
@@ -153,10 +173,57 @@ def restart_steps(live: LiveState, run: RunState) -> None:
         if not step.rule.at_most_once:
             if step.rule.counts_only_failures:
                 _leave_uncounted(step)
-            _next_attempt(live, run, step)
+            (_next_attempt if step.command.place is None else send_to_queue)(live, run, step)
         elif live.progress.has_started(run.run_id, key):
             failure = outcome_unknown(key, "its node stopped or lost the run")
             _end(live, run, step, failure)
+
+
+def send_to_queue(live: LiveState, run: RunState, step: PendingStep) -> None:
+    """Let the next attempt join its queue when the entry ends, or when the run continues. A step
+    that ends before then, as the finished steps of a fork do, never reaches the queue.
+    """
+    live.steps.change(run, step, StepState.QUEUED, max(live.clock_ns, 1))
+
+
+def join_queue(live: LiveState, queues: "Declarations", run: RunState, key: StepKey) -> None:
+    """Let a queued step that is due join its queue. Ends the step instead if its time is up, or if
+    there is no such queue.
+    """
+    step, queued = run.steps[key], live.queued_steps.of(run, key)
+    place = step.command.place
+    assert place is not None, "only a step with a place is queued"
+    if step.deadline_ns and live.clock_ns >= step.deadline_ns:
+        _give_up(live, run, step, _out_of_time(step))
+    elif queued is None and (refusal := queues.refusal(place)):
+        if live.clock_ns < (last_ns := step.scheduled_ns + QUEUE_DECLARATION_SECONDS * NANOSECONDS):
+            live.steps.change(run, step, StepState.QUEUED, last_ns)
+        else:
+            error = f"flowactor.errors.{refusal.code}"
+            _give_up(live, run, step, Failure(error, refusal.message, retryable=False))
+    else:
+        name = f"{run.run_id} {name_in_queue(key)}"
+        queued = queued or QueuedStep(key, queues.shard_for(place, RunId(name)))
+        live.queued_steps.join(run, queued, place, step.attempt + 1)
+        live.queued.waits_for(run, place.queue, name, live.open)
+        live.steps.change(run, step, StepState.QUEUED, step.deadline_ns)
+
+
+def admit(live: LiveState, run: RunState, message: Admit) -> bool:
+    """Start the attempt that a queue has admitted. Returns False if it cannot start. A step of a
+    paused or parked run gives the slot back, and joins again when the run continues.
+    """
+    queued = live.queued_steps.named(run, message.step)
+    if queued is None or queued.status != "waiting":
+        return False
+    step = run.steps[queued.step]
+    if live.hold_of(run.run_id) or run.status is not RunStatus.RUNNING:
+        live.queued_steps.leave(run, queued.step)
+        send_to_queue(live, run, step)
+        return False
+    live.queued_steps.admitted(run, queued, reports=message.reports)
+    _start_now(live, run, step)
+    return True
 
 
 def outcome_unknown(step: StepKey, reason: str, cause: Failure | None = None) -> Failure:
@@ -185,6 +252,12 @@ def _leave_uncounted(step: PendingStep) -> None:
         step.command = evolve(step.command, retry=rule)
 
 
+def _start_now(live: LiveState, run: RunState, step: PendingStep) -> None:
+    live.steps.change(run, step, StepState.RUNNING, 0)
+    _next_attempt(live, run, step)
+    live.steps.mark_due(run, step.command.step)
+
+
 def _next_attempt(live: LiveState, run: RunState, step: PendingStep) -> None:
     step.attempt += 1
     live.steps.begin_attempt(run, step)
@@ -210,10 +283,13 @@ def _end(
     outcome: Failure | None = None,
 ) -> None:
     """End the step after an attempt failed with ``failure``. The run's code gets ``outcome``."""
-    key = step.command.step
-    live.record(run, AttemptFailed(key, step.attempt, failure, 0))
-    live.steps.drop(run, key)
-    live.enqueue(run, StepEnded(key, step.attempt, outcome or failure))
+    live.record(run, AttemptFailed(step.command.step, step.attempt, failure, 0))
+    _give_up(live, run, step, outcome or failure)
+
+
+def _give_up(live: LiveState, run: RunState, step: PendingStep, failure: Failure) -> None:
+    live.steps.drop(run, step.command.step)
+    live.enqueue(run, StepEnded(step.command.step, step.attempt, failure))
 
 
 def _out_of_time(step: PendingStep) -> Failure:

@@ -25,11 +25,12 @@ FORK_STATUSES: Final = 7
 @record(232)
 @frozen
 class StepView:
-    """A pending step. ``state`` is ``running``, ``backing off`` or ``waiting for a worker``;
-    ``due_ns`` is the time of the next retry.
+    """A pending step. ``state`` is ``running``, ``backing off``, ``waiting in a queue`` or
+    ``waiting for a worker``; ``due_ns`` is the time of the next retry.
 
     While an attempt waits for a worker or runs on one, ``label`` is the label of the step, and
-    ``worker`` is the name of the worker, if it has one. Only the view of a single run has them.
+    ``worker`` is the name of the worker, if it has one. A step that waits in a queue has ``queue``
+    and ``queue_key``. Only the view of a single run has these four fields.
     """
 
     key: str
@@ -40,6 +41,8 @@ class StepView:
     last_failure: Failure | None = None
     label: str = since(6, default="")
     worker: str = since(6, default="")
+    queue: str = since(8, default="")
+    queue_key: str = since(8, default="")
 
 
 @record(233)

@@ -57,6 +57,7 @@ class AttemptReports:
 
     Attributes:
         is_recorded: False if the group's level is too low for reports.
+        reports_begin: a queue wants to know when the body begins.
         is_over: the attempt has ended, so further reports do not count.
         alive_at: when the body began or sent its last heartbeat; infinite until it begins,
             and while it is held back.
@@ -71,7 +72,7 @@ class AttemptReports:
         self.last_details = b""
         self.unreadable: UnsealError | None = None
         self.is_recorded = True
-        self.is_over = False
+        self.is_over = self.reports_begin = self._has_begun = False
         self.alive_at = math.inf
         self._silent_seconds = 0.0  # when the body was last held back
         self.heartbeats = self.values_sent = self.bytes_sent = 0
@@ -96,6 +97,9 @@ class AttemptReports:
     def begin(self) -> None:
         """See ``Reporter``."""
         self.alive_at = self._now()
+        if self.reports_begin:
+            self.reports_begin, self._has_begun = False, True
+            self._signal()
 
     def set_waiting(self, is_waiting: bool) -> None:
         """See ``Reporter``."""
@@ -106,7 +110,7 @@ class AttemptReports:
 
     def heartbeat(self, details: bytes) -> None:
         """See ``Reporter``."""
-        self.alive_at = self._now()
+        self.begin()  # a body in another process begins with a heartbeat
         self.heartbeats += 1
         if self._counts() and details and self.is_recorded:
             with self._lock:
@@ -183,7 +187,10 @@ class AttemptReports:
     def has_news(self) -> bool:
         """True if something was not taken yet."""
         has_checkpoints = len(self._checkpoints) > self._unconfirmed
-        return bool(self._values or self._details or self._holder) or has_checkpoints
+        return (
+            bool(self._values or self._details or self._holder or self._has_begun)
+            or has_checkpoints
+        )
 
     def note_holder(self, holder: str) -> None:
         """Let the next report say which worker runs the body."""
@@ -194,6 +201,13 @@ class AttemptReports:
         """The holder for the next report, if any."""
         holder, self._holder = self._holder, ""
         return holder
+
+    def take_begin(self) -> bool:
+        """True if the next report has to say that the body has begun."""
+        if not self._has_begun:  # another thread may set it at any time
+            return False
+        self._has_begun = False
+        return True
 
     def _read(self, answer: _Answer, cursor: int | None) -> None:
         def done(page: CheckpointPage | UnsealError) -> None:
@@ -263,7 +277,7 @@ class AttemptReports:
         stay: the result may yet be lost, and the next attempt would repeat these values.
         """
         if not self._values:
-            self._details, self._holder = b"", ""
+            self._details, self._holder, self._has_begun = b"", "", False
 
     def take(self) -> tuple[bytes, tuple[tuple[str, bytes], ...]]:
         """The details and the values of the next report; both empty if none is due. Details never

@@ -28,7 +28,11 @@ class BuiltInActors:
 
     def view(self, key: str) -> Any:
         """The answer to the query ``view``."""
-        return self._handle(key).query(self._method("view"))
+        return self.query(key, "view")
+
+    def query(self, key: str, name: str, *args: object) -> Any:
+        """The answer to any query."""
+        return self._handle(key).query(self._method(name), *args)
 
     def update(self, key: str, name: str, *args: object) -> Any:
         """Call an update. Its refusal is raised like any other refused request."""

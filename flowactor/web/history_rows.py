@@ -225,6 +225,8 @@ class HistoryRows:
                     _end_bar(row, stamp, "failed", found[3] or "")
                     row.bars.append(Bar("backoff", stamp))
                 else:
+                    if found[2] == "1":  # the step has waited in a queue until now
+                        row.bars[-1].kind = "queued"
                     _end_bar(row, stamp, "lost", "its node was lost")
                     row.bars.append(Bar("running", stamp, node=event.node, attempt=int(found[2])))
 

@@ -21,6 +21,7 @@ _LEGEND: Final = {
     "running": "running",
     "failed": "failed",
     "backoff": "waits for a retry",
+    "queued": "waits in a queue",
     "lost": "lost with its node",
     "cancelled": "cancelled",
     "saga": "compensation",
@@ -29,7 +30,7 @@ _LEGEND: Final = {
     "signal": "signal",
     "checkpoint": "recorded inside a step",
 }
-_IDLE: Final = frozenset({"backoff", "owner", "promise", "saga", "timer"})
+_IDLE: Final = frozenset({"backoff", "owner", "promise", "queued", "saga", "timer"})
 """Nothing happens during these bars, so they may be squeezed."""
 _LAYERS: Final = {"running": 1, "done": 2}
 """The kinds of bars that are drawn over the others where the bars of a group overlap."""

@@ -47,7 +47,13 @@ if TYPE_CHECKING:
     from flowactor.codec.old_wording import worded
     from flowactor.codec.payloads.context import FAITHFUL_VALUES
     from flowactor.machine.failure_members import members_of
-    from flowactor.machine.level import APP_ROLLBACKS, DUE_TIMES_STAY, ISOLATED_NODES, ONE_CRON
+    from flowactor.machine.level import (
+        APP_ROLLBACKS,
+        DUE_TIMES_STAY,
+        ISOLATED_NODES,
+        KEY_LIMITS,
+        ONE_CRON,
+    )
     from flowactor.workflow.app import App, built_in
     from flowactor.workflow.attributes import Retention, set_attributes
     from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew
@@ -130,7 +136,7 @@ if TYPE_CHECKING:
     from flowactor.workflow.starting.calls import Call, RunOptions
     from flowactor.workflow.starting.cron import Cron, checked_cron
     from flowactor.workflow.starting.held_runs import admit, postpone
-    from flowactor.workflow.starting.queues import Queue, QueueView, Rate
+    from flowactor.workflow.starting.queues import Queue, QueueKeyView, QueueView, Rate
     from flowactor.workflow.starting.schedules import Schedule, ScheduleEvent, ScheduleView
     from flowactor.workflow.steps.at_most_once import noting_at_most_once
     from flowactor.workflow.steps.calls import (
@@ -159,6 +165,7 @@ __all__ = [
     "DUE_TIMES_STAY",
     "FAITHFUL_VALUES",
     "ISOLATED_NODES",
+    "KEY_LIMITS",
     "ONE_CRON",
     "Activated",
     "Activation",
@@ -186,6 +193,7 @@ __all__ = [
     "PlainStep",
     "Promise",
     "Queue",
+    "QueueKeyView",
     "QueueView",
     "Rate",
     "Reporter",

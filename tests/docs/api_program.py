@@ -266,9 +266,11 @@ async def use_backups(client: fa.Client) -> None:
 async def use_queues(client: fa.Client) -> None:
     await client.execute(Stocktake.run, queue=counts)
     queue: fa.QueueView = await client.queues.describe(counts)
+    await client.queues.change(counts, key="depot", rate_per_key=fa.Rate(1, per=60))
+    depot: fa.QueueKeyView = (await client.queues.keys(counts))[0]
     await client.schedules.put(fa.Schedule("yearly", fa.call(Stocktake.run), cron="0 6 2 1 *"))
     schedule: fa.ScheduleView = await client.schedules.describe("yearly")
-    assert (queue.waiting, schedule.missed) == (0, 0)
+    assert (queue.waiting, depot.running, schedule.missed) == (0, 0, 0)
 
 
 g = fa.Graph("restock", str)

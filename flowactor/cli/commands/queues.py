@@ -1,6 +1,6 @@
 """``queues``: shows, changes and pauses queues."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 import click
 
@@ -9,7 +9,7 @@ from flowactor.cli.output import Output
 from flowactor.client import Client
 from flowactor.client.views import starting
 from flowactor.errors import InvalidInput
-from flowactor.workflow import QueueView, ScheduleView
+from flowactor.workflow import QueueKeyView, QueueView, ScheduleView
 
 name_argument = click.argument("name")
 note_option = click.option("--note", default="", help="The reason, which is shown in lists.")
@@ -62,20 +62,52 @@ async def list_queues(client: Client, output: Output) -> None:
 @click.option("--concurrency", metavar="N", help="Maximum concurrent runs in the cluster.")
 @click.option("--per-key", metavar="N", help="Maximum concurrent runs for each key.")
 @click.option("--rate", metavar="N/SPAN", help="Maximum rate of starts, such as 100/60s.")
+@click.option("--rate-per-key", metavar="N/SPAN", help="Maximum rate of starts for each key.")
+@click.option("--key", help="Change --per-key and --rate-per-key only for this key.")
 @client_command
-async def change(client: Client, output: Output, name: str, **texts: str | None) -> None:
+async def change(
+    client: Client, output: Output, name: str, key: str | None, **texts: str | None
+) -> None:
     """Change the limits of a queue; 'none' removes a limit.
 
-    The new limits apply until an app with a higher release declares the queue.
+    The new limits apply until an app with a higher release declares the queue. The limits of a
+    single key apply until you reset them.
     """
     if not (limits := starting.parse_limits(**texts)):
-        raise InvalidInput("nothing to change: give --concurrency, --per-key or --rate")
-    await client.queues.change(name, **limits)
+        raise InvalidInput(
+            "nothing to change: give --concurrency, --per-key, --rate or --rate-per-key"
+        )
+    await client.queues.change(name, key=key, **limits)
+    if key is not None:
+        _print_keys(output, await client.queues.keys(name, prefix=key, limit=1))
+        return
     view = await client.queues.describe(name)
     if output.as_json:
         output.document(starting.queue(view))
     else:
         _print(output, [view])
+
+
+@queues.command()
+@name_argument
+@click.option("--prefix", default="", help="Show only the keys that start with this string.")
+@click.option("--limit", type=int, default=1000, show_default=True, help="Show at most this many.")
+@client_command
+async def keys(client: Client, output: Output, name: str, prefix: str, limit: int) -> None:
+    """Show the keys that have their own limits, or are held back by a RetryAfter."""
+    _print_keys(output, await client.queues.keys(name, prefix=prefix, limit=limit))
+
+
+@queues.command()
+@name_argument
+@click.option("--key", required=True, help="The key whose own limits are removed.")
+@client_command
+async def reset(client: Client, output: Output, name: str, key: str) -> None:
+    """Give a key the limits of its queue again."""
+    changed = await client.queues.reset(name, key=key)
+    print_change(
+        output, name, changed, f"key {key} was reset", f"key {key} has no limits of its own"
+    )
 
 
 @queues.command()
@@ -89,17 +121,37 @@ async def pause(client: Client, output: Output, name: str, note: str) -> None:
 
 @queues.command()
 @name_argument
+@click.option("--key", help="End the delay that a RetryAfter has set for this key.")
 @client_command
-async def resume(client: Client, output: Output, name: str) -> None:
+async def resume(client: Client, output: Output, name: str, key: str | None) -> None:
     """Resume a paused queue."""
-    print_change(output, name, await client.queues.resume(name), "resumed", "was not paused")
+    otherwise = "was not paused" if key is None else f"key {key} was not held back"
+    print_change(output, name, await client.queues.resume(name, key=key), "resumed", otherwise)
 
 
 def _print(output: Output, views: Iterable[QueueView]) -> None:
-    columns = ("name", "waiting", "running", "oldest", "concurrency", "per key", "rate", "state")
+    columns = ("name", "waiting", "running", "oldest", "concurrency", "per key", "rate")
     rows = []
     for view in views:
-        limits = (view.queue.concurrency, view.queue.per_key, view.queue.rate)
+        limits = (
+            view.queue.concurrency,
+            view.queue.per_key,
+            view.queue.rate,
+            view.queue.rate_per_key,
+        )
         cells = (str(value or "-") for value in (starting.time_text(view.oldest), *limits))
         rows.append((view.name, view.waiting, view.running, *cells, state_of(view)))
-    output.table("Queues", columns, rows)
+    output.table("Queues", (*columns, "rate per key", "state"), rows)
+
+
+def _print_keys(output: Output, views: Sequence[QueueKeyView]) -> None:
+    if output.as_json:
+        output.document({"keys": list(map(starting.queue_key, views))})
+    elif views:
+        rows = []
+        for view in views:
+            cells = (view.per_key, view.rate_per_key, starting.time_text(view.held_until))
+            rows.append((view.key, view.running, *(str(value or "-") for value in cells)))
+        output.table("Keys", ("key", "running", "per key", "rate per key", "held until"), rows)
+    else:
+        output.text("no key has its own limits or is held back")

@@ -25,7 +25,11 @@ class BuiltInActors:
 
     async def view(self, key: str) -> Any:
         """The answer to the query ``view``."""
-        return await self._handle(key).query(self._method("view"))
+        return await self.query(key, "view")
+
+    async def query(self, key: str, name: str, *args: object) -> Any:
+        """The answer to any query."""
+        return await self._handle(key).query(self._method(name), *args)
 
     async def update(self, key: str, name: str, *args: object) -> Any:
         """Call an update. Its refusal is raised like any other refused request."""

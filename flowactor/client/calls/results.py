@@ -138,6 +138,8 @@ def _waits(steps: list[StepView], view: RunView) -> Iterator[str]:
 def _step(step: StepView) -> str:
     if step.state == WAITING_FOR_A_WORKER:
         return f"step {step.key}, which is waiting for a worker with the label {step.label}"
+    if step.queue:
+        return f"step {step.key}, whose attempt {step.attempt} is waiting in the queue {step.queue}"
     if step.last_failure is None:
         return f"step {step.key}, attempt {step.attempt}"
     why = " ".join(summary(step.last_failure).split())

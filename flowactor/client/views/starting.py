@@ -8,7 +8,7 @@ from attrs import asdict
 from flowactor.client.search import parse_span
 from flowactor.client.views.json_shapes import payload
 from flowactor.errors import InvalidInput
-from flowactor.workflow import QueueView, Rate, ScheduleView
+from flowactor.workflow import QueueKeyView, QueueView, Rate, ScheduleView
 
 
 def time_text(time: datetime | None) -> str | None:
@@ -26,6 +26,10 @@ def queue(view: QueueView) -> dict[str, Any]:
         "note": view.note,
         "release": view.release,
     }
+
+
+def queue_key(view: QueueKeyView) -> dict[str, Any]:
+    return asdict(view) | {"changed": [*view.changed], "held_until": time_text(view.held_until)}
 
 
 def schedule(view: ScheduleView) -> dict[str, Any]:
@@ -49,10 +53,10 @@ def parse_limits(**texts: str | None) -> dict[str, Any]:
 def _limit(name: str, text: str) -> int | Rate | None:
     if text.lower() in ("", "none"):
         return None
-    count, _, per = text.partition("/")
-    if count.isdecimal() and name != "rate" and not per:
+    (count, _, per), is_rate = text.partition("/"), name.startswith("rate")
+    if count.isdecimal() and not is_rate and not per:
         return int(count)
-    if count.isdecimal() and name == "rate" and (span := parse_span(per) or parse_span(f"1{per}")):
+    if count.isdecimal() and is_rate and (span := parse_span(per) or parse_span(f"1{per}")):
         return Rate(int(count), per=span)
-    example = "100/60s" if name == "rate" else "20"
+    example = "100/60s" if is_rate else "20"
     raise InvalidInput(f"{name} is {text!r:.80}: write it as {example}, or none for no limit")

@@ -152,10 +152,13 @@ class StepReports:
             reports.confirm()
             details, values = reports.take()
             checkpoints, holder = reports.take_checkpoints(), reports.take_holder()
-            if details or values or checkpoints or holder:
+            has_begun = reports.take_begin()
+            if details or values or checkpoints or holder or has_begun:
                 sent.number += 1
                 place = (run.run_id, run.epoch, sent.step, sent.attempt, sent.number)
-                report = ReportProgress(*place, details, values, checkpoints, holder)
+                report = ReportProgress(
+                    *place, details, values, checkpoints, holder, has_begun=has_begun
+                )
                 self.record(reports, report)
             elif reports.is_over and not sent.recorded.done:
                 sent.recorded.set(None)

@@ -287,6 +287,8 @@ class StepRunner:
         )
         reports.recorded = RecordedCheckpoints(self._group, run, pending, self.run_by_size)
         reports.is_recorded = level >= UPDATES
+        if pending.command.place is not None:
+            reports.reports_begin = self._group.machine.queued_steps.must_report(run, key)
         if attempt > 1:
             try:
                 reports.last_details = self.last_details(run, key)

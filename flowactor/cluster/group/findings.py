@@ -142,10 +142,12 @@ def _why_stalled(
     reminder = rows.get(shard, reminder_key("admit", ""))
     if reminder and records.decode(reminder).due_ns > now_ns:
         return None  # it waits for its rate limit
-    if 0 < running <= len(machine.parked):
-        holders = [run_id for run_id, _ in _first_entries(rows, shard, ADMITTED)]
+    if running and machine.parked:
+        holders = [entry.partition(" ")[0] for entry, _ in _first_entries(rows, shard, ADMITTED)]
         if all(run_id in machine.parked for run_id in holders):
             return Cause.QUEUE_HELD_BY_PARKED, ""
+    if rows.get(shard, reminder_key("admit", "keys")):
+        return None  # a key may be waiting for its rate limit
     _, oldest = _first_entries(rows, shard, _prefix("arrivals"), 1)[0]
     waits_since_ns = decode_payload(oldest, int, "queue")
     since_ns = max(waits_since_ns, machine.actors.watch.last_admission_ns(shard))

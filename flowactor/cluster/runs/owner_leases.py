@@ -34,6 +34,7 @@ from flowactor.machine.alert_handlers import DeclareHandler
 from flowactor.machine.level import (
     APP_ROLLBACKS,
     FAILURE_HANDLERS,
+    KEY_LIMITS,
     KEYED_ACTORS,
     RETENTION,
     SEALED_VALUES,
@@ -48,6 +49,7 @@ from flowactor.observability.events import DeclarationIgnored, Observer
 from flowactor.placement.state import Topology
 from flowactor.ports import Clock
 from flowactor.workflow import App
+from flowactor.workflow.starting.declared import has_rate_per_key, is_same_queue
 
 _LEVEL_KEY: Final = NodeId(0)
 """The key of the proposal that concerns no node."""
@@ -119,7 +121,10 @@ class OwnerLeases:
         self._handler: Final = app.handler
         self._declarations: Final = declarations
         self._app: Final = DeclareApp(node, incarnation, release, declarations)
-        self._undescribed_app: Final = _undescribed(self._app)
+        # Older code would drop the rate per key of a queue, and never learn it again.
+        older = tuple(each for each in declarations if not has_rate_per_key(each))
+        self._older_app: Final = evolve(self._app, declarations=older)
+        self._undescribed_app: Final = _undescribed(self._older_app)
         self._observer: Final = observer
         self._announcement: Final = AnnounceNode(node, incarnation, app.registered, disk)
         self._lease_ticks: Final = lease_seconds / TICK_SECONDS
@@ -164,7 +169,12 @@ class OwnerLeases:
             known = machine.declarations.known.get(ours.actor, ours)
             is_pending = known.release < ours.release  # until this node is a voter
             is_other = known != ours and _undescribed(known) != _undescribed(ours)
-            if is_other and not is_pending and machine.elsewhere(ours.actor) is None:
+            if machine.elsewhere(ours.actor) is not None:
+                continue
+            if machine.level < KEY_LIMITS and has_rate_per_key(ours):
+                reason = f"rate_per_key needs level {KEY_LIMITS}: upgrade all nodes of the cluster"
+                self._observer(DeclarationIgnored(ours.actor, reason))
+            elif is_other and not is_pending and not is_same_queue(known, ours):
                 reason = (
                     f"the cluster has the declaration of release {known.release}; to change it,"
                     f" write fa.App(..., release={known.release + 1})"
@@ -258,7 +268,8 @@ class OwnerLeases:
             return None
         if machine.level >= APP_ROLLBACKS:
             known = machine.declarations.apps.get(self._node)
-            app = self._app if machine.level >= DESCRIBED_VALUES else self._undescribed_app
+            app = self._older_app if machine.level >= DESCRIBED_VALUES else self._undescribed_app
+            app = self._app if machine.level >= KEY_LIMITS else app
             return None if known == (None if app.is_empty else app) else app
         new = machine.declarations.new_among(self._undescribed_app.declarations)
         return Declare(new) if new else None

@@ -34,7 +34,7 @@ from flowactor.machine.interaction.promises import token_of
 from flowactor.machine.level import IMPORTS
 from flowactor.machine.messages.kinds import describe_message
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.state import PendingStep
+from flowactor.machine.state import PendingStep, StepState
 from flowactor.protocol.calls import (
     CallsView,
     HeartbeatView,
@@ -152,16 +152,19 @@ def _step_views(run: RunState, show: ShowFailure) -> Iterator[StepView]:
             if size > min(room, _FAILURE_BYTES_MAX):
                 last, size = _shortened_failure(last), 0
         room -= size
-        yield _step_view(step, last)
+        view, place = _step_view(step, last), step.command.place
+        is_queued = step.state is StepState.QUEUED
+        yield evolve(view, queue=place.queue, queue_key=place.key) if place and is_queued else view
 
 
 def _step_view(step: PendingStep, last_failure: Failure | None) -> StepView:
+    is_queued = step.state is StepState.QUEUED
     return StepView(
         key=describe_key(step.command.step),
         name=step.command.name,
-        attempt=step.attempt,
+        attempt=step.attempt + is_queued,
         state=step.state.value,
-        due_ns=step.due_ns,
+        due_ns=0 if is_queued else step.due_ns,
         last_failure=last_failure,
     )
 

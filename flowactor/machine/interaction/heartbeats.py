@@ -20,7 +20,7 @@ from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.interaction.streams import Streams
-from flowactor.machine.level import DELTAS, STEP_CHECKPOINTS, STEP_HOLDERS
+from flowactor.machine.level import DELTAS, KEY_LIMITS, STEP_CHECKPOINTS, STEP_HOLDERS
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords
 from flowactor.machine.rows.tables import pack_key
 from flowactor.machine.state import RunState, StepState
@@ -38,6 +38,7 @@ class ReportProgress:
         holder: identifies the worker that runs the attempt; empty if that is not news.
         bases: for each checkpoint, where the history has the rest of its payload
             (``machine.shared_values``). Empty if all payloads are whole.
+        has_begun: the body has begun, and its queue waits to hear that.
     """
 
     run_id: RunId
@@ -50,6 +51,7 @@ class ReportProgress:
     checkpoints: tuple[tuple[str, Payload], ...] = since(STEP_CHECKPOINTS, default=())
     holder: str = since(STEP_HOLDERS, default="")
     bases: tuple[tuple[tuple[int, int, int], ...], ...] = since(DELTAS, default=())
+    has_begun: bool = since(KEY_LIMITS, default=False)
 
 
 @record(581)
@@ -98,7 +100,7 @@ class StepProgress:
         """Record the next report of an attempt."""
         last = self.of(report.run_id, report.step)
         details, holder = report.details or last.details, report.holder or last.holder
-        is_from_body = report.details or report.values or not report.holder
+        is_from_body = report.details or report.values or not (report.holder or report.has_begun)
         reported_ns = now_ns if is_from_body else last.reported_ns
         progress = Progress(report.attempt, report.number, details, reported_ns, holder)
         self._table.put(report.run_id, _key(report.step), progress)

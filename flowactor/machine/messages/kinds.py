@@ -191,6 +191,10 @@ class TellQueue:
     ``waits`` means that the run with the ids ``parent`` holds a queue slot while it waits for the
     run ``child`` in the same queue. The sender is that parent or one of its descendants. For
     ``turn``, ``announced`` and ``skipped``, see ``queues.turns``.
+
+    With ``step``, the event is about an attempt of that step (``queues.queued_steps``). An attempt
+    ``withdrew`` if it left without beginning. If it was ``throttled``, its key must wait for
+    ``ticket`` nanoseconds.
     """
 
     what: str
@@ -200,15 +204,22 @@ class TellQueue:
     parent: tuple[str, ...] = since(6, default=())
     child: str = since(6, default="")
     turn: str = since(8, default="")
+    step: str = since(8, default="")
 
 
 @record(765)
 @frozen
 class Admit:
-    """A queue allows a run to start. See ``QueuedRun`` for the fields."""
+    """A queue allows a run to start, or an attempt of its ``step``. See ``QueuedRun``."""
 
     ticket: int
     reports: bool
+    step: str = since(8, default="")
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a group whose log may contain it."""
+        return 8 if self.step else 4
 
 
 @record(766)

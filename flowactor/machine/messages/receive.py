@@ -6,7 +6,7 @@ A message does what a client's request of the same kind does.
 from typing import assert_never
 
 from flowactor.codec import records
-from flowactor.machine import holds
+from flowactor.machine import holds, steps
 from flowactor.machine.commands import Send
 from flowactor.machine.events import ReplyReceived
 from flowactor.machine.forks.lineage import NotedFork
@@ -85,7 +85,9 @@ def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
             if isinstance(run, Rejected):
                 return run
             if isinstance(message, Admit):
-                return Done(holds.admit(state.live, run, message))
+                return Done(
+                    (steps.admit if message.step else holds.admit)(state.live, run, message)
+                )
             digest = input_digest(message.arguments, state.live.level, message.digest)
             return Done(holds.postpone(state.live, run, message, digest))
         case AwaitEnd(era):

@@ -243,7 +243,7 @@ class Declarations:
         item = (
             message.what,
             run.workflow_id,
-            run.run_id,
+            f"{run.run_id} {message.step}" if message.step else run.run_id,
             message.ticket,
             message.key,
             message.priority,

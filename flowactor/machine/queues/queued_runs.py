@@ -116,14 +116,20 @@ class QueuedRuns:
             return
         if start.on_parent_close is ParentClose.ABANDON and send.wanted is not Wanted.REFUSAL:
             return  # ``start_child`` of a run that is meant to outlive its parent
+        self.waits_for(run, start.place.queue, send.run_id, open_runs)
+
+    def waits_for(
+        self, run: RunState, queue: str, child: str, open_runs: Mapping[RunId, RunState]
+    ) -> None:
+        """Like ``sent``, for a child or a step that has the id ``child`` in the queue."""
         holder: RunState | None = run
         for _ in range(QUEUE_ANCESTORS_MAX):
             if holder is None:
                 return
-            if found := self.holders(holder).get(start.place.queue):
+            if found := self.holders(holder).get(queue):
                 ids = (found.workflow_id, found.run_id)
-                message = TellQueue("waits", parent=ids, child=send.run_id)
-                key = ((), f"queue waits {send.run_id}", 0)
+                message = TellQueue("waits", parent=ids, child=child)
+                key = ((), f"queue waits {child}", 0)
                 self._outbox.send(run, Send(key, found.actor, "", message, Wanted.NONE))
                 return
             holder = self._waiting_parent(holder, open_runs)

@@ -7,8 +7,16 @@ from flowactor.codec import records
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.interaction.checkpoints import StepCheckpoints
 from flowactor.machine.interaction.heartbeats import StepProgress
+from flowactor.machine.queues.queued_steps import QueuedSteps
+from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.schema import RUN_ID, declare_table
-from flowactor.machine.rows.tables import pack_failure, pack_key, unpack_failure, unpack_key
+from flowactor.machine.rows.tables import (
+    INTEGER_MAX,
+    pack_failure,
+    pack_key,
+    unpack_failure,
+    unpack_key,
+)
 from flowactor.machine.runs.holds import Holds
 from flowactor.machine.runs.part import RunLookup
 from flowactor.machine.state import PendingStep, RunState, StepState
@@ -43,8 +51,14 @@ class PendingSteps:
     table: Final = STEPS
 
     def __init__(
-        self, due: DueQueue, holds: Holds, progress: StepProgress, checkpoints: StepCheckpoints
+        self,
+        due: DueQueue,
+        holds: Holds,
+        progress: StepProgress,
+        checkpoints: StepCheckpoints,
+        queued: QueuedSteps,
     ) -> None:
+        self._queued: Final = queued
         self.became_due: Final[dict[RunId, list[StepKey]]] = {}
         self.begun: Final[set[tuple[RunId, StepKey]]] = set()
         self._due: Final = due
@@ -58,6 +72,15 @@ class PendingSteps:
         key = step.command.step
         self._had_row.setdefault((run.run_id, key), key in run.steps)
         run.steps[key] = step
+
+    def change(self, run: RunState, step: PendingStep, state: StepState, due_ns: int) -> None:
+        """Add or change a step, and queue the time at which it is due."""
+        key = step.command.step
+        self._due.discard((step.due_ns, run.run_id, DueKind.RETRY, key))
+        step.state, step.due_ns = state, min(due_ns, INTEGER_MAX)
+        self.put(run, step)
+        if _is_timed(step) and run.status is RunStatus.RUNNING and not self._holds.of(run.run_id):
+            self._due.add((step.due_ns, run.run_id, DueKind.RETRY, key))
 
     def begin_attempt(self, run: RunState, step: PendingStep) -> None:
         """Start the step's current attempt with this log entry."""
@@ -80,6 +103,8 @@ class PendingSteps:
             self._progress.drop(run.run_id, key)
             self._checkpoints.drop(run.run_id, key)
             self._had_row.setdefault((run.run_id, key), True)
+            if step.command.place is not None:
+                self._queued.drop(run, key)
             if step.due_ns:
                 self._due.discard((step.due_ns, run.run_id, DueKind.RETRY, key))
 
@@ -88,12 +113,12 @@ class PendingSteps:
         no node could execute them.
         """
         for key, step in run.steps.items():
-            if step.state is StepState.BACKING_OFF and not self._holds.of(run.run_id):
+            if _is_timed(step) and not self._holds.of(run.run_id):
                 self._due.add((step.due_ns, run.run_id, DueKind.RETRY, key))
 
     def unschedule_retries(self, run: RunState) -> None:
         for key, step in run.steps.items():
-            if step.state is StepState.BACKING_OFF:
+            if _is_timed(step):
                 self._due.discard((step.due_ns, run.run_id, DueKind.RETRY, key))
 
     def load(self, run: RunState, row: tuple[Any, ...]) -> None:
@@ -117,6 +142,10 @@ class PendingSteps:
 
     def digestible(self, run: RunState) -> list[object]:
         return [[(key, _values(step)) for key, step in sorted(run.steps.items())]]
+
+
+def _is_timed(step: PendingStep) -> bool:
+    return step.due_ns > 0 or step.state is StepState.BACKING_OFF
 
 
 def _values(step: PendingStep) -> tuple[object, ...]:

@@ -593,7 +593,9 @@ class RunsChecker:
 
     def step_started(self, run_id: RunId, step: str, attempt: int) -> None:
         """A step body begins."""
-        self.books.steps.started(run_id, step, attempt)
+        call = self.books.steps.started(run_id, step, attempt)
+        if call.place is not None:
+            self.books.admissions.attempt_began(run_id, call.step, attempt)
 
     def step_finished(self, run_id: RunId, step: str, attempt: int, outcome: str) -> None:
         """A step body has ended with this outcome."""

@@ -19,6 +19,7 @@ from flowactor.simulation.failure import CheckFailed
 FAILED: Final = ("failed", "timed out")
 UNKNOWN: Final = "flowactor.errors.StepOutcomeUnknown"
 OUT_OF_TIME: Final = "flowactor.errors.StepTimedOut"
+NO_QUEUE: Final = "flowactor.errors.NotFound"
 
 
 @define(eq=False)
@@ -65,12 +66,12 @@ class StepsChecker:
 
     # -- bodies -----------------------------------------------------------------------------------
 
-    def started(self, run_id: RunId, step: str, attempt: int) -> None:
+    def started(self, run_id: RunId, step: str, attempt: int) -> ScheduleStep:
         """I23: a body begins only after its request was committed, and only once per attempt.
-        The body of an at-most-once step begins only once in all.
+        The body of an at-most-once step begins only once in all. Returns the request.
         """
         book = self._book(run_id, step)
-        if book.rule is None:
+        if book.rule is None or book.call is None:
             raise CheckFailed("I23", f"the body of step {step} began before it was requested")
         if book.rule.at_most_once and book.attempts:
             raise CheckFailed("I22", f"at-most-once step {step} of run {run_id} began twice")
@@ -79,6 +80,7 @@ class StepsChecker:
         if attempt in book.attempts and not is_lent_again:
             raise CheckFailed("I22", f"attempt {attempt} of step {step} of run {run_id} ran twice")
         book.attempts[attempt] = ""
+        return book.call
 
     def finished(self, run_id: RunId, step: str, attempt: int, outcome: str) -> None:
         """The body of an attempt has ended."""
@@ -149,7 +151,8 @@ class StepsChecker:
         """
         name = describe_key(key)
         book = self._book(run_id, name)
-        book.retries += 1
+        # A queue also admits the first attempt, and those that follow a change of the owner.
+        book.retries += not (book.call and book.call.place)
         if book.retries > book.failures:
             raise CheckFailed("I22", f"step {name} of run {run_id} is retried without a failure")
         most = book.rule.attempts_max if book.rule is not None else 0
@@ -170,7 +173,7 @@ class StepsChecker:
         if book.ended or book.rule is None:
             raise CheckFailed("I22", f"{where} has two outcomes")
         book.ended = True
-        earlier = book.call and book.call.earlier
+        earlier, is_queued = book.call and book.call.earlier, book.call and book.call.place
         match event:
             case _ if earlier and earlier.outcome:
                 if book.attempts or not isinstance(event, StepCompleted):
@@ -181,6 +184,8 @@ class StepsChecker:
                 self.workers.recorded(run_id, name, event.result)
             case StepEnded() if book.is_remote and event.failure.error_type == OUT_OF_TIME:
                 pass  # its time may have run out while it waited for a worker
+            case StepEnded() if is_queued and event.failure.error_type in (OUT_OF_TIME, NO_QUEUE):
+                pass  # it may never have been admitted
             case StepEnded() if book.rule.at_most_once and event.failure.error_type == UNKNOWN:
                 pass  # the body may have begun, ended, or neither
             case StepEnded(attempts=attempts, failure=failure):

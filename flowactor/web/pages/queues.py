@@ -1,5 +1,7 @@
 """Queues with their depth and limits, and schedules with their next and past times."""
 
+from typing import Final
+
 from starlette.responses import Response
 
 from flowactor.client.search import parse_time
@@ -8,25 +10,37 @@ from flowactor.errors import InvalidInput
 from flowactor.security import Role
 from flowactor.web.visit import Visit
 
+_KEYS_SHOWN_MAX: Final = 20
+
 
 async def show_queues(visit: Visit) -> Response:
     """All queues."""
     queues = await visit.client.queues.list()
-    return visit.page("queues.html", queues=queues, may_act=visit.user.may(Role.OPERATOR))
+    prefix, may_act = visit.asked("key"), visit.user.may(Role.OPERATOR)
+    keys = {
+        view.name: await visit.client.queues.keys(view.name, prefix=prefix, limit=_KEYS_SHOWN_MAX)
+        for view in queues
+        if view.has_key_limits
+    }
+    return visit.page("queues.html", queues=queues, keys=keys, prefix=prefix, may_act=may_act)
 
 
 async def change_queue(visit: Visit) -> Response:
-    """Pause, resume or change a queue."""
+    """Pause, resume or change a queue or one of its keys."""
     await visit.require(Role.OPERATOR, "change a queue")
     queues, name, get = visit.client.queues, visit.asked("name"), visit.form.get
     match get("action"):
         case "pause":
             await queues.pause(name, get("note", ""))
         case "resume":
-            await queues.resume(name)
+            await queues.resume(name, key=get("key"))
         case "change":
-            texts = {limit: get(limit) for limit in ("concurrency", "per_key", "rate")}
-            await queues.change(name, **parse_limits(**texts))
+            texts = {each: get(each) for each in ("concurrency", "per_key", "rate", "rate_per_key")}
+            if (key := get("key")) is not None:  # an empty field leaves the key's limit as it is
+                texts = {each: text for each, text in texts.items() if text and text.strip()}
+            await queues.change(name, key=key, **parse_limits(**texts))
+        case "reset":
+            await queues.reset(name, key=get("key", ""))
         case other:
             raise InvalidInput(f"a queue has no action {other!r}")
     return visit.redirect("/queues")

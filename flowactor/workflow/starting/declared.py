@@ -49,6 +49,25 @@ def schedule_of(declaration: Declaration) -> Schedule:
     return schedule
 
 
+def has_rate_per_key(declaration: Declaration) -> bool:
+    """True if it declares a queue with a ``rate_per_key``."""
+    queue = _queue_of(declaration)
+    return queue is not None and queue.rate_per_key is not None
+
+
+def is_same_queue(one: Declaration, other: Declaration) -> bool:
+    """True if both declare the same queue, even if an older version has encoded one of them."""
+    queue = _queue_of(one)
+    return queue is not None and (queue, one.release) == (_queue_of(other), other.release)
+
+
+def _queue_of(declaration: Declaration) -> Queue | None:
+    if not declaration.actor.startswith(f"{QUEUE_TYPE}/"):
+        return None
+    queue: Queue = Signature(_queue, "queue").decode(declaration.arguments)[0][0]
+    return queue
+
+
 def _queue(queue: Queue, release: int) -> None:
     """The signal ``declare`` of a queue."""
 

@@ -9,12 +9,13 @@ from flowactor.workflow.scopes import Span, span_ns
 from flowactor.workflow.starting.calls import Call
 
 
-async def admit(workflow_id: str, run_id: str, ticket: int, *, reports: bool) -> None:
-    """Let a run of the calling queue begin. It waits for no answer. A run that ``reports`` tells
-    the queue when it has begun.
+async def admit(workflow_id: str, entry: str, ticket: int, *, reports: bool) -> None:
+    """Let a run or a step of the calling queue begin. It waits for no answer. If it ``reports``, it
+    tells the queue when it has begun. ``entry`` is a run id, followed by the name of any step.
     """
+    run_id, _, step = entry.partition(" ")
     scheduler, task = await sender("admit")
-    outbox, message = scheduler.outbox, Admit(ticket, reports)
+    outbox, message = scheduler.outbox, Admit(ticket, reports, step)
     outbox.emit(task, outbox.key(task, "admit"), (workflow_id, run_id), message, Wanted.NONE)
 
 

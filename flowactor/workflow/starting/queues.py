@@ -1,4 +1,4 @@
-"""``Queue``: limits for the runs that are started with it."""
+"""``Queue``: limits for the runs and steps that wait in it."""
 
 import datetime as dt
 
@@ -18,7 +18,7 @@ def _window(per: Span) -> float:
 
 @frozen
 class Rate:
-    """A rate limit: at most ``count`` runs start in any window of ``per`` seconds."""
+    """A rate limit: at most ``count`` runs or attempts start in any window of ``per`` seconds."""
 
     count: int
     per: float = field(kw_only=True, converter=_window)
@@ -35,7 +35,8 @@ class Queue:
     """A queue that limits how many runs execute at once and how fast they start.
 
     Waiting runs are admitted by priority first. Within a priority, keys take turns, and the runs of
-    each key are admitted in the order they were started.
+    each key are admitted in the order they were started. An attempt of a step that is called with
+    ``options(queue=...)`` counts like a run.
 
     A queue applies backpressure: while more than 8 messages are waiting for its actor, starts in
     the same group return a little later. If the actor's node dies, admissions stall for about one
@@ -49,6 +50,8 @@ class Queue:
         per_key: the maximum number of concurrent runs with the same key. It does not apply to runs
             without a key.
         rate: the limit on how fast runs start.
+        rate_per_key: the limit on how fast runs with the same key start. It does not apply to runs
+            without a key. ``client.queues.change`` can give a key its own limits.
         shards: the number of actors among which the keys, the concurrency and the rate are divided.
 
     Raises:
@@ -60,6 +63,7 @@ class Queue:
     per_key: int | None = field(default=None, kw_only=True)
     rate: Rate | None = field(default=None, kw_only=True)
     shards: int = field(default=1, kw_only=True)
+    rate_per_key: Rate | None = field(default=None, kw_only=True)
 
     def __attrs_post_init__(self) -> None:
         where = f"queue {checked_label('queue', self.name)}"
@@ -69,11 +73,11 @@ class Queue:
             checked_count(f"{where}: concurrency", self.concurrency, self.shards)
         if self.per_key is not None:
             checked_count(f"{where}: per_key", self.per_key)
-        rate: object = self.rate
-        if isinstance(rate, Rate):
-            checked_count(f"{where}: the count of its rate", rate.count, self.shards)
-        elif rate is not None:
-            raise InvalidInput(f"{where}: rate is {rate!r:.80}: write fa.Rate(100, per=60)")
+        for name in ("rate", "rate_per_key"):
+            if not isinstance(rate := getattr(self, name), Rate | None):
+                raise InvalidInput(f"{where}: {name} is {rate!r:.80}: write fa.Rate(100, per=60)")
+        if self.rate is not None:
+            checked_count(f"{where}: the count of its rate", self.rate.count, self.shards)
 
 
 @frozen
@@ -89,6 +93,7 @@ class QueueView:
         release: the release of the app whose declaration was applied most recently.
         actors: the largest number of shards the queue has ever had.
         deadlocked: the admitted runs that are waiting for a child that this queue can never admit.
+        has_key_limits: some key has its own limits or is held back; see ``client.queues.keys``.
     """
 
     name: str
@@ -101,6 +106,26 @@ class QueueView:
     release: int
     actors: int
     deadlocked: int = 0
+    has_key_limits: bool = False
+
+
+@frozen
+class QueueKeyView:
+    """The current state of one key of a queue.
+
+    Attributes:
+        per_key, rate_per_key: the limits that apply to the key.
+        changed: the names of the limits that were set for this key. The others are the queue's.
+        running: the number of its admitted runs and steps.
+        held_until: when the delay of a ``RetryAfter`` ends, if it holds back the key.
+    """
+
+    key: str
+    per_key: int | None
+    rate_per_key: Rate | None
+    changed: tuple[str, ...]
+    running: int
+    held_until: dt.datetime | None
 
 
 def queue_name(queue: object) -> str:
@@ -117,7 +142,13 @@ def place_of(queue: object, key: object, priority: object) -> QueuePlace | None:
                 " by position"
             )
         return None
-    key = "" if key is None else key
+    name = checked_key("" if key is None else key)
+    rank = checked_count("priority", priority or 0, -QUEUE_PRIORITY_MAX, QUEUE_PRIORITY_MAX)
+    return QueuePlace(queue_name(queue), name, rank)
+
+
+def checked_key(key: object) -> str:
+    """The key of a run or a step in a queue. Raises ``InvalidInput``."""
     data = str(key).encode(errors="replace")
     if data.decode() != key or len(data) > QUEUE_KEY_BYTES_MAX:
         raise InvalidInput(
@@ -125,5 +156,4 @@ def place_of(queue: object, key: object, priority: object) -> QueuePlace | None:
             f" of up to {QUEUE_KEY_BYTES_MAX}"
             " bytes"
         )
-    rank = checked_count("priority", priority or 0, -QUEUE_PRIORITY_MAX, QUEUE_PRIORITY_MAX)
-    return QueuePlace(queue_name(queue), data.decode(), rank)
+    return data.decode()

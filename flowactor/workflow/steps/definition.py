@@ -48,6 +48,7 @@ from flowactor.machine.call_identities import STABLE_KEYS, key_prefix
 from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import ONLY_FAILURES_COUNT
+from flowactor.machine.start_policy import QueuePlace
 from flowactor.workflow.definition import single_step
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import ACTIVE, current
@@ -59,6 +60,7 @@ from flowactor.workflow.engine.tasks import Task, Wait, suspend
 from flowactor.workflow.guards.awaits import StepBody, must_await, watched, watched_in_step
 from flowactor.workflow.names import checked_label, checked_name
 from flowactor.workflow.scopes import Span, span_ns
+from flowactor.workflow.starting.queues import Queue, place_of
 from flowactor.workflow.steps.at_most_once import note_call
 from flowactor.workflow.steps.calls import IS_UNDOING, LoopKind, StepCall
 from flowactor.workflow.steps.checkpoints import compute_in_step
@@ -165,6 +167,7 @@ class _Plan:
     slots: int = 1
     heartbeat: float = 0.0
     on: str = ""
+    place: QueuePlace | None = None
     is_replaced: bool = False
     declared: "_Plan | None" = None
     where: str = field(init=False)
@@ -209,6 +212,19 @@ def _slots(where: str, slots: object) -> int:
             f"{where}: slots is {slots!r}, {worded('but it must be a positive integer')}"
         )
     return slots
+
+
+def _place(
+    where: str, before: QueuePlace | None, queue: object, key: object, priority: object
+) -> QueuePlace | None:
+    if before is None and queue is None:
+        raise InvalidInput(f"{where}: key and priority need a queue, so also give queue=")
+    before = before or QueuePlace("")
+    return place_of(
+        before.queue if queue is None else queue,
+        before.key if key is None else key,
+        before.priority if priority is None else priority,
+    )
 
 
 def _check_function(function: Any) -> None:
@@ -396,6 +412,9 @@ class Step(Generic[P, R]):
         schedule_to_close: Span | None = None,
         heartbeat: Span | None = None,
         slots: int | None = None,
+        queue: Queue | str | None = None,
+        key: str | None = None,
+        priority: int | None = None,
     ) -> Self:
         """Return the same step with different settings:
         ``await charge.options(start_to_close=5)(order)``.
@@ -404,8 +423,13 @@ class Step(Generic[P, R]):
         current value, and ``math.inf`` removes a time limit. The step keeps its name, so you can
         add or change options while runs are open.
 
+        With a ``queue``, every attempt waits until the queue admits it under its ``key`` and
+        ``priority``. The wait counts towards ``schedule_to_close``, but not ``start_to_close``. If
+        an attempt raises ``RetryAfter``, the queue holds back everything with that key.
+
         Raises:
             ConfigurationError: a setting is invalid.
+            InvalidInput: the queue, the key or the priority is invalid.
         """
         plan, where = self._plan, self._plan.where
         changes: dict[str, Any] = {"declared": plan.declared or plan}
@@ -421,6 +445,8 @@ class Step(Generic[P, R]):
             changes["heartbeat"] = _limit_ns(where, "heartbeat", heartbeat) / NANOSECONDS
         if slots is not None:
             changes["slots"] = _slots(where, slots)
+        if (queue, key, priority) != (None, None, None):
+            changes["place"] = _place(where, plan.place, queue, key, priority)
         variant = copy.copy(self)
         vars(variant).pop("run", None)
         variant._plan = evolve(plan, **changes)  # noqa: SLF001  # the same class
@@ -808,6 +834,7 @@ async def _perform(
             site,
             identity,
             earlier,
+            plan.place,
         ),
         size,
     )

@@ -57,6 +57,17 @@ class Parent:
         return list(await fa.gather(*(fa.execute_child(Job.run, queue="q") for _ in range(count))))
 
 
+@fa.step
+async def nothing() -> None:
+    pass
+
+
+@fa.workflow
+class Caller:
+    async def run(self) -> None:
+        await nothing.options(queue="q", key="acme")()
+
+
 @fa.workflow
 class Report:
     async def run(self, seconds: float = 0) -> str:
@@ -72,7 +83,7 @@ class Report:
 def app_with(*schedules, release=0, **limits):
     queues = [fa.Queue("q", **limits)]
     return fa.App(
-        [Job, Echo, Laps, Parent, Report, Stamp],
+        [Job, Caller, Echo, Laps, Parent, Report, Stamp],
         queues=queues,
         schedules=schedules,
         release=release,

@@ -9,7 +9,7 @@ import flowactor as fa
 from flowactor.security import Account, Role
 from flowactor.testing import Scenario, check
 from tests.cli.conftest import Commands
-from tests.features.queues.jobs import Echo, Job, Report, app, app_with
+from tests.features.queues.jobs import Caller, Echo, Job, Report, app, app_with
 from tests.security.test_access import access
 from tests.web.conftest import Visitor
 
@@ -47,6 +47,43 @@ def test_commands(node):
         assert command.json("schedules", action, "s")["changed"]
     assert command.json("schedules", "list") == {"schedules": []}
     assert "30s, 5m" in command("schedules", "put", "s", "Report", "--every", "often").output
+
+
+@pytest.mark.long
+def test_the_limits_of_a_key(node):
+    """The commands and the page set, show and reset them."""
+    command, queues = Commands(node.address), node.client.queues
+    changed = command.json("queues", "change", "q", "--rate-per-key", "5/m")
+    assert changed["rate_per_key"] == {"count": 5, "per": 60}
+    (key,) = command.json("queues", "change", "q", "--key", "pro", "--per-key", "9")["keys"]
+    assert (key["key"], key["per_key"], key["changed"]) == ("pro", 9, ["per_key"])
+    assert "5/60s" in command("queues", "keys", "q", "--prefix", "p").output
+    assert "was not held back" in command("queues", "resume", "q", "--key", "pro").output
+    assert command.json("queues", "reset", "q", "--key", "pro")["changed"]
+    with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
+        send = partial(visitor.send_form, "/queues?name=q", key="<pro>")
+        assert "&lt;pro&gt;" in send(action="change", per_key="", rate_per_key="none").text
+        assert queues.keys("q") == (fa.QueueKeyView("<pro>", 1, None, ("rate_per_key",), 0, None),)
+        assert "&lt;pro&gt;" not in visitor.get("/queues?key=other").text
+        send(action="reset")
+    assert command.json("queues", "keys", "q") == {"keys": []}
+
+
+@pytest.mark.long
+def test_a_step_that_waits_in_a_queue_is_shown(node):
+    """By the command, the page of its run, and the error of a caller who stops waiting."""
+    node.client.queues.pause("q")
+    run = node.client.start(Caller.run, id="c")
+    while not node.client.queues.describe("q").waiting:
+        run.describe()
+    assert "waiting in the queue q as acme" in Commands(node.address)("show", "c").output
+    with pytest.raises(fa.DeadlineExceeded, match="attempt 1 is waiting in the queue q"):
+        run.result(timeout=0.01)
+    with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
+        assert "with the key <code>acme</code>" in visitor.get("/run?id=c").text
+        node.client.queues.resume("q")
+        run.result()
+        assert "waits in a queue" in visitor.get("/run?id=c").text
 
 
 @pytest.mark.long

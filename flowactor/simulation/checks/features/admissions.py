@@ -1,6 +1,8 @@
 """The checker of what queues admit, over all groups.
 
-- I96: no window has more beginnings than the rate allows.
+- I96: no window has more beginnings than the rate of the queue or of a key allows. No key has more
+  slots than its limit, or is admitted while a ``RetryAfter`` holds it back. Every attempt of a
+  queued step has its own admission.
 - I97: no run is admitted before one of a higher priority that may begin, or before an earlier one
   of its key and priority. A queue hears of the children of one run in the order of their starts.
 
@@ -10,12 +12,12 @@ clock of the queue's actor. A run is earlier than another if the queue has heard
 
 from collections import Counter, deque
 from math import ceil
-from typing import Final
+from typing import Any, Final
 
 from attrs import Factory, define
 
 from flowactor.codec.payloads.api import payload_to_json
-from flowactor.identity import QUEUE_TYPE, RunId
+from flowactor.identity import QUEUE_TYPE, RunId, StepKey, describe_key
 from flowactor.limits import NANOSECONDS
 from flowactor.machine import Machine
 from flowactor.machine.commands import Send
@@ -24,12 +26,14 @@ from flowactor.machine.level import CHILDREN_IN_TURN
 from flowactor.machine.messages.kinds import Admit, StartChild
 from flowactor.machine.notices import Advanced, MessageSent
 from flowactor.machine.queues.queued_runs import QUEUED_RUNS
+from flowactor.machine.queues.queued_steps import name_in_queue
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.simulation.checks.features.actors import ActorBook
-from flowactor.workflow import Queue
+from flowactor.simulation.failure import CheckFailed
+from flowactor.workflow import Queue, Rate
 
 _Ticket = tuple[str, int]
-"""A run id, and how often that run has joined."""
+"""A run id and how often that run has joined, or the id of a step and its attempt."""
 
 
 @define
@@ -50,9 +54,12 @@ class _Shard:
     Attributes:
         known: the highest number of which the actor has surely taken note. It may admit a run
             before it has read the rest of its news.
-        is_reviewed: ``per_key`` was changed, which frees the keys little by little.
-        starting: runs that were admitted under the present settings, and have not begun.
-        begun_ns: for the latest runs, the last time that the actor saw before they began.
+        is_reviewed: keys may be waiting for their own limits, or are being freed little by little.
+        starting: the key of each run or attempt that was admitted under the present settings, and
+            has not begun. The ticket of a run is 0 here.
+        begun_ns: for the latest runs, the last time that the actor saw before they began. It is
+            kept for each key, and under None for the whole shard.
+        holds: the holds that the actor has been told of. Those in ``held_ns`` it has surely read.
         latest_child: for each parent, the number of the message that started its latest child.
     """
 
@@ -64,9 +71,18 @@ class _Shard:
     known: int = 0
     is_reviewed: bool = False
     now_ns: int = 0
-    starting: set[str] = Factory(set)
-    begun_ns: deque[int] = Factory(deque)
+    starting: dict[_Ticket, str] = Factory(dict)
+    begun_ns: dict[str | None, deque[int]] = Factory(dict)
     latest_child: dict[RunId, int] = Factory(dict)
+    own_limits: dict[str, dict[str, Any]] = Factory(dict)
+    holds: list[tuple[str, int]] = Factory(list)
+    held_ns: dict[str, int] = Factory(dict)
+
+    def limit(self, key: str, name: str) -> Any:
+        """The ``per_key`` or the ``rate_per_key`` of a key."""
+        if not key or self.queue is None:
+            return None
+        return self.own_limits.get(key, {}).get(name, getattr(self.queue, name))
 
 
 class AdmissionsChecker:
@@ -76,6 +92,7 @@ class AdmissionsChecker:
         self._shards: Final[dict[str, _Shard]] = {}
         self._places: Final[dict[str, QueuePlace]] = {}
         self._children: Final[dict[str, tuple[RunId, int]]] = {}
+        self._attempts: Final[set[_Ticket]] = set()
 
     def sent(self, sent: MessageSent, level: int) -> None:
         """A run has sent a message. Keep the parent and the number of a queued child."""
@@ -91,35 +108,63 @@ class AdmissionsChecker:
 
     def advanced(self, fact: Advanced, actor: ActorBook | None) -> None:
         """A run has had an activation. ``actor`` is its record after that, if it is an actor."""
-        for shard in self._shards.values():
-            if fact.run_id in shard.starting:
-                shard.starting.remove(fact.run_id)
-                _check_rate(shard)
+        self._began((fact.run_id, 0))
         if actor is not None and actor.info.workflow_type == QUEUE_TYPE:
             self._decided(self._shards.setdefault(fact.run_id, _Shard(actor)), fact)
+
+    def attempt_began(self, run_id: RunId, step: StepKey, attempt: int) -> None:
+        """The body of a queued step begins."""
+        ticket = (f"{run_id} {name_in_queue(step)}", attempt)
+        if ticket not in self._attempts:
+            name = f"attempt {attempt} of step {describe_key(step)} of run {run_id}"
+            raise CheckFailed("I96", f"{name} began although its queue has not admitted it")
+        self._began(ticket)
+
+    def _began(self, ticket: _Ticket) -> None:
+        for shard in self._shards.values():
+            if (key := shard.starting.pop(ticket, None)) is not None and shard.queue is not None:
+                _check_rate(shard, None, shard.queue.rate, shard.queue.shards)
+                _check_rate(shard, key, shard.limit(key, "rate_per_key"), 1)
 
     def _decided(self, shard: _Shard, fact: Advanced) -> None:
         is_changed = False
         for event in fact.events:
             if isinstance(event, SignalReceived) and event.name == "hear":
-                self._hear(shard, event)
+                self._hear(shard, event, fact.advance.now_ns)
             elif isinstance(event, SignalReceived | UpdateReceived):
-                is_changed |= event.name in ("declare", "change")
-        before, shard.queue = shard.queue, shard.actor.at_rest().queue
+                is_changed |= event.name in ("declare", "redeclare", "change", "change_key")
+                if event.name == "resume_key":
+                    shard.holds, shard.held_ns = [], {}
+        before, state = shard.queue, shard.actor.at_rest()
+        shard.queue = state.queue
+        shard.own_limits = {
+            key: {name: per_key if name == "per_key" else rate for name in names}
+            for key, (names, per_key, rate) in state.own_limits.items()
+        }
+        shard.is_reviewed |= bool(shard.own_limits or shard.holds or state.tokens)
         shard.is_reviewed |= bool(before and shard.queue and before.per_key != shard.queue.per_key)
         for send in fact.advance.commands:
             if isinstance(send, Send) and isinstance(send.message, Admit):
-                _admit(shard, (send.run_id, send.message.ticket))
+                step = send.message.step
+                ticket = (f"{send.run_id} {step}".rstrip(), send.message.ticket)
+                key = _admit(shard, ticket)
+                shard.starting[ticket if step else (send.run_id, 0)] = key
+                self._attempts.add(ticket)
+                if not is_changed:
+                    _check_key(shard, key, fact.advance.now_ns)
         if (before and is_changed) or fact.advance.now_ns < shard.now_ns:
             shard.starting.clear()
             shard.begun_ns.clear()
         shard.now_ns = fact.advance.now_ns
         if not shard.actor.current:
             shard.known = shard.heard
+            while shard.holds:
+                key, until_ns = shard.holds.pop()
+                shard.held_ns[key] = max(until_ns, shard.held_ns.get(key, 0))
             shard.waiting = {at: run for at, run in shard.waiting.items() if not run.has_left}
             shard.admitted = {at: run for at, run in shard.admitted.items() if not run.has_left}
 
-    def _hear(self, shard: _Shard, event: SignalReceived) -> None:
+    def _hear(self, shard: _Shard, event: SignalReceived, now_ns: int) -> None:
         for what, workflow_id, run_id, ticket, *told in payload_to_json(event.arguments)[0]:
             if what == "joined":
                 place = self._places.get(run_id)  # none if it was ended in its first entry
@@ -131,12 +176,17 @@ class AdmissionsChecker:
                     shard.latest_child[parent] = number
                 shard.heard += 1
                 shard.waiting[run_id, ticket] = _Entry(workflow_id, key, priority, shard.heard)
-            elif what == "left":
+            elif what == "throttled":
+                shard.holds.append((told[0], now_ns + ticket))
+            elif what in ("left", "withdrew"):
+                # A node that has lost the run may still begin its attempt, at any time.
+                shard.starting = {at: key for at, key in shard.starting.items() if at[0] != run_id}
                 for (whose, _), run in (*shard.waiting.items(), *shard.admitted.items()):
                     run.has_left |= whose == run_id
 
 
-def _admit(shard: _Shard, ticket: _Ticket) -> None:
+def _admit(shard: _Shard, ticket: _Ticket) -> str:
+    """Check the order of an admission, and return its key."""
     run = shard.waiting.pop(ticket, None)
     if run is None:
         raise shard.actor.failure("I97", f"admits run {ticket[0]}, which does not wait in it")
@@ -153,21 +203,31 @@ def _admit(shard: _Shard, ticket: _Ticket) -> None:
         if is_passed:
             raise shard.actor.failure("I97", f"admits {_told(run)} before {_told(other)}")
     shard.admitted[ticket] = run
-    shard.starting.add(ticket[0])
+    return run.key
+
+
+def _check_key(shard: _Shard, key: str, now_ns: int) -> None:
+    slots = sum(run.key == key and not run.has_left for run in shard.admitted.values())
+    if slots > (shard.limit(key, "per_key") or slots):
+        raise shard.actor.failure("I96", f"gives key {key!r} {slots} slots, which is too many")
+    if now_ns < shard.held_ns.get(key, 0):
+        raise shard.actor.failure("I96", f"admits key {key!r} while a RetryAfter holds it back")
 
 
 def _told(run: _Entry) -> str:
     return f"{run.workflow_id} (number {run.number}, key {run.key!r}, priority {run.priority})"
 
 
-def _check_rate(shard: _Shard) -> None:
-    if shard.queue is None or shard.queue.rate is None:
+def _check_rate(shard: _Shard, key: str | None, rate: Rate | None, shards: int) -> None:
+    if rate is None:
         return
-    rate, begun_ns = shard.queue.rate, shard.begun_ns
+    begun_ns = shard.begun_ns.setdefault(key, deque())
     begun_ns.append(shard.now_ns)
-    share = ceil(rate.count / shard.queue.shards)
+    share = ceil(rate.count / shards)
     if len(begun_ns) > share:
         seconds = (shard.now_ns - begun_ns.popleft()) / NANOSECONDS
         if seconds < rate.per:
-            said = f"lets {share + 1} runs begin in {seconds:.3f} s"
+            said = (
+                f"lets {share + 1} runs{f' of key {key!r}' if key else ''} begin in {seconds:.3f} s"
+            )
             raise shard.actor.failure("I96", f"{said}, but may {share} in {rate.per:g} s")

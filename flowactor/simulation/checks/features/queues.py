@@ -1,5 +1,5 @@
-"""I95: when the cluster is idle, each queue counts exactly the runs that wait in it and that hold
-a slot of it.
+"""I95: when the cluster is idle, each queue counts exactly the runs and steps that wait in it and
+that hold a slot of it.
 """
 
 from collections import Counter
@@ -15,7 +15,7 @@ def check_queues(machines: Iterable[Machine]) -> None:
     """``machines`` has one of each group."""
     actual, counted = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
     for machine in machines:
-        for run_id in machine.runs:
+        for run_id, run in machine.runs.items():
             queued, hold = (
                 machine.records.table(QUEUED_RUNS).get(run_id, ""),
                 machine.hold_of(run_id),
@@ -24,6 +24,9 @@ def check_queues(machines: Iterable[Machine]) -> None:
                 actual[queued.place.queue, "waiting"] += hold.is_in_line
             elif queued:
                 actual[queued.place.queue, "running"] += 1
+            for key, step in run.steps.items():
+                if step.command.place and (found := machine.queued_steps.of(run, key)):
+                    actual[step.command.place.queue, found.status] += bool(found.status)
         for name, shard in machine.declarations.served_queues():
             for state, size in queue_sizes(machine.actors.rows, shard):
                 counted[name, state] += size
