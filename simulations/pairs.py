@@ -36,7 +36,7 @@ SECONDS: Final = 4.0
 NODES: Final = 3
 OF_STEPS: Final = (
     *("checkpoints", "heartbeats", "streams", "promises", "at-most-once", "workers", "blobs"),
-    *("retries", "queued steps"),
+    *("retries", "queued steps", "awaited cleanups"),
 )
 OF_RUNS: Final = ("continue-as-new", "queues", "retention")
 CONTAINERS: Final = {

@@ -11,6 +11,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+import trio
+
 import flowactor as fa
 from flowactor.simulation.world import current_world
 
@@ -48,8 +50,19 @@ async def _record(value: str, suffix: str = "") -> str:
     return value
 
 
+async def _linger() -> None:
+    """Runs until it is cancelled, and then takes a while to end."""
+    try:
+        await trio.sleep(1000)
+    finally:
+        with trio.CancelScope(shield=True):
+            await trio.sleep(0.4)
+
+
 async def _work(path: str, flags: list[str], blob: fa.Blob[str] | None) -> list[str]:
     """Each item is an effect. The step returns the items, however its attempts have shared them."""
+    if "lingers" in flags:
+        await _linger()
     if "at-most-once" in flags:
         await current_world().ledger("beginnings").record(path)
     prefix = path if blob is None else await FILES.get(blob)
@@ -182,6 +195,10 @@ async def _step(flags: list[str], path: str) -> Any:
     work = STEPS["workers" in flags, "at-most-once" in flags]
     if "queued steps" in flags:
         work = work.options(queue=CALLS, key="tenant")
+    if "awaited cleanups" in flags:
+        work = work.options(on_cancel="wait", cancel_timeout=2)
+        with suppress(fa.StepOutcomeUnknown), fa.move_on_after(0.3):
+            await work(path, ["lingers"], None)
     try:
         items = await work(path, flags, blob)
     except fa.StepOutcomeUnknown:

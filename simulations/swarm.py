@@ -46,6 +46,7 @@ from simulations.executions import with_executions
 from simulations.families import with_families
 from simulations.keyed import draw_accounts, draw_mailrooms
 from simulations.large_values import with_documents
+from simulations.lingering import with_lingering
 from simulations.marked import with_marked, with_sealing
 from simulations.membership import (
     MembershipPlan,
@@ -102,6 +103,8 @@ TENANTS_SHARE = 0.1
 """Share of runs that also have the workload of ``simulations.tenants``."""
 THROTTLED_SHARE = 0.1
 """Share of runs that also have the workload of ``simulations.throttled``."""
+LINGERING_SHARE = 0.1
+"""Share of runs that also have the workload of ``simulations.lingering``."""
 QUEUED_SHARE = 0.2
 """Share of runs that also have the workload of ``simulations.queued``."""
 METERED_SHARE = 0.2
@@ -230,6 +233,8 @@ def _draw_workloads(depth: Depth, seed: int) -> Scenario:
         scenario = with_tenants(scenario)
     if Random(f"has throttled {seed}").random() < THROTTLED_SHARE:
         scenario = with_throttled(scenario)
+    if Random(f"has lingering {seed}").random() < LINGERING_SHARE:
+        scenario = with_lingering(scenario, depth)
     if (failing := Random(f"mailrooms {seed}")).random() < MAILROOMS_SHARE:
         acts = (*scenario.acts, *draw_mailrooms(failing, scenario.seconds))
         scenario = evolve(scenario, acts=tuple(sorted(acts, key=lambda act: act.at)))

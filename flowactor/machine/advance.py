@@ -58,7 +58,7 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.runs.inbox import waiting_signals
 from flowactor.machine.shared_values import SharedAdvance, restored
 from flowactor.machine.state import RunState, StepState
-from flowactor.machine.steps import schedule_step
+from flowactor.machine.steps import cancel_step, schedule_step
 from flowactor.machine.traces import child_trace, traced_commands
 
 ENDS_TOO_EARLY: Final = "it ends the run while unseen signals are waiting"
@@ -239,8 +239,8 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
             live.timers.arm(run, key, due_ns)
         case CancelTimer(key):
             live.timers.disarm(run, key)
-        case CancelStep(key):
-            live.steps.drop(run, key)
+        case CancelStep():
+            cancel_step(live, run, command)
         case AnswerUpdate():
             live.updates.answer(run, command)
             live.old_answers.answered(run.run_id, UPDATE_ANSWERS, command.id, live.clock_ns)

@@ -45,7 +45,8 @@ class ScheduleStep:
     ``name`` is the registered name of the step function. ``local`` marks a ``compute``: only the
     run's own code can find its function. A timeout of 0 means none. For ``identity`` see
     ``call_identities``. In a fork, ``earlier`` is the same call of its origin. With a ``place``,
-    each attempt waits until that queue admits it.
+    each attempt waits until that queue admits it. ``cleanup_ns`` is how long the run waits for a
+    body that is cancelled or times out.
     """
 
     step: StepKey
@@ -59,11 +60,12 @@ class ScheduleStep:
     identity: NotPayload = since(7, default=b"", eq=False)
     earlier: EarlierCall | None = since(8, default=None, eq=False)
     place: QueuePlace | None = since(8, default=None)
+    cleanup_ns: int = since(8, default=0)
 
     @property
     def level(self) -> int:
         """The lowest level of a group that can record this command."""
-        if self.earlier is not None or self.place is not None:
+        if self.earlier is not None or self.place is not None or self.cleanup_ns:
             return 8
         return 6 if self.retry.at_most_once or self.retry.counts_only_failures else 1
 
@@ -71,10 +73,13 @@ class ScheduleStep:
 @record(22)
 @frozen
 class CancelStep:
-    """Cancel a step: its running body is asked to stop, and a late result is ignored."""
+    """Cancel a step: its running body is asked to stop, and a late result is ignored. If the code
+    ``waits``, the step stays pending until its body has ended, and then has an outcome as usual.
+    """
 
     step: StepKey
     site: str = field(default="", eq=False)
+    waits: bool = since(8, default=False)
 
 
 @record(23)

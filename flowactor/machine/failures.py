@@ -1,5 +1,7 @@
 """Exceptions as records."""
 
+from typing import Final
+
 from attrs import frozen
 
 from flowactor.codec.payloads.marks import Payload
@@ -44,3 +46,13 @@ class Failure:
     was_cut_off: bool = since(6, default=False)
     retry_after_ns: int | None = since(6, default=None)
     retry_at_ns: int = since(6, default=0)
+
+
+def _cancelled(how: str) -> Failure:
+    return Failure("flowactor.Cancelled", f"the step was cancelled, {how}", retryable=False)
+
+
+# The outcomes of a cancelled step that its run waits for. They are shown, but never raised.
+CLEANED_UP: Final = _cancelled("and has ended")
+CLEANUP_TIMED_OUT: Final = _cancelled("but did not end within its cancel_timeout")
+CLEANUP_LOST: Final = _cancelled("but its node stopped or lost the run before the step had ended")

@@ -366,6 +366,9 @@ KEY_LIMITS: Final = 8
 attempts of a step can wait in a queue.
 """
 
+AWAITED_CLEANUP: Final = 8
+"""From this level on, a run can wait until the body of a step that it has cancelled has ended."""
+
 
 def version_in_reply(version: int, level: int) -> str:
     """Like ``describe_version``. Replies are state, so their text depends on the level."""

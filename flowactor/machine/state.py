@@ -80,7 +80,8 @@ class Hold:
 class PendingStep:
     """A step without an outcome. ``attempt`` counts the attempts that have started. ``due_ns`` is
     the time of the retry, or 0. A queued step is due when it has to join its queue, and after that
-    when its ``schedule_to_close`` ends.
+    when its ``schedule_to_close`` ends. A running step is due only if it is cancelled, when its run
+    stops waiting for it.
     """
 
     command: ScheduleStep
@@ -93,6 +94,11 @@ class PendingStep:
     @property
     def rule(self) -> RetryRule:
         return self.command.retry
+
+    @property
+    def is_cancelled(self) -> bool:
+        """True if the run only waits for the body to end."""
+        return self.due_ns > 0 and self.state is StepState.RUNNING
 
     @property
     def deadline_ns(self) -> int:

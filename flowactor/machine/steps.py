@@ -16,6 +16,9 @@ takes over the attempt if it has not started. Otherwise the step ends with an un
 A step with a place in a queue is ``QUEUED`` before each attempt, and the attempt starts when the
 queue admits it (``queues.queued_steps``).
 
+If the code waits for a step that it has cancelled, the attempt stays running until its owner
+reports any outcome, its time is up, or the run gets a new owner. No further attempt follows.
+
 The path of a step, 20 of 20. The next activation begins at ``cluster.runs.run_actor`` again.
 """
 
@@ -33,9 +36,9 @@ from flowactor.limits import (
     QUEUE_DECLARATION_SECONDS,
     RETRY_WAIT_SECONDS_MAX,
 )
-from flowactor.machine.commands import RetryRule, ScheduleStep
+from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
 from flowactor.machine.events import StepEnded
-from flowactor.machine.failures import Failure
+from flowactor.machine.failures import CLEANED_UP, CLEANUP_LOST, CLEANUP_TIMED_OUT, Failure
 from flowactor.machine.history import AttemptFailed, AttemptStarted, Checkpoint
 from flowactor.machine.interaction.heartbeats import ReportProgress
 from flowactor.machine.live_state import LiveState
@@ -85,6 +88,18 @@ def schedule_step(live: LiveState, run: RunState, command: ScheduleStep) -> None
         send_to_queue(live, run, PendingStep(command, 0, StepState.QUEUED, live.clock_ns))
 
 
+def cancel_step(live: LiveState, run: RunState, command: CancelStep) -> None:
+    """Drop a step, or begin to wait for the end of its body."""
+    step = run.steps.get(command.step)
+    if step is None or not command.waits:
+        live.steps.drop(run, command.step)
+    elif step.state is StepState.RUNNING:
+        due_ns = live.clock_ns + max(step.command.cleanup_ns, 1)
+        live.steps.change(run, step, StepState.RUNNING, due_ns)
+    else:
+        _give_up(live, run, step, CLEANED_UP)
+
+
 def fail_attempt(live: LiveState, operation: FailAttempt) -> None:
     """Schedule a retry of the step, or end it."""
     run = live.open.get(operation.run_id)
@@ -109,7 +124,9 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> None:
         if reported.retry_after_ns is not None:
             live.queued_steps.hold_key(run, key, place.key, due_ns - live.clock_ns)
         live.queued_steps.leave(run, key)
-    if not _may_retry(step.rule, step.attempt, reported):
+    if step.is_cancelled:
+        _give_up(live, run, step, CLEANED_UP)
+    elif not _may_retry(step.rule, step.attempt, reported):
         _end(live, run, step, failure)
     elif step.deadline_ns and due_ns >= step.deadline_ns:
         _end(live, run, step, failure, _out_of_time(step))
@@ -143,10 +160,12 @@ def report_progress(live: LiveState, report: ReportProgress) -> None:
 
 def retry(live: LiveState, run: RunState, key: StepKey) -> None:
     """Start the next attempt after the backoff. Ends the step instead if log time has passed its
-    deadline.
+    deadline, or if it is cancelled.
     """
     step = run.steps[key]
-    if step.deadline_ns and live.clock_ns >= step.deadline_ns:
+    if step.is_cancelled:
+        _give_up(live, run, step, CLEANUP_TIMED_OUT)
+    elif step.deadline_ns and live.clock_ns >= step.deadline_ns:
         _give_up(live, run, step, _out_of_time(step))
     elif step.command.place is not None:
         send_to_queue(live, run, step)
@@ -170,7 +189,9 @@ def restart_steps(live: LiveState, run: RunState) -> None:
     for key, step in sorted(run.steps.items()):
         if step.state is not StepState.RUNNING or live.steps.starts_in_this_entry(run, key):
             continue
-        if not step.rule.at_most_once:
+        if step.is_cancelled:
+            _give_up(live, run, step, CLEANUP_LOST)
+        elif not step.rule.at_most_once:
             if step.rule.counts_only_failures:
                 _leave_uncounted(step)
             (_next_attempt if step.command.place is None else send_to_queue)(live, run, step)

@@ -18,6 +18,7 @@ from flowactor.protocol.repair_views import RepairView
 from flowactor.protocol.selection import VersionCount
 
 WAITING_FOR_A_WORKER: Final = "waiting for a worker"
+CANCELLING: Final = "cancelling"
 FORK_STATUSES: Final = 7
 """From this level on, every node can read a ``fork_status`` in the lists that it merges."""
 
@@ -25,8 +26,8 @@ FORK_STATUSES: Final = 7
 @record(232)
 @frozen
 class StepView:
-    """A pending step. ``state`` is ``running``, ``backing off``, ``waiting in a queue`` or
-    ``waiting for a worker``; ``due_ns`` is the time of the next retry.
+    """A pending step. ``state`` is ``running``, ``backing off``, ``waiting in a queue``,
+    ``waiting for a worker`` or ``cancelling``; ``due_ns`` is the time of the next retry.
 
     While an attempt waits for a worker or runs on one, ``label`` is the label of the step, and
     ``worker`` is the name of the worker, if it has one. A step that waits in a queue has ``queue``

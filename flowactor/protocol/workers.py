@@ -19,7 +19,7 @@ from typing import Final
 from attrs import frozen
 
 from flowactor.codec.payloads.marks import Payload
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 from flowactor.machine.failures import Failure, Frame
 
 WORKER_FACT: Final = "worker"
@@ -206,6 +206,8 @@ class Begin:
         context: the names and values of the caller's ``fa.context``.
         scope, occurrence, non_retryable, level, run_level, original_run_id: for Python workers; see
             ``StepInfo`` and ``StepCall``.
+        cleanup_ms: for Python workers. If it is set, a body that is cancelled or times out gets
+            this long to end, and is then answered with ``Ended``, even after a ``Stop``.
     """
 
     number: int
@@ -229,6 +231,7 @@ class Begin:
     level: int
     run_level: int
     original_run_id: str
+    cleanup_ms: int = since(8, default=0)
 
 
 @record(1302)

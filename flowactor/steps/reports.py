@@ -58,6 +58,8 @@ class AttemptReports:
     Attributes:
         is_recorded: False if the group's level is too low for reports.
         reports_begin: a queue wants to know when the body begins.
+        body_end: set when the body has really ended. None unless it has begun, and its run waits
+            for its cleanup.
         is_over: the attempt has ended, so further reports do not count.
         alive_at: when the body began or sent its last heartbeat; infinite until it begins,
             and while it is held back.
@@ -71,6 +73,7 @@ class AttemptReports:
     def __init__(self, on_news: Callable[["AttemptReports"], None], *, is_plain: bool) -> None:
         self.last_details = b""
         self.unreadable: UnsealError | None = None
+        self.body_end: trio.Event | None = None
         self.is_recorded = True
         self.is_over = self.reports_begin = self._has_begun = False
         self.alive_at = math.inf

@@ -77,6 +77,7 @@ class Body:
         scope: cancels the body. Its deadline is the end of the lease while there is no claim.
         outcome: None while the body runs.
         is_delivered: an owner was sent the outcome.
+        is_awaited: owners want the outcome even after they have cancelled the body.
     """
 
     def __init__(self, key: str, reports: "Callable[[Body], BodyReports]") -> None:
@@ -85,7 +86,7 @@ class Body:
         self.scope: Final = trio.CancelScope()
         self.reports: Final = reports(self)
         self.outcome: bytes | Failure | OutOfTime | None = None
-        self.is_delivered = False
+        self.is_delivered = self.is_awaited = False
         self.claimed_until = -math.inf
 
     @property
@@ -226,10 +227,12 @@ class Bodies:
 
     def stop(self, claimant: Claimant, number: int, *, cancel: bool) -> None:
         """End a claim. An outdated owner cannot cancel a body that a later attempt has adopted."""
-        body = claimant.claims.pop(number, None)
+        body = claimant.claims.get(number)
         if body is None:
             return
-        attempt = body.claims.pop((claimant, number))
+        attempt = body.claims[claimant, number]
+        if not (cancel and body.is_awaited):
+            del claimant.claims[number], body.claims[claimant, number]
         body.claimed_until = max(body.claimed_until, lease_end(claimant, self._lease))
         if cancel and all(other <= attempt for other in body.claims.values()):
             body.scope.cancel()
@@ -246,6 +249,7 @@ class Bodies:
             return
         body.claims[claimant, begin.number] = begin.attempt
         claimant.claims[begin.number] = body
+        body.is_awaited |= begin.cleanup_ms > 0
         body.scope.deadline = math.inf
         body.reports.repeat()
 
@@ -274,17 +278,27 @@ class Bodies:
         info = self._info(begin, call, reports)
         reports.prepare(is_plain=call.is_plain, is_slow=call.in_process)
         self._observer(StepStarted(run_id, info.name, begin.attempt))
+        has_ended = trio.Event()
+
+        def ended() -> None:
+            taken.release()
+            has_ended.set()
+
         try:
             with body.scope:
                 seconds = begin.timeout_ms / 1000 or None
-                outcome = await self._executor.run(call, info, seconds, taken.release)
+                outcome = await self._executor.run(call, info, seconds, ended)
                 outcome = OutOfTime(tuple(info.stopped_at)) if outcome is None else outcome
         finally:
             reports.close()
             self._observer(StepFinished(run_id, info.name, begin.attempt, _NAMES[type(outcome)]))
             if not taken.is_returned:
                 taken.abandon()
-                self._observer(StepAbandoned(run_id, info.name, begin.attempt))
+                if not begin.cleanup_ms:
+                    self._observer(StepAbandoned(run_id, info.name, begin.attempt))
+        if begin.cleanup_ms and not has_ended.is_set():
+            with trio.move_on_after(begin.cleanup_ms / 1000):
+                await has_ended.wait()
         if outcome is None:
             outcome = encode_failure(WorkerLost(f"another owner has cancelled step {info.name}"))
         self._finish(body, outcome)

@@ -533,7 +533,7 @@ def test_the_library_uses_public_names_only():
     assert private == {
         "__init__": {"import_on_first_use"},
         "debounce": {"DEBOUNCE_TYPE", "built_in", "postpone"},
-        "queues": {"QUEUE_TYPE", "built_in", "admit", "APP_ROLLBACKS", "has_level"},
+        "queues": {"QUEUE_TYPE", "built_in", "admit", "APP_ROLLBACKS", "KEY_LIMITS", "has_level"},
         "schedules": {
             "SCHEDULE_TYPE",
             "built_in",

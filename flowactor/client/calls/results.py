@@ -28,7 +28,7 @@ from flowactor.limits import NANOSECONDS
 from flowactor.machine.replies import RunStatus, Started
 from flowactor.machine.requests import StartRun
 from flowactor.protocol.requests import DescribeRun, Ended, GetResult
-from flowactor.protocol.run_views import WAITING_FOR_A_WORKER, RunView, StepView
+from flowactor.protocol.run_views import CANCELLING, WAITING_FOR_A_WORKER, RunView, StepView
 from flowactor.workflow import decode_failure, summary
 from flowactor.workflow.engine.tracebacks import file_with_line
 
@@ -138,6 +138,8 @@ def _waits(steps: list[StepView], view: RunView) -> Iterator[str]:
 def _step(step: StepView) -> str:
     if step.state == WAITING_FOR_A_WORKER:
         return f"step {step.key}, which is waiting for a worker with the label {step.label}"
+    if step.state == CANCELLING:
+        return f"the cleanup of step {step.key}, which it has cancelled"
     if step.queue:
         return f"step {step.key}, whose attempt {step.attempt} is waiting in the queue {step.queue}"
     if step.last_failure is None:

@@ -14,6 +14,7 @@ The path of a step, 19 of 20. Next: ``machine.steps``.
 from collections.abc import Callable, Hashable
 from typing import Final
 
+import trio
 from attrs import define, field
 
 from flowactor.cluster.attempts.at_most_once import StartRecords
@@ -28,7 +29,7 @@ from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
 from flowactor.errors import UnsealError
 from flowactor.identity import RunId, StepKey
-from flowactor.limits import DELTA_BYTES_MIN
+from flowactor.limits import DELTA_BYTES_MIN, NANOSECONDS
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.interaction.heartbeats import ReportProgress, StepProgress
 from flowactor.machine.operations import FailAttempt, KeepResult
@@ -56,13 +57,23 @@ class StepReports:
         unreadable: set if something that an earlier attempt has recorded cannot be opened.
     """
 
-    __slots__ = ("_active", "_earlier", "_proposals", "_side", "_starts", "runner", "unreadable")
+    __slots__ = (
+        "_active",
+        "_awaited",
+        "_earlier",
+        "_proposals",
+        "_side",
+        "_starts",
+        "runner",
+        "unreadable",
+    )
 
     def __init__(self, runner: StepRunner, proposals: PendingProposals, side: UserCode) -> None:
         self._side: Final = side
         self.runner: Final = runner
         self._proposals: Final = proposals
         self._active: Final[dict[AttemptReports, _Reporting]] = {}
+        self._awaited: Final[dict[StepKey, AttemptReports]] = {}  # see ``wait_for_cleanup``
         self._starts: StartRecords | None = None  # few runs need them
         self._earlier: EarlierValues | None = None
         self.unreadable: UnsealError | None = None
@@ -83,11 +94,15 @@ class StepReports:
         attempt: tuple[StepKey, int],
         due: Callable[[], DueAttempt | None],
         wake: Callable[[], None],
+        cleanup_ns: int = 0,
     ) -> Outcome | None:
         """Like ``StepRunner.execute``. Returns when all that the body has sent is recorded.
-        ``wake`` makes the actor call ``propose``.
+        ``wake`` makes the actor call ``propose``. A body that has timed out gets ``cleanup_ns`` to
+        end before its failure is returned.
         """
         reports = self.open(call, attempt, wake)
+        if cleanup_ns:
+            self._awaited[attempt[0]] = reports
         try:
             outcome = await self.runner.execute(call, due, reports, self._start_records)
             if recorded := self.end(reports, attempt, outcome):
@@ -95,7 +110,18 @@ class StepReports:
                 await recorded.wait()
         finally:
             self.close(reports)
+        if cleanup_ns:
+            with trio.move_on_after(cleanup_ns / NANOSECONDS):
+                await self.wait_for_cleanup(attempt[0])
         return outcome
+
+    async def wait_for_cleanup(self, step: StepKey) -> None:
+        """Return when no body of this step is running here any more."""
+        if reports := self._awaited.get(step):
+            if reports.body_end is not None and not reports.body_end.is_set():
+                await reports.body_end.wait()
+            if self._awaited.get(step) is reports:
+                del self._awaited[step]
 
     def _start_records(self) -> StartRecords:
         if self._starts is None:

@@ -83,11 +83,14 @@ class Attempt:
     info: StepInfo
     taken: TakenSlots | Loan
     forget: Callable[[], None]
+    body_end: trio.Event | None = None
 
     def ended(self) -> None:
         """The body has really ended."""
         self.forget()
         self.taken.release()
+        if self.body_end is not None:
+            self.body_end.set()
 
 
 class StepRunner:
@@ -199,6 +202,7 @@ class StepRunner:
         needs_task = (
             command.start_to_close_ns
             or command.schedule_to_close_ns
+            or command.cleanup_ns
             or call.heartbeat
             or call.in_process
             or call.on
@@ -228,7 +232,8 @@ class StepRunner:
             self._report(attempt.run, attempt.pending, number, outcome)
         if isinstance(attempt.taken, TakenSlots) and not attempt.taken.is_returned:
             attempt.taken.abandon()
-            self._observer(StepAbandoned(run_id, attempt.name, number))
+            if attempt.body_end is None:  # otherwise its run waits for it
+                self._observer(StepAbandoned(run_id, attempt.name, number))
 
     async def _in_engine(
         self, call: StepCall, due: DueAttempt | None, serve: Serve
@@ -296,10 +301,13 @@ class StepRunner:
                 taken.release()
                 raise
         self._observer(StepStarted(run.run_id, name, attempt))
+        if cleanup_ns := pending.command.cleanup_ns:
+            reports.body_end = trio.Event()
         if isinstance(taken, Loan):  # its body cannot crash this process
+            taken.cleanup_ns, taken.body_end = cleanup_ns, reports.body_end
             return Attempt(run, pending, name, call, info, taken, _nothing)
         call, forget = self._calls.begin_step(call, run.run_id, trial)
-        return Attempt(run, pending, name, call, info, taken, forget)
+        return Attempt(run, pending, name, call, info, taken, forget, reports.body_end)
 
     async def _execute_once(
         self,
@@ -506,7 +514,9 @@ class StepRunner:
         """
         machine = self._group.machine
         live = machine.runs.get(run.run_id)
-        return not machine.elsewhere(run.workflow_id) if live is None else step not in live.steps
+        if live is None:
+            return not machine.elsewhere(run.workflow_id)
+        return step not in live.steps or live.steps[step].is_cancelled
 
 
 def _timed_out(pending: PendingStep, info: StepInfo, kind: str, seconds: float | None) -> Failure:

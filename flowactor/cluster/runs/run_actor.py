@@ -69,9 +69,10 @@ from flowactor.limits import (
     RESEND_SECONDS,
 )
 from flowactor.machine.advance import Terminal, is_overtaken, leaves_signals
-from flowactor.machine.commands import CancelStep, ContinueAsNew, EndMessage
+from flowactor.machine.commands import CancelStep, ContinueAsNew, EndMessage, ScheduleStep
 from flowactor.machine.entries import kept_bytes
 from flowactor.machine.events import StepCompleted
+from flowactor.machine.failures import CLEANED_UP
 from flowactor.machine.level import PARKED_RUNS_RECOVER
 from flowactor.machine.notices import Advanced, OperationRefused, OwnerChanged, StepsDue
 from flowactor.machine.operations import Advance, FailAttempt, ParkRun, RecoverRun
@@ -98,6 +99,8 @@ _ENDS: Final = Terminal | EndMessage | ContinueAsNew
 _ADVANCE: Final = "advance"
 _PARK: Final = "park"
 _RECOVER: Final = "recover"
+_CLEANING_UP: Final = 0
+"""Takes the place of the attempt's number while the actor waits for a cancelled body to end."""
 
 
 class RunActor:
@@ -432,7 +435,7 @@ class RunActor:
             self._lose_steps(self._steps.unreadable)
         self._steps.propose(run, self._group.machine.progress)
         if self._is_held:
-            self._stop_dropped(run)
+            self._stop_dropped(run, tasks)
             self._steps.keep_results(run, self._results)
             return
         if not self._code.is_open:
@@ -598,14 +601,31 @@ class RunActor:
         self.cancel_steps()
         self.on_diverged(Diverged.unreadable(error))
 
-    def _stop_dropped(self, run: RunState) -> None:
+    def _stop_dropped(self, run: RunState, tasks: Tasks) -> None:
+        """Cancel the bodies of the steps that have ended or were cancelled."""
         for step in [step for step in self._bodies if step not in run.steps]:
             _, scope = self._bodies.pop(step)
             if step not in self._results:  # otherwise its body has ended
                 scope.cancel()
+        for step, pending in run.steps.items():
+            if pending.due_ns and pending.is_cancelled and step not in self._results:
+                attempt, body = self._bodies.get(step, (None, None))
+                if attempt != _CLEANING_UP:
+                    if body is not None:
+                        body.cancel()
+                    self._bodies[step] = (_CLEANING_UP, waiting := trio.CancelScope())
+                    ended = FailAttempt(self.run_id, run.epoch, step, pending.attempt, CLEANED_UP)
+                    tasks.start_soon(self._await_cleanup, ended, waiting, name=self.name)
+
+    async def _await_cleanup(self, ended: FailAttempt, scope: trio.CancelScope) -> None:
+        with scope:
+            await self._steps.wait_for_cleanup(ended.step)
+            if not scope.cancel_called:
+                self._steps.record((ended.step, ended.attempt), ended)
+                self.wake()
 
     def _start_steps(self, run: RunState, tasks: Tasks) -> None:
-        self._stop_dropped(run)
+        self._stop_dropped(run, tasks)
         # Steps that the code has cancelled in an activation that is not committed yet.
         ahead = self._proposed.commands if self._proposed is not None else ()
         if ahead and any(isinstance(command, _ENDS) for command in ahead):
@@ -616,7 +636,7 @@ class RunActor:
             if pending.state is not StepState.RUNNING or step in self._results or step in given_up:
                 continue
             known = self._bodies.get(step)
-            if known is None or known[0] != pending.attempt:
+            if known is None or known[0] not in (pending.attempt, _CLEANING_UP):
                 due.append((step, pending.attempt))
                 if pending.attempt > 1 and not self._steps.can_resume(run, step):
                     self.wake()
@@ -641,15 +661,17 @@ class RunActor:
         else:
             begun = self._bodies[step] = (attempt, trio.CancelScope())
             name = f"{self.name} step {describe_key(step)}"
-            tasks.start_soon(self._execute, step, call, begun, name=name)
+            tasks.start_soon(self._execute, pending.command, call, begun, name=name)
 
     async def _execute(
-        self, step: StepKey, call: StepCall, begun: tuple[int, trio.CancelScope]
+        self, command: ScheduleStep, call: StepCall, begun: tuple[int, trio.CancelScope]
     ) -> None:
-        attempt, scope = begun
+        step, (attempt, scope) = command.step, begun
         with scope:
             due = partial(self._due, step, begun)
-            outcome = await self._steps.execute(call, (step, attempt), due, self.wake)
+            outcome = await self._steps.execute(
+                call, (step, attempt), due, self.wake, command.cleanup_ns
+            )
             self._step_ended(step, attempt, scope, outcome)
 
     def _step_ended(self, step: StepKey, attempt: int, by: object, outcome: Outcome | None) -> None:
@@ -694,6 +716,7 @@ class RunActor:
         if run.epoch != self._ownership[0]:
             return None  # the next turn starts what is due in the new epoch
         as_begun = (pending.attempt, pending.state) == (begun[0], StepState.RUNNING)
+        as_begun &= not pending.is_cancelled
         if self._is_held and self._bodies.get(step) == begun:
             del self._bodies[step]  # the end of the pause begins it
         return (run, pending) if as_begun and self._bodies.get(step) == begun else None

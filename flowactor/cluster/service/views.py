@@ -44,7 +44,7 @@ from flowactor.protocol.calls import (
 )
 from flowactor.protocol.family import ChildView, FamilyView, MessageView
 from flowactor.protocol.repair_views import RepairView
-from flowactor.protocol.run_views import FORK_STATUSES, RunView, StepView
+from flowactor.protocol.run_views import CANCELLING, FORK_STATUSES, RunView, StepView
 from flowactor.workflow import (
     message_of,
 )
@@ -158,13 +158,12 @@ def _step_views(run: RunState, show: ShowFailure) -> Iterator[StepView]:
 
 
 def _step_view(step: PendingStep, last_failure: Failure | None) -> StepView:
-    is_queued = step.state is StepState.QUEUED
     return StepView(
         key=describe_key(step.command.step),
         name=step.command.name,
-        attempt=step.attempt + is_queued,
-        state=step.state.value,
-        due_ns=0 if is_queued else step.due_ns,
+        attempt=step.attempt + (step.state is StepState.QUEUED),
+        state=CANCELLING if step.is_cancelled else step.state.value,
+        due_ns=step.due_ns if step.state is StepState.BACKING_OFF else 0,
         last_failure=last_failure,
     )
 

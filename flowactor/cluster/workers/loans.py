@@ -43,7 +43,7 @@ from flowactor.limits import (
     TEXT_BYTES_MAX,
 )
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import STEP_CHECKPOINTS
+from flowactor.machine.level import AWAITED_CLEANUP, STEP_CHECKPOINTS
 from flowactor.protocol.workers import (
     JSON,
     Begin,
@@ -108,6 +108,7 @@ class Loan:
         may_adopt: False for an at-most-once step, which can neither be adopted nor begin again.
         holder: the identity of the only worker that may adopt the step. It is empty if the log
             names none, and None in a run whose level does not record holders.
+        cleanup_ns, body_end: see ``ScheduleStep`` and ``AttemptReports``.
     """
 
     def __init__(
@@ -128,6 +129,8 @@ class Loan:
         self.worker = self.trace = ""
         self.info: StepInfo | None = None
         self.may_adopt = True
+        self.cleanup_ns = 0
+        self.body_end: trio.Event | None = None
         self._code: Final = code
         self._borrower: Borrower | None = None
         self._number = self._checkpoint_bytes = 0
@@ -156,6 +159,11 @@ class Loan:
 
     def close(self, *, cancels: bool) -> None:
         """End the loan, and tell the worker if it does not know. See ``Stop`` for ``cancels``."""
+        if cancels and self.info is not None and self._borrower is not None:
+            if self._cleanup_ms(self._borrower.taker):
+                self._borrower.taker.send(Stop(self._number, cancels))
+                return  # ``Ended`` follows
+            self.body_end = None  # this worker never says, so the run waits for its whole timeout
         borrower = self._detach()
         if borrower is None:
             return
@@ -164,7 +172,13 @@ class Loan:
         elif not self.is_adoption:
             borrower.taker.send(Nothing(self._number))
 
+    def _cleanup_ms(self, taker: "Taker[Loan]") -> int:
+        is_able = taker.join.values != JSON and taker.level >= AWAITED_CLEANUP
+        return math.ceil(self.cleanup_ns / 1e6) if is_able else 0
+
     def _detach(self) -> Borrower | None:
+        if self.body_end is not None:
+            self.body_end.set()
         borrower, self._borrower = self._borrower, None
         if borrower is not None:
             del borrower.loans[self._number]
@@ -267,6 +281,7 @@ class Loan:
             level=info.level,
             run_level=call.run_level,
             original_run_id=info.original_run_id,
+            cleanup_ms=self._cleanup_ms(taker),
         )
 
     # -- what the worker says ---------------------------------------------------------------------

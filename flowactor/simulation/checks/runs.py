@@ -483,6 +483,10 @@ class RunsChecker:
         self.books.schedules.advanced(fact, book.actor)
         self._consumed(fact, book, machine)
         self._asked_for(fact.run_id, advance, book)
+        for cancel in advance.commands:
+            run = machine.runs.get(fact.run_id)
+            if isinstance(cancel, CancelStep) and cancel.waits and run and cancel.step in run.steps:
+                self.books.steps.awaited(fact.run_id, cancel.step, run.steps[cancel.step].attempt)
         if advance.commands and isinstance(last := advance.commands[-1], ContinueAsNew):
             book.rounds += 1
             self._replay(book)

@@ -8,7 +8,7 @@ from attrs import Factory, define
 from flowactor.identity import NodeId, RunId, StepKey, describe_key
 from flowactor.machine.commands import RetryRule, ScheduleStep
 from flowactor.machine.events import StepCompleted, StepEnded
-from flowactor.machine.failures import Failure
+from flowactor.machine.failures import CLEANED_UP, Failure
 from flowactor.machine.history import Checkpoint
 from flowactor.machine.interaction.checkpoints import digest_of_arguments
 from flowactor.machine.notices import ProgressRecorded
@@ -33,6 +33,7 @@ class _StepBook:
         ended: True once the log records its outcome.
         is_remote: workers execute it.
         call: the command that requested it.
+        last_attempt: the highest attempt that may begin, if the run waits for its cleanup.
         checkpoints: the recorded calls of ``fa.compute``, by key.
     """
 
@@ -42,6 +43,7 @@ class _StepBook:
     ended: bool = False
     is_remote: bool = False
     call: ScheduleStep | None = None
+    last_attempt: int | None = None
     checkpoints: dict[str, Checkpoint] = Factory(dict)
 
     @property
@@ -75,6 +77,8 @@ class StepsChecker:
             raise CheckFailed("I23", f"the body of step {step} began before it was requested")
         if book.rule.at_most_once and book.attempts:
             raise CheckFailed("I22", f"at-most-once step {step} of run {run_id} began twice")
+        if book.last_attempt is not None and attempt > book.last_attempt:
+            raise CheckFailed("I22", f"step {step} of run {run_id} began again after its cancel")
         # If a worker has no body to adopt, the node lends the same attempt again.
         is_lent_again = book.is_remote and book.attempts.get(attempt) == "cancelled"
         if attempt in book.attempts and not is_lent_again:
@@ -114,6 +118,10 @@ class StepsChecker:
             raise CheckFailed("I22", f"step {name} is requested twice")
         book.rule, book.is_remote = command.retry, command.name in self.workers.steps
         book.call = command
+
+    def awaited(self, run_id: RunId, key: StepKey, attempt: int) -> None:
+        """A run has cancelled a step in this attempt, and waits for its end."""
+        self._book(run_id, describe_key(key)).last_attempt = attempt
 
     def inherited(self, run_id: RunId, checkpoint: Checkpoint) -> None:
         """A fork has this checkpoint from its origin."""
@@ -182,6 +190,9 @@ class StepsChecker:
                 if book.attempts.get(attempt) != "completed":
                     raise CheckFailed("I22", f"{where}: attempt {attempt} did not complete")
                 self.workers.recorded(run_id, name, event.result)
+            case StepEnded() if event.failure.error_type == CLEANED_UP.error_type:
+                if not (book.call and book.call.cleanup_ns):
+                    raise CheckFailed("I22", f"{where} is awaited after its cancel, unasked")
             case StepEnded() if book.is_remote and event.failure.error_type == OUT_OF_TIME:
                 pass  # its time may have run out while it waited for a worker
             case StepEnded() if is_queued and event.failure.error_type in (OUT_OF_TIME, NO_QUEUE):

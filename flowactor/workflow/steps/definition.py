@@ -43,12 +43,13 @@ from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context_envelope import Context
 from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.identity import StepKey
-from flowactor.limits import ENDLESS_NS, NANOSECONDS
+from flowactor.limits import CANCEL_TIMEOUT_SECONDS, ENDLESS_NS, NANOSECONDS
 from flowactor.machine.call_identities import STABLE_KEYS, key_prefix
 from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
-from flowactor.machine.failures import Failure
+from flowactor.machine.failures import CLEANUP_LOST, CLEANUP_TIMED_OUT, Failure
 from flowactor.machine.level import ONLY_FAILURES_COUNT
 from flowactor.machine.start_policy import QueuePlace
+from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.definition import single_step
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import ACTIVE, current
@@ -58,6 +59,7 @@ from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.signatures import Signature, looks_async, signature_of
 from flowactor.workflow.engine.tasks import Task, Wait, suspend
 from flowactor.workflow.guards.awaits import StepBody, must_await, watched, watched_in_step
+from flowactor.workflow.logs import logger
 from flowactor.workflow.names import checked_label, checked_name
 from flowactor.workflow.scopes import Span, span_ns
 from flowactor.workflow.starting.queues import Queue, place_of
@@ -69,6 +71,7 @@ from flowactor.workflow.steps.hooks import Hook
 P = ParamSpec("P")
 R = TypeVar("R")
 Ts = TypeVarTuple("Ts")
+OnCancel = Literal["abandon", "wait"]
 
 
 def _positive(_: Any, attribute: Any, value: Any) -> None:
@@ -168,6 +171,7 @@ class _Plan:
     heartbeat: float = 0.0
     on: str = ""
     place: QueuePlace | None = None
+    cleanup_ns: int = 0
     is_replaced: bool = False
     declared: "_Plan | None" = None
     where: str = field(init=False)
@@ -212,6 +216,20 @@ def _slots(where: str, slots: object) -> int:
             f"{where}: slots is {slots!r}, {worded('but it must be a positive integer')}"
         )
     return slots
+
+
+def _cleanup_ns(where: str, on_cancel: object, timeout: Span | None, before_ns: int = 0) -> int:
+    if on_cancel not in get_args(OnCancel):
+        raise ConfigurationError(
+            f'{where}: on_cancel is {on_cancel!r:.80}, but it must be "abandon" or "wait"'
+        )
+    if timeout is None:
+        return (before_ns or CANCEL_TIMEOUT_SECONDS * NANOSECONDS) if on_cancel == "wait" else 0
+    if on_cancel != "wait":
+        raise ConfigurationError(f'{where}: cancel_timeout needs on_cancel="wait"')
+    if limit_ns := _limit_ns(where, "cancel_timeout", timeout):
+        return limit_ns
+    raise ConfigurationError(f"{where}: cancel_timeout is {timeout!r}, but it must be finite")
 
 
 def _place(
@@ -332,6 +350,8 @@ class Step(Generic[P, R]):
         loop: LoopKind | None = None,
         at_most_once: bool = False,
         on: str | None = None,
+        on_cancel: OnCancel = "abandon",
+        cancel_timeout: Span | None = None,
     ) -> None:
         _check_function(function)
         if loop is not None:
@@ -364,6 +384,7 @@ class Step(Generic[P, R]):
             heartbeat=_limit_ns(f"step {self.name}", "heartbeat", heartbeat) / NANOSECONDS,
             slots=_slots(f"step {self.name}", slots),
             on="" if on is None else checked_label(f"step {self.name}: on", on),
+            cleanup_ns=_cleanup_ns(f"step {self.name}", on_cancel, cancel_timeout),
         )
         if on is not None:
             STEPS_WITH_LABELS.add(self.name)
@@ -412,6 +433,8 @@ class Step(Generic[P, R]):
         schedule_to_close: Span | None = None,
         heartbeat: Span | None = None,
         slots: int | None = None,
+        on_cancel: OnCancel | None = None,
+        cancel_timeout: Span | None = None,
         queue: Queue | str | None = None,
         key: str | None = None,
         priority: int | None = None,
@@ -445,6 +468,9 @@ class Step(Generic[P, R]):
             changes["heartbeat"] = _limit_ns(where, "heartbeat", heartbeat) / NANOSECONDS
         if slots is not None:
             changes["slots"] = _slots(where, slots)
+        if on_cancel is not None or cancel_timeout is not None:
+            choice = ("wait" if plan.cleanup_ns else "abandon") if on_cancel is None else on_cancel
+            changes["cleanup_ns"] = _cleanup_ns(where, choice, cancel_timeout, plan.cleanup_ns)
         if (queue, key, priority) != (None, None, None):
             changes["place"] = _place(where, plan.place, queue, key, priority)
         variant = copy.copy(self)
@@ -582,6 +608,8 @@ def step(
     slots: int = 1,
     at_most_once: bool = False,
     on: str | None = None,
+    on_cancel: OnCancel = "abandon",
+    cancel_timeout: Span | None = None,
 ) -> _Decorator: ...
 @overload
 def step(
@@ -595,6 +623,8 @@ def step(
     slots: int = 1,
     at_most_once: bool = False,
     on: str | None = None,
+    on_cancel: OnCancel = "abandon",
+    cancel_timeout: Span | None = None,
 ) -> _AsyncDecorator: ...
 @overload
 def step(
@@ -608,6 +638,8 @@ def step(
     slots: int = 1,
     at_most_once: bool = False,
     on: str | None = None,
+    on_cancel: OnCancel = "abandon",
+    cancel_timeout: Span | None = None,
 ) -> _PlainDecorator: ...
 def step(
     function: Callable[..., Any] | None = None,
@@ -623,6 +655,8 @@ def step(
     loop: LoopKind | None = None,
     at_most_once: bool = False,
     on: str | None = None,
+    on_cancel: OnCancel = "abandon",
+    cancel_timeout: Span | None = None,
 ) -> Any:
     """Declare a function as a durable step.
 
@@ -653,6 +687,11 @@ def step(
         on: a label, such as ``"gpu"``. The step then runs on a ``Worker`` that has this label, and
             waits until there is one. A node executes it only if the label is among its own
             ``NodeConfig.labels``. You can add, change or remove the label while runs are open.
+        on_cancel: with ``"wait"``, a workflow that cancels the step gets ``Cancelled`` only after
+            the body has ended, including its ``finally`` blocks. An attempt that times out is
+            awaited in the same way. With ``"abandon"``, the workflow continues at once.
+        cancel_timeout: how long to wait for that, in seconds; 60 by default. The wait also ends if
+            the step's node or worker stops, or the run moves to another node.
 
     Raises:
         ConfigurationError: ``function`` is not a function, or a setting is invalid.
@@ -672,6 +711,8 @@ def step(
             loop=loop,
             at_most_once=at_most_once,
             on=on,
+            on_cancel=on_cancel,
+            cancel_timeout=cancel_timeout,
         )
 
     return decorate if function is None else decorate(function)
@@ -721,13 +762,19 @@ async def compute(
 
 
 class AwaitedStep(Wait):
-    """A scheduled step without an outcome; the wait of its task."""
+    """A scheduled step without an outcome; the wait of its task.
+
+    Attributes:
+        cancellation: set once the task is cancelled, if it waits for the end of the body.
+    """
 
     __slots__ = (
         "_first_arguments",
         "_identity",
         "_scheduler",
+        "_waits_after",
         "arguments",
+        "cancellation",
         "is_undo",
         "key",
         "plan",
@@ -756,16 +803,25 @@ class AwaitedStep(Wait):
         self.arguments = arguments
         self.site = site
         self.is_undo = IS_UNDOING.get()
+        self.cancellation: Cancelled | None = None
+        # No body can run during the activation that schedules it, so there is nothing to wait for.
+        self._waits_after = scheduler.issued if plan.cleanup_ns else math.inf
 
     def abort(self) -> bool:
-        del self._scheduler.steps[self.key]
-        self._scheduler.emit(CancelStep(self.key, self.site))
-        return True
+        if self._scheduler.issued <= self._waits_after:
+            del self._scheduler.steps[self.key]
+            self._scheduler.emit(CancelStep(self.key, self.site))
+            return True
+        if self.cancellation is None:
+            self.cancellation = Cancelled(self.task.status.why())
+            self._scheduler.emit(CancelStep(self.key, self.site, waits=True))
+        return False
 
     def was_recorded(self, command: ScheduleStep) -> None:
         """Take the idempotency key from the history, because newer code may encode the same
-        arguments differently.
+        arguments differently. ``on_cancel`` may have changed too.
         """
+        self._waits_after = -1 if command.cleanup_ns else math.inf
         self._identity = command.identity
         if command.arguments != self.arguments:
             self._first_arguments = command.arguments
@@ -835,6 +891,7 @@ async def _perform(
             identity,
             earlier,
             plan.place,
+            plan.cleanup_ns,
         ),
         size,
     )
@@ -842,6 +899,10 @@ async def _perform(
         scheduler, task, key, plan, signature, arguments, site, identity
     )
     outcome: bytes | Failure = await suspend(pending)
+    if pending.cancellation is not None:
+        if isinstance(outcome, Failure) and outcome in (CLEANUP_TIMED_OUT, CLEANUP_LOST):
+            logger.warning("%s may still be running: %s", plan.where, outcome.message)
+        raise pending.cancellation
     if isinstance(outcome, Failure):
         raise decode_failure(outcome)
     return payloads.decode_payload(
