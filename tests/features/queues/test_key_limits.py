@@ -322,6 +322,7 @@ async def test_an_admission_reads_as_much_with_many_keys(autojump_clock, nodes, 
                 ]
                 await queue.signal(hear, news)
             await client.execute(push.run, "a")
+            await trio.sleep(0.5)
             assert await depth(client) == (numbers.stop, 0)
             before = next(reads)
             await client.execute(push.run, "a", 10)
