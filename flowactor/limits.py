@@ -812,7 +812,8 @@ ALERTS_PER_SECOND: Final = 10
 ALERTS_CONCURRENCY: Final = 100
 """The default limits of the queue of alerts. They protect the cluster and the alerts' receiver."""
 ALERTS_AT_ONCE_MAX: Final = 16
-"""Parked runs that one log entry reports. Each of them creates a run."""
+ALERT_BATCH_NS: Final = 100_000_000
+"""The parked runs that a group reports in each period. Each of them creates a waiting run."""
 
 # -- attributes and retention ---------------------------------------------------------------------
 

@@ -28,7 +28,7 @@ from flowactor.codec.record_layouts import record
 from flowactor.codec.sealing import is_sealed, missing_key_of
 from flowactor.errors import InvalidInput
 from flowactor.identity import ALERT_QUEUE, BUILT_IN_TYPES, NodeId, RunId
-from flowactor.limits import ALERTS_AT_ONCE_MAX, QUEUE_KEY_BYTES_MAX, SWEEP_NS
+from flowactor.limits import ALERT_BATCH_NS, ALERTS_AT_ONCE_MAX, QUEUE_KEY_BYTES_MAX
 from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.alert_handlers import DeclareHandler, Handler
 from flowactor.machine.commands import Send
@@ -37,7 +37,14 @@ from flowactor.machine.level import FAILURE_HANDLERS
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import StartAlert, StartChild, Wanted, id_of_message
 from flowactor.machine.messages.operations import Lane
-from flowactor.machine.notices import RunArrived, RunParked
+from flowactor.machine.notices import (
+    ActorIdled,
+    RunArrived,
+    RunClosed,
+    RunLeft,
+    RunParked,
+    RunResumed,
+)
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.replies import Rejected, Reply
 from flowactor.machine.requests import StartRun
@@ -52,6 +59,8 @@ if TYPE_CHECKING:
     from flowactor.machine.requests.state import MachineState
 
 _NO_ARGUMENTS: Final = records.encode_plain(())
+_Change = RunParked | RunResumed | RunClosed | RunArrived | RunLeft | ActorIdled
+"""The notices with which a run joins or leaves the parked runs."""
 
 
 @record(1987)
@@ -128,9 +137,9 @@ class Alerts:
         if self._handler(must_be_up=True) is None:
             self._forget_parked()
             return
-        noticed = (each.run_id for each in live.notices if isinstance(each, RunParked | RunArrived))
-        self.waiting.update(filter(self._is_due, noticed if self._is_current else live.parked))
-        self.waiting.difference_update([each for each in self.waiting if each not in live.parked])
+        noticed = (each.run_id for each in live.notices if isinstance(each, _Change))
+        for run_id in noticed if self._is_current else live.parked:
+            (self.waiting.add if self._is_due(run_id) else self.waiting.discard)(run_id)
         self._is_current = True
 
     def _forget_parked(self) -> None:
@@ -140,10 +149,13 @@ class Alerts:
     @property
     def next_due_ns(self) -> int | None:
         """The time at which the next log entry is needed."""
-        return (self._live.clock_ns // SWEEP_NS + 1) * SWEEP_NS if self.waiting else None
+        period = self._live.clock_ns // ALERT_BATCH_NS
+        return (period + 1) * ALERT_BATCH_NS if self.waiting else None
 
-    def report_parked(self) -> None:
-        """Report one batch of the waiting runs."""
+    def report_parked(self, before_ns: int) -> None:
+        """Report one batch in each period. ``before_ns`` is the time of the previous entry."""
+        if self._live.clock_ns // ALERT_BATCH_NS == before_ns // ALERT_BATCH_NS:
+            return
         for run_id in nsmallest(ALERTS_AT_ONCE_MAX, self.waiting):
             self.waiting.remove(run_id)
             if self._is_due(run_id) and (handler := self._handler(must_be_up=True)):
@@ -153,14 +165,16 @@ class Alerts:
 
     def _is_due(self, run_id: RunId) -> bool:
         run = self._live.parked.get(run_id)
-        if run is None or run.workflow_type in BUILT_IN_TYPES or self._is_of_alert(run):
+        if run is None or run.workflow_type in BUILT_IN_TYPES or self._is_handler(run):
             return False
-        return self._reported.get(run_id) != Reported(run.position)
+        return self._reported.get(run_id) not in (_NEVER, Reported(run.position))
 
     def _is_of_alert(self, run: RunState | RunSummary) -> bool:
         """True for an alert, a fork of an alert, and their descendants."""
-        is_alert = any(run.workflow_type == each.workflow_type for each in self.handlers.values())
-        return is_alert or self._reported.get(run.run_id) == _NEVER
+        return self._is_handler(run) or self._reported.get(run.run_id) == _NEVER
+
+    def _is_handler(self, run: RunState | RunSummary) -> bool:
+        return any(run.workflow_type == each.workflow_type for each in self.handlers.values())
 
     def marked(self, lane: Lane, send: Send, start: StartChild) -> Send:
         """Mark the start of a child if it descends from an alert."""

@@ -257,7 +257,7 @@ class Machine:
         # relies on a batch to fire everything up to its timestamp.
         self._fire_due(batch)
         if self.alerts.waiting:
-            self.alerts.report_parked()
+            self.alerts.report_parked(before_ns)
             self._exchange.handle_new()
         self.declarations.flush()
         self._imports.expire()

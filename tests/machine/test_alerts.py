@@ -3,7 +3,7 @@
 import pytest
 
 from flowactor.identity import ALERT_QUEUE, QUEUE_TYPE
-from flowactor.limits import ALERTS_AT_ONCE_MAX
+from flowactor.limits import ALERT_BATCH_NS, ALERTS_AT_ONCE_MAX
 from flowactor.machine.alert_handlers import DeclareHandler, Handler
 from flowactor.machine.commands import FailRun
 from flowactor.machine.failures import Failure
@@ -37,11 +37,12 @@ def drain(group):
 
 
 def test_parked_runs_are_reported_in_batches(alerting):
-    """The entry that parks them reports none, and no later entry reports more than a batch."""
+    """The entry that parks them reports none, and no period reports more than a batch."""
     for number in range(ALERTS_AT_ONCE_MAX + 2):
         alerting.start(f"w{number}")
     alerting.announce(1, ("H", 1), incarnation="second")
     assert not alerts(alerting)
+    alerting.apply(at=ALERT_BATCH_NS / 1e9)
     alerting.apply()
     assert len(alerts(alerting)) == ALERTS_AT_ONCE_MAX
     drain(alerting)
