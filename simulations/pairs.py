@@ -249,8 +249,12 @@ def _effects(part: Part, path: str) -> Iterator[str]:
         yield from _effects(each, f"{path}.{number}")
 
 
-def campaign(count: int, seed: int, depth: Depth, *, shrink: bool = True) -> Counter[Pair]:
-    """Check generated examples, and return how many of them have reached each pair."""
+def campaign(
+    count: int, seed: int, depth: Depth, *, shrink: bool = True, enough: int = 0
+) -> Counter[Pair]:
+    """Check generated examples, and return how many of them have reached each pair. If ``enough``
+    is set, an example is left out once all its pairs have been reached that often.
+    """
     reached = Counter[Pair]()
 
     @hypothesis.seed(seed)
@@ -264,7 +268,8 @@ def campaign(count: int, seed: int, depth: Depth, *, shrink: bool = True) -> Cou
     )
     @hypothesis.given(examples(depth))
     def run(example: Example) -> None:
-        if check(example, depth):
+        is_wanted = not enough or any(reached[pair] < enough for pair in example.pairs())
+        if is_wanted and check(example, depth):
             reached.update(example.pairs())
 
     run()

@@ -23,7 +23,7 @@ def test_a_few_examples():
 @pytest.mark.timeout(3600)
 def test_every_pair_is_reached():
     """Only the pairs in ``APART`` never meet."""
-    reached = pairs.campaign(80, 1, Depth.NODE, shrink=False)
+    reached = pairs.campaign(600, 1, Depth.NODE, shrink=False, enough=3)
     assert reached.keys() == set(combinations(sorted(pairs.FEATURES), 2)) - pairs.APART
 
 
