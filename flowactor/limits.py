@@ -548,6 +548,8 @@ QUEUE_ANCESTORS_MAX: Final = 8
 """How many generations above a queued child are searched for a run that holds a slot of the same
 queue. Each costs two rows, and deeper trees are rare.
 """
+SKIPPED_DATES_MAX: Final = 1000
+"""The dates that a schedule skips. Each of its messages reads them all."""
 QUEUE_KEY_BYTES_MAX: Final = 400
 """Even if every byte is escaped, the key of a queued run fits into the key of a ``Map``."""
 QUEUE_KEYS_MAX: Final = 2000

@@ -1,7 +1,7 @@
 """``client.schedules``: schedules at run time."""
 
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any, cast
 
 from flowactor.client.calls.built_in_actors import BuiltInActors
 from flowactor.client.calls.checked import check_call
@@ -14,10 +14,7 @@ from flowactor.identity import SCHEDULE_TYPE
 from flowactor.protocol.run_views import SelectedRuns
 from flowactor.protocol.selection import Criteria, SelectRuns
 from flowactor.workflow import Schedule, ScheduleView
-from flowactor.workflow.starting.schedules import schedule_name
-
-_YEARS: Final = range(1900, 9999)
-"""Far enough from the ends of the calendar for any time zone."""
+from flowactor.workflow.starting.schedules import YEARS, schedule_name
 
 
 class Schedules:
@@ -52,9 +49,11 @@ class Schedules:
             await Queues(self._sender).describe(call.place.queue)
         await self._actors.update(schedule.name, "put", schedule, paused)
 
-    async def list(self) -> tuple[ScheduleView, ...]:
-        """All schedules, by name."""
-        views = [await self._actors.view(name) for name in await self._actors.names()]
+    async def list(self, *, prefix: str = "") -> tuple[ScheduleView, ...]:
+        """All schedules whose names begin with ``prefix``, sorted by name."""
+        if not isinstance(given := cast("object", prefix), str):
+            raise InvalidInput(f"prefix is {given!r:.80}, but it must be a string")
+        views = [await self._actors.view(name) for name in await self._actors.names(prefix)]
         return tuple(filter(None, views))
 
     async def describe(self, schedule: Schedule | str) -> ScheduleView:
@@ -81,12 +80,13 @@ class Schedules:
         """Start runs for the past scheduled times from ``start`` to ``end``, inclusive.
 
         They run one after another, or concurrently with ``allow_all``. Times that already have a
-        run are skipped. Returns the number of times, without waiting for the runs.
+        run are skipped, and so are times that ``since``, ``until`` or ``skip`` exclude. Returns the
+        number of times, without waiting for the runs.
         """
         if moment_ns("start", start) > moment_ns("end", end):
             raise InvalidInput(f"the start of a backfill, {start}, is after its end, {end}")
-        if start.year < _YEARS.start or end.year not in _YEARS:
-            raise InvalidInput(f"a backfill must be within the years {_YEARS[0]} to {_YEARS[-1]}")
+        if start.year < YEARS.start or end.year not in YEARS:
+            raise InvalidInput(f"a backfill must be within the years {YEARS[0]} to {YEARS[-1]}")
         span = (start.astimezone(UTC), end.astimezone(UTC))
         return int(await self._update(schedule, "backfill", *span))
 

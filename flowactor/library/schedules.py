@@ -11,11 +11,12 @@ from hashlib import blake2b
 from itertools import islice, takewhile
 from typing import Any, Final
 
-from flowactor.errors import AlreadyExists, FlowactorError, InvalidInput, NotFound
+from flowactor.errors import AlreadyExists, FlowactorError, InvalidInput, NotFound, Refused
 from flowactor.identity import SCHEDULE_TYPE
 from flowactor.workflow import (
     APP_ROLLBACKS,
     DUE_TIMES_STAY,
+    SCHEDULE_BOUNDS,
     Log,
     Map,
     RunHandle,
@@ -67,6 +68,7 @@ class ScheduleActor:
             higher release undoes that.
         next: the first time that has not been dealt with.
         overdue: times before ``next`` that were due at a change or a pause, oldest first.
+        counted: the runs that it has started at their times while it had the limit ``runs``.
         running: the workflow ids of its open runs, by run id.
         buffer, backlog: times that wait: those that have come, and times from backfills.
     """
@@ -81,6 +83,7 @@ class ScheduleActor:
     next: dt.datetime | None = None
     overdue: list[DueTimes] = field(default_factory=list)
     triggers: int = 0
+    counted: int = 0
     counts: dict[str, int] = field(default_factory=dict)
     running: Map[str, str] = field(default_factory=Map)
     buffer: Log[dt.datetime] = field(default_factory=Log)
@@ -113,6 +116,11 @@ class ScheduleActor:
 
     @update
     def put(self, schedule: Schedule, paused: bool) -> None:
+        if schedule.has_bounds and not has_level(SCHEDULE_BOUNDS):
+            raise Refused(
+                f"since, until, runs and skip need level {SCHEDULE_BOUNDS}: upgrade all nodes of"
+                " the cluster first"
+            )
         self._replace(schedule, paused)
         self._note_change()
 
@@ -123,8 +131,10 @@ class ScheduleActor:
     def _replace(self, schedule: Schedule, paused: bool) -> None:
         if self.schedule is not None and (paused or _timing(self.schedule) != _timing(schedule)):
             self._save_due_times()
-        if self.schedule is None or self.schedule.when != schedule.when:
+        if self.schedule is None or _calendar(self.schedule) != _calendar(schedule):
             self.next = None
+        if schedule.runs is None:
+            self.counted = 0
         self.schedule, self.release = schedule, max(self.release, 0)
         self.paused |= paused
         self._plan()
@@ -157,7 +167,7 @@ class ScheduleActor:
 
     @update
     def remove(self) -> bool:
-        before, self.schedule, self.next = self.schedule, None, None
+        before, self.schedule, self.next, self.counted = self.schedule, None, None, 0
         self.paused, self.note, self.counts, self.overdue = False, "", {}, []
         self.buffer, self.backlog, self.recent = Log(), Log(), Log()
         self._note_change()
@@ -178,6 +188,7 @@ class ScheduleActor:
             len(self.buffer) + len(self.backlog),
             tuple(self.recent),
             release=self.release,
+            runs_left=self._runs_left,
             **self.counts,
         )
 
@@ -195,7 +206,7 @@ class ScheduleActor:
         if (ready := self._ready()) is not None:
             if ready is self.buffer:  # a backfill repeats a time on purpose, with new keys
                 serve(self._id(ready[0]))
-            await self._try_to_start(ready[0])
+            await self._try_to_start(ready[0], counts=ready is self.buffer)
             ready.drop(1)
         elif time := (self._take_overdue() if self._has_overdue else self._take_due()):
             serve(self._id(time))
@@ -211,8 +222,15 @@ class ScheduleActor:
     def _after(self, time: dt.datetime) -> dt.datetime | None:
         return next(self._schedule.times_after(time), None)
 
+    @property
+    def _runs_left(self) -> int | None:
+        runs = self._schedule.runs
+        return None if runs is None else max(runs - self.counted, 0)
+
     def _plan(self) -> None:
-        self.next = None if self.paused else self.next or self._after(now())
+        if has_ended := self._runs_left == 0:
+            self.overdue, self.buffer = [], Log()
+        self.next = None if self.paused or has_ended else self.next or self._after(now())
         wait = None if self.next is None else self._due(self.next, self._schedule) - now()
         is_busy = self._has_overdue or self._ready() is not None
         remind(self.go_on, after=0 if is_busy else wait)
@@ -303,9 +321,11 @@ class ScheduleActor:
             other = next(iter(self.running.values()))
             self._note(ScheduleEvent(time, "skipped", f"{other} is still open"))
 
-    async def _try_to_start(self, time: dt.datetime) -> None:
+    async def _try_to_start(self, time: dt.datetime, *, counts: bool = True) -> None:
         try:
             await self._start(time)
+            if counts and self._schedule.runs is not None:
+                self.counted += 1
         except AlreadyExists:
             self._note(ScheduleEvent(time, "skipped", f"this time {worded('already has a run')}"))
         except FlowactorError as error:
@@ -333,8 +353,12 @@ class ScheduleActor:
         self.recent.drop(len(self.recent) - RECENT_MAX)
 
 
-def _timing(schedule: Schedule) -> tuple[str, float, float]:
-    return schedule.when, schedule.jitter, schedule.catch_up
+def _calendar(schedule: Schedule) -> tuple[object, ...]:
+    return schedule.when, schedule.since, schedule.until, schedule.skip
+
+
+def _timing(schedule: Schedule) -> tuple[object, ...]:
+    return _calendar(schedule), schedule.jitter, schedule.catch_up
 
 
 built_in(ScheduleActor)

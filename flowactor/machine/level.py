@@ -326,6 +326,10 @@ REUSED_CALLS: Final = 8
 runs that start at this level or a later one, a saga records which calls it has compensated.
 """
 
+SCHEDULE_BOUNDS: Final = 8
+"""From this level on, a schedule can have a first and a last time, a number of runs, and dates to
+skip. Older code would ignore them, so such a schedule is refused or not declared until then.
+"""
 FAILURE_HANDLERS: Final = 8
 """From this level on, a run that fails, times out or is parked starts the app's failure handler."""
 SEARCHABLE_CONTEXTS: Final = 8

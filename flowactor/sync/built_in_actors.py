@@ -21,9 +21,9 @@ class BuiltInActors:
         self._sender = sender
         self._type = actor_type
 
-    def names(self) -> list[str]:
-        """The keys of those that have ever had a message, sorted."""
-        found = Selection(self._sender, Criteria((self._type,), id_prefix=self._type))
+    def names(self, prefix: str = "") -> list[str]:
+        """The keys with this prefix of those that have ever had a message, sorted."""
+        found = Selection(self._sender, Criteria((self._type,), id_prefix=f"{self._type}/{prefix}"))
         return [actor_of(run.workflow_id)[1] for run in found]
 
     def view(self, key: str) -> Any:

@@ -53,6 +53,7 @@ if TYPE_CHECKING:
         ISOLATED_NODES,
         KEY_LIMITS,
         ONE_CRON,
+        SCHEDULE_BOUNDS,
     )
     from flowactor.workflow.app import App, built_in
     from flowactor.workflow.attributes import Retention, set_attributes
@@ -167,6 +168,7 @@ __all__ = [
     "ISOLATED_NODES",
     "KEY_LIMITS",
     "ONE_CRON",
+    "SCHEDULE_BOUNDS",
     "Activated",
     "Activation",
     "ActorRef",

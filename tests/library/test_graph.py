@@ -541,6 +541,7 @@ def test_the_library_uses_public_names_only():
             "worded",
             "serve",
             "DUE_TIMES_STAY",
+            "SCHEDULE_BOUNDS",
             "APP_ROLLBACKS",
             "has_level",
         },

@@ -1,7 +1,7 @@
 """``schedules``: manages schedules, which start runs at recurring times."""
 
 from collections.abc import Iterable
-from datetime import datetime, timedelta
+from datetime import date, datetime, timedelta
 from typing import Any, get_args
 
 import click
@@ -32,11 +32,15 @@ def _span(_: click.Context, __: click.Parameter, text: str | None) -> timedelta 
     return span
 
 
-def _time(_: click.Context, __: click.Parameter, text: str) -> datetime:
+def _time(_: click.Context, __: click.Parameter, text: str | None) -> datetime | None:
     try:
-        return parse_time(text)
+        return None if text is None else parse_time(text)
     except InvalidInput as error:
         raise click.BadParameter(str(error)) from None
+
+
+def _dates(_: click.Context, __: click.Parameter, times: tuple[datetime, ...]) -> list[date]:
+    return [time.date() for time in times]
 
 
 @click.group()
@@ -48,14 +52,17 @@ def schedules() -> None:
 
 
 @schedules.command("list")
+@click.option("--prefix", default="", help="Show only the schedules whose names begin with this.")
 @client_command
-async def list_schedules(client: Client, output: Output) -> None:
+async def list_schedules(client: Client, output: Output, prefix: str) -> None:
     """Show each schedule with its next time, and how many times it has missed."""
-    views = await client.schedules.list()
+    views = await client.schedules.list(prefix=prefix)
     if output.as_json:
         output.document({"schedules": list(map(starting.schedule, views))})
     elif views:
         _print(output, views)
+    elif prefix:
+        output.text(f"no schedule's name begins with {prefix!r}")
     else:
         output.text("no schedules; create one with 'flowactor schedules put'")
 
@@ -98,6 +105,17 @@ async def show(client: Client, output: Output, name: str) -> None:
     callback=_span,
     help="Delay each start by a random time up to this long.",
 )
+@click.option("--since", metavar="TIME", callback=_time, help="No run is due before this time.")
+@click.option("--until", metavar="TIME", callback=_time, help="No run is due after this time.")
+@click.option("--runs", type=int, help="End the schedule after this many runs.")
+@click.option(
+    "--skip",
+    metavar="DATE",
+    multiple=True,
+    type=click.DateTime(["%Y-%m-%d"]),
+    callback=_dates,
+    help="A date without runs, such as 2030-12-25. May be repeated.",
+)
 @click.option("--paused", is_flag=True, help="Create the schedule in the paused state.")
 @place_options
 @client_command
@@ -114,7 +132,8 @@ async def put(
 ) -> None:
     """Create or replace a schedule that starts the newest version of TYPE.
 
-    JSON is an array with its arguments, or a single argument.
+    JSON is an array with its arguments, or a single argument. Times are ISO 8601, in UTC unless
+    they have an offset.
     """
     start = await client.call_json(
         workflow_type, arguments_json, queue=queue, key=queue_key, priority=priority
@@ -187,6 +206,8 @@ def _show(output: Output, view: ScheduleView) -> None:
         output.document(starting.schedule(view))
         return
     _print(output, [view])
+    if bounds := starting.bounds(view):
+        output.text(f"bounds: {bounds}")
     if rows := [(starting.time_text(each.time), each.what, each.detail) for each in view.recent]:
         output.table("Latest times", ("time", "outcome", "run or reason"), rows)
 
@@ -198,7 +219,7 @@ def _print(output: Output, views: Iterable[ScheduleView]) -> None:
             view.name,
             view.schedule.call.name,
             view.schedule.when,
-            starting.time_text(view.next) or "-",
+            starting.time_text(view.next) or ("-" if view.paused else "ended"),
             *(getattr(view, name) for name in counts),
             state_of(view),
         )

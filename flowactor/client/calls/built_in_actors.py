@@ -18,9 +18,9 @@ class BuiltInActors:
         self._sender = sender
         self._type = actor_type
 
-    async def names(self) -> list[str]:
-        """The keys of those that have ever had a message, sorted."""
-        found = Selection(self._sender, Criteria((self._type,), id_prefix=self._type))
+    async def names(self, prefix: str = "") -> list[str]:
+        """The keys with this prefix of those that have ever had a message, sorted."""
+        found = Selection(self._sender, Criteria((self._type,), id_prefix=f"{self._type}/{prefix}"))
         return [actor_of(run.workflow_id)[1] async for run in found]
 
     async def view(self, key: str) -> Any:

@@ -40,9 +40,24 @@ def schedule(view: ScheduleView) -> dict[str, Any]:
         "version": call.version,
         "arguments": payload(call.arguments),
         "queue": None if call.place is None else call.place.queue,
+        "since": time_text(view.schedule.since),
+        "until": time_text(view.schedule.until),
+        "skip": [day.isoformat() for day in view.schedule.skip],
         "next": time_text(view.next),
         "recent": [asdict(event) | {"time": time_text(event.time)} for event in view.recent],
     }
+
+
+def bounds(view: ScheduleView) -> str:
+    """Describe a schedule's bounds for display. Empty if it has none."""
+    given = view.schedule
+    parts = (
+        given.since and f"since {time_text(given.since)}",
+        given.until and f"until {time_text(given.until)}",
+        given.runs and f"{view.runs_left} of {given.runs} runs left",
+        given.skip and f"not on {', '.join(map(str, given.skip))}",
+    )
+    return "; ".join(part for part in parts if isinstance(part, str))
 
 
 def parse_limits(**texts: str | None) -> dict[str, Any]:

@@ -49,7 +49,7 @@ from flowactor.observability.events import DeclarationIgnored, Observer
 from flowactor.placement.state import Topology
 from flowactor.ports import Clock
 from flowactor.workflow import App
-from flowactor.workflow.starting.declared import has_rate_per_key, is_same_queue
+from flowactor.workflow.starting.declared import declares_the_same, needs_level_8
 
 _LEVEL_KEY: Final = NodeId(0)
 """The key of the proposal that concerns no node."""
@@ -121,8 +121,8 @@ class OwnerLeases:
         self._handler: Final = app.handler
         self._declarations: Final = declarations
         self._app: Final = DeclareApp(node, incarnation, release, declarations)
-        # Older code would drop the rate per key of a queue, and never learn it again.
-        older = tuple(each for each in declarations if not has_rate_per_key(each))
+        # Older code would drop the settings that it does not know, and never learn them again.
+        older = tuple(each for each in declarations if not needs_level_8(each))
         self._older_app: Final = evolve(self._app, declarations=older)
         self._undescribed_app: Final = _undescribed(self._older_app)
         self._observer: Final = observer
@@ -171,10 +171,10 @@ class OwnerLeases:
             is_other = known != ours and _undescribed(known) != _undescribed(ours)
             if machine.elsewhere(ours.actor) is not None:
                 continue
-            if machine.level < KEY_LIMITS and has_rate_per_key(ours):
-                reason = f"rate_per_key needs level {KEY_LIMITS}: upgrade all nodes of the cluster"
+            if machine.level < KEY_LIMITS and needs_level_8(ours):
+                reason = f"one of its settings needs level {KEY_LIMITS}: upgrade all nodes first"
                 self._observer(DeclarationIgnored(ours.actor, reason))
-            elif is_other and not is_pending and not is_same_queue(known, ours):
+            elif is_other and not is_pending and not declares_the_same(known, ours):
                 reason = (
                     f"the cluster has the declaration of release {known.release}; to change it,"
                     f" write fa.App(..., release={known.release + 1})"

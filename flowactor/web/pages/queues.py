@@ -5,7 +5,7 @@ from typing import Final
 from starlette.responses import Response
 
 from flowactor.client.search import parse_time
-from flowactor.client.views.starting import parse_limits
+from flowactor.client.views.starting import bounds, parse_limits
 from flowactor.errors import InvalidInput
 from flowactor.security import Role
 from flowactor.web.visit import Visit
@@ -47,9 +47,12 @@ async def change_queue(visit: Visit) -> Response:
 
 
 async def show_schedules(visit: Visit) -> Response:
-    """All schedules."""
-    schedules = await visit.client.schedules.list()
-    return visit.page("schedules.html", schedules=schedules, may_act=visit.user.may(Role.OPERATOR))
+    """All schedules, or those whose names begin with a prefix."""
+    prefix, may_act = visit.asked("prefix").strip(), visit.user.may(Role.OPERATOR)
+    views = await visit.client.schedules.list(prefix=prefix)
+    return visit.page(
+        "schedules.html", schedules=views, prefix=prefix, bounds=bounds, may_act=may_act
+    )
 
 
 async def change_schedule(visit: Visit) -> Response:
@@ -71,4 +74,4 @@ async def change_schedule(visit: Visit) -> Response:
             return visit.redirect("/", q=f"schedule={name}")
         case other:
             raise InvalidInput(f"a schedule has no action {other!r}")
-    return visit.redirect("/schedules")
+    return visit.redirect("/schedules", prefix=visit.asked("prefix"))

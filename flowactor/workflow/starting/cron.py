@@ -63,7 +63,7 @@ class Cron:
     timezone: str
 
     def __attrs_post_init__(self) -> None:
-        _zone(self.timezone)
+        zone_named(self.timezone)
 
     @property
     def fields(self) -> list[str]:
@@ -77,7 +77,7 @@ class Cron:
         skipped, and at its first occurrence if it is repeated. If the minute or the hour begins
         with ``*``, the expression matches whenever the clock shows one of its times.
         """
-        moment, zone = moment.astimezone(dt.UTC), _zone(self.timezone)
+        moment, zone = moment.astimezone(dt.UTC), zone_named(self.timezone)
         minute, hour = self.fields[-5:-3]
         is_fixed = not minute.startswith("*") and not hour.startswith("*")
         times = self._fixed(moment, zone) if is_fixed else self._on_the_clock(moment, zone)
@@ -124,12 +124,12 @@ class Cron:
 
     def old_schedule_times(self, moment: dt.datetime) -> Iterator[dt.datetime]:
         """With six fields, a fixed time was dropped when it was skipped, and could run twice."""
-        local = moment.astimezone(_zone(self.timezone))
+        local = moment.astimezone(zone_named(self.timezone))
         return (time.astimezone(dt.UTC) for time in self._matches(local))
 
     def old_timer_time(self, moment: dt.datetime) -> dt.datetime | None:
         """A skipped time moved by the length of the gap, and a repeated one always ran once."""
-        zone = _zone(self.timezone)
+        zone = zone_named(self.timezone)
         midnight = dt.datetime.combine(moment.astimezone(zone).date(), dt.time())
         walls = self._matches(midnight - dt.timedelta(seconds=1))
         walls = takewhile(lambda wall: wall - midnight < _OLD_TIMER_HORIZON, walls)
@@ -148,7 +148,8 @@ def _in_utc(wall: dt.datetime, zone: dt.tzinfo) -> tuple[dt.datetime, dt.datetim
 
 
 @cache
-def _zone(name: str) -> dt.tzinfo:
+def zone_named(name: str) -> dt.tzinfo:
+    """The time zone of this name. Raises ``InvalidInput`` if there is none."""
     try:
         return dt.UTC if name == "UTC" else ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, TypeError, OSError):

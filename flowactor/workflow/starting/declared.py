@@ -49,21 +49,20 @@ def schedule_of(declaration: Declaration) -> Schedule:
     return schedule
 
 
-def has_rate_per_key(declaration: Declaration) -> bool:
-    """True if it declares a queue with a ``rate_per_key``."""
-    queue = _queue_of(declaration)
-    return queue is not None and queue.rate_per_key is not None
+def needs_level_8(declaration: Declaration) -> bool:
+    """True for a queue with a ``rate_per_key``, and for a schedule with bounds."""
+    given = _declared(declaration)
+    return given.rate_per_key is not None if isinstance(given, Queue) else given.has_bounds
 
 
-def is_same_queue(one: Declaration, other: Declaration) -> bool:
-    """True if both declare the same queue, even if an older version has encoded one of them."""
-    queue = _queue_of(one)
-    return queue is not None and (queue, one.release) == (_queue_of(other), other.release)
+def declares_the_same(one: Declaration, other: Declaration) -> bool:
+    """True if both mean the same, even if an older version has encoded one of them."""
+    return one.release == other.release and _declared(one) == _declared(other)
 
 
-def _queue_of(declaration: Declaration) -> Queue | None:
+def _declared(declaration: Declaration) -> Queue | Schedule:
     if not declaration.actor.startswith(f"{QUEUE_TYPE}/"):
-        return None
+        return schedule_of(declaration)
     queue: Queue = Signature(_queue, "queue").decode(declaration.arguments)[0][0]
     return queue
 

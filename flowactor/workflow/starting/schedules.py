@@ -1,29 +1,32 @@
 """``Schedule``: starts a run at each time of a calendar."""
 
 import datetime as dt
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import count, groupby
-from typing import Final, Literal, get_args
+from typing import Any, Final, Literal, get_args
 
 from attrs import field, frozen
 
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput
+from flowactor.limits import SKIPPED_DATES_MAX
 from flowactor.machine.level import ONE_CRON
 from flowactor.machine.retention.attributes import decode_attributes
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.scopes import Span
 from flowactor.workflow.starting.calls import Call
-from flowactor.workflow.starting.checks import checked_label, checked_seconds
-from flowactor.workflow.starting.cron import Cron, checked_cron
+from flowactor.workflow.starting.checks import checked_count, checked_label, checked_seconds
+from flowactor.workflow.starting.cron import Cron, checked_cron, zone_named
 
 Overlap = Literal[
     "skip", "buffer_one", "buffer_all", "cancel_other", "terminate_other", "allow_all"
 ]
 
 _EPOCH: Final = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
+YEARS: Final = range(1900, 9999)
+"""Far enough from the ends of the calendar for any time zone."""
 
 
 def _start(start: Call | bytes) -> bytes:
@@ -47,6 +50,30 @@ def _catch_up(span: Span) -> float:
 
 def _jitter(span: Span) -> float:
     return checked_seconds("Schedule: jitter", span)
+
+
+def _bound(time: dt.datetime | None) -> dt.datetime | None:
+    given: object = time
+    if given is None:
+        return None
+    if not isinstance(given, dt.datetime) or given.utcoffset() is None or given.year not in YEARS:
+        raise InvalidInput(
+            f"Schedule: since and until must be datetimes with a time zone, in the years {YEARS[0]}"
+            f" to {YEARS[-1]}, such as datetime(2030, 1, 1, tzinfo=UTC), not {given!r:.80}"
+        )
+    return given.astimezone(dt.UTC)
+
+
+def _dates(dates: Iterable[dt.date]) -> tuple[dt.date, ...]:
+    given: object = dates
+    found: list[Any] = [*given] if isinstance(given, Iterable) else [None]
+    if not all(type(each) is dt.date and each.year in YEARS for each in found):
+        raise InvalidInput(
+            f"Schedule: skip is {given!r:.80}, but it must be a list of dates without a time,"
+            " such as [date(2030, 12, 25)]"
+        )
+    checked_count("Schedule: the number of dates to skip", len(found), 0, SKIPPED_DATES_MAX)
+    return tuple(sorted(set(found)))
 
 
 class _DefaultZone(str):
@@ -99,6 +126,10 @@ class Schedule(_Unstored):
             that, it counts as missed.
         jitter: delays each start by up to this many seconds, but always to before the next
             scheduled time.
+        since, until: no run is due before or after these times. Both are inclusive.
+        runs: the schedule ends after it has started this many runs. Triggers and backfills do not
+            count. Replacing the schedule keeps the count, unless the new one has no such limit.
+        skip: the dates, in ``timezone``, on which no run is due.
 
     Raises:
         InvalidInput: a setting is invalid.
@@ -114,6 +145,10 @@ class Schedule(_Unstored):
     overlap: Overlap = field(default="skip", kw_only=True)
     catch_up: float = field(default=3600, kw_only=True, converter=_catch_up)
     jitter: float = field(default=0, kw_only=True, converter=_jitter)
+    since: dt.datetime | None = field(default=None, kw_only=True, converter=_bound)
+    until: dt.datetime | None = field(default=None, kw_only=True, converter=_bound)
+    runs: int | None = field(default=None, kw_only=True)
+    skip: tuple[dt.date, ...] = field(default=(), kw_only=True, converter=_dates)
 
     def __attrs_post_init__(self) -> None:
         where = f"schedule {checked_label('schedule', self.name)}"
@@ -130,6 +165,10 @@ class Schedule(_Unstored):
             raise InvalidInput(
                 f"{where}: overlap is {self.overlap!r}, {worded('but it must be')} one of {known}"
             )
+        if self.since and self.until and self.since > self.until:
+            raise InvalidInput(f"{where}: since ({self.since}) is after until ({self.until})")
+        if self.runs is not None:
+            checked_count(f"{where}: runs", self.runs)
         standard = (checked_cron(expression, f"{where}: cron") for expression in self.cron)
         crons = [Cron(expression, self.timezone) for expression in standard]
         object.__setattr__(self, "cron", tuple(cron.expression for cron in crons))
@@ -151,6 +190,11 @@ class Schedule(_Unstored):
         return bool(self.cron) and hasattr(self, "_is_zone_omitted")
 
     @property
+    def has_bounds(self) -> bool:
+        """True if it has ``since``, ``until``, ``runs`` or ``skip``."""
+        return bool(self.since or self.until or self.runs or self.skip)
+
+    @property
     def when(self) -> str:
         """A human-readable description of when the schedule fires."""
         return (
@@ -160,7 +204,20 @@ class Schedule(_Unstored):
         )
 
     def times_after(self, moment: dt.datetime) -> Iterator[dt.datetime]:
-        """The scheduled times after the given moment, in UTC and without jitter."""
+        """The scheduled times after the given moment, in UTC and without jitter. They respect
+        ``since``, ``until`` and ``skip``, but not ``runs``.
+        """
+        if self.since:
+            moment = max(moment, self.since - dt.timedelta.resolution)
+        zone, times = zone_named(self.timezone), self._all_times_after(moment)
+        while (time := next(times, None)) and not (self.until and time > self.until):
+            if not self.skip or (day := time.astimezone(zone).date()) not in self.skip:
+                yield time
+            else:  # a short interval has too many times to try them all
+                end = dt.datetime.combine(day + dt.timedelta(1), dt.time(), zone).astimezone(dt.UTC)
+                times = self._all_times_after(max(time, end - dt.timedelta.resolution))
+
+    def _all_times_after(self, moment: dt.datetime) -> Iterator[dt.datetime]:
         if self.every:
             step = dt.timedelta(seconds=self.every)
             return (_EPOCH + step * number for number in count((moment - _EPOCH) // step + 1))
@@ -185,13 +242,14 @@ class ScheduleView:
     """The current state of a schedule.
 
     Attributes:
-        next: the next scheduled time, without jitter. None while the schedule is paused.
+        next: the next scheduled time, without jitter. None if the schedule is paused or has ended.
         note: the note given when the schedule was last paused or resumed.
         running: how many of its runs are open.
         buffered: how many scheduled runs are waiting for the open runs to finish.
         started, skipped, missed, refused: how many scheduled times had each outcome.
         recent: the latest outcomes, oldest first.
         release: the schedule's release. Only an app with another release updates the schedule.
+        runs_left: how many more runs it may start, if it has the limit ``runs``.
     """
 
     name: str
@@ -207,6 +265,7 @@ class ScheduleView:
     missed: int = 0
     refused: int = 0
     release: int = 0
+    runs_left: int | None = None
 
 
 def schedule_name(schedule: object) -> str:

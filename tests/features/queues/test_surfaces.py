@@ -228,3 +228,22 @@ def test_a_simulation_ends_although_a_schedule_keeps_it_busy():
     busy = fa.Schedule("s", fa.call(Job.run, 4, queue="q"), every=0.2, overlap="allow_all")
     app = app_with(busy, concurrency=1)
     check(Scenario(app=app, seed=1, nodes=1, seconds=8.0, invariants=(all_have_run,)))
+
+
+@pytest.mark.long
+def test_bounds_and_prefixes_of_schedules(node):
+    """The command sets and shows the bounds. It and the page list schedules by prefix."""
+    command, put = Commands(node.address), ("Report", "0", "--cron", "@daily")
+    bounds = ("--since", "2090-01-01", "--until", "2091-01-01", "--runs", "3")
+    made = command.json("schedules", "put", "acme.new", *put, *bounds, "--skip", "2090-01-01")
+    assert (made["next"], made["until"]) == ("2090-01-02T00:00:00Z", "2091-01-01T00:00:00Z")
+    assert (made["skip"], made["runs"], made["runs_left"]) == (["2090-01-01"], 3, 3)
+    assert "3 of 3 runs left; not on 2090-01-01" in command("schedules", "show", "acme.new").output
+    assert "ended" in command("schedules", "put", "old", *put, "--until", "2020-01-01").output
+    listed = command.json("schedules", "list", "--prefix", "acme.")["schedules"]
+    assert listed == [made]
+    with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
+        assert "<dd>ended" in visitor.get("/schedules").text
+        page = visitor.send_form("/schedules?name=acme.new&prefix=acme.", action="pause").text
+        assert "3 of 3 runs left" in page
+        assert "schedule-old" not in page
