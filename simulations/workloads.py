@@ -31,7 +31,7 @@ from simulations.workflows import Computed, Declined, Receipt, Tally
 RACE_SECONDS: Final = 0.001
 """Time between signals that race with the end of a run. Shorter than a commit."""
 
-UNKEYED: Final = ("calls", "contexts", "questions", "answers", "wallets")
+UNKEYED: Final = ("calls", "contexts", "questions", "answers", "wallets", "exports", "pushes")
 """Ledgers that may have several entries for one step. Other invariants check them."""
 
 Deeds = Mapping[str, tuple[Any, ...]]
