@@ -31,8 +31,9 @@ def member(monkeypatch):
     return load("member")
 
 
-async def test_the_workload_rejects_a_wrong_result():
+async def test_the_workload_rejects_a_wrong_result(monkeypatch):
     """An engine that skips the steps gets no figures."""
+    monkeypatch.syspath_prepend(ROOT / "benchmarks")
 
     async def skip_the_steps(_name, _style, value):
         return value
