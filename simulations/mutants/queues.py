@@ -113,10 +113,10 @@ def refused_child_keeps_its_turn(
 
 @mutant(ScheduleActor._try_to_start, rule="time_starts_once", workload=QUEUED)
 async def time_returns_in_another_zone(
-    original: Original, schedule: ScheduleActor, time: dt.datetime
+    original: Original, schedule: ScheduleActor, time: dt.datetime, *, counts: bool = True
 ) -> None:
     """A time that has started is also buffered, in a zone that gives its run another id."""
-    await original(schedule, time)
+    await original(schedule, time, counts=counts)
     if not time.utcoffset():
         schedule.buffer.append(time.astimezone(dt.timezone(dt.timedelta(hours=1))))
 
