@@ -191,12 +191,13 @@ class Alerts:
     def _send(self, run: RunState, handler: Handler, alert_id: str) -> None:
         live = self._live
         parent = live.outbox.relations.of((run.slot, run.run_id)).parent
+        parent_id = records.decode(parent).workflow_id if parent else ""
         alert = Alert(
             run.workflow_id,
             run.run_id,
             run.workflow_type,
             run.version,
-            records.decode(parent).workflow_id if parent else "",
+            "" if parent_id.partition("/")[0] in BUILT_IN_TYPES else parent_id,  # e.g. a schedule
             run.status,
             run.reason,
             run.failure,

@@ -111,7 +111,10 @@ def _checked_executors(executors: object) -> "dict[str, Callable[[], Executor]]"
 
 
 def _checked_handler(on_failure: Any, searchable: tuple[str, ...]) -> Handler:
-    definition = definition_of(on_failure.run if isinstance(on_failure, Step) else on_failure)
+    try:
+        definition = definition_of(on_failure.run if isinstance(on_failure, Step) else on_failure)
+    except InvalidInput as error:
+        raise InvalidInput(f"on_failure: {error}") from None
     is_workflow = definition.version != ACTOR_VERSION
     hints = list(definition.run.hints.values()) if is_workflow else []
     if hints not in ([FailedRun], [Any]) or definition.run.keyword_only:

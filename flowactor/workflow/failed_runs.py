@@ -20,6 +20,7 @@ class FailedRun:
         error_type: the error's class, such as ``builtins.ValueError``. Empty unless the run failed.
         context: the context in which the run was started. The handler runs in it too.
         parent_id: the workflow id of the run's parent, or an empty string if it has none.
+            Scheduled and debounced runs have none.
     """
 
     workflow_id: str

@@ -119,6 +119,18 @@ async def test_a_child_and_its_parent_are_both_reported(nodes, autojump_clock):
         assert SECRET in found["parent"].reason
 
 
+async def test_scheduled_and_debounced_runs_have_no_parent(nodes, autojump_clock):
+    """A handler that ignores children must not miss the runs that built-in actors start."""
+    async with nodes(1, app=fa.App([job], on_failure=post, searchable=["tenant"])) as c:
+        client = c.client(1)
+        with fa.context(tenant="acme"):
+            await client.schedules.put(fa.Schedule("s", fa.call(job, "fails"), every=1, runs=1))
+            await client.debounce(job, "fails", id="typing", quiet=0.5)
+        await c.until(lambda: len(ALERTS) == 2)
+        assert [run.parent_id for run, _, _ in ALERTS] == ["", ""]
+        assert await client.search("type=job tenant=acme").count() == 2
+
+
 @pytest.mark.long
 async def test_a_deploy_that_parks_many_runs_is_reported_at_the_pace_of_the_queue(
     nodes, autojump_clock
@@ -171,5 +183,5 @@ async def test_alerts_begin_with_the_upgrade(nodes, autojump_clock):
 @pytest.mark.parametrize("handler", [job, retired, Mailbox, print, "alarm"])
 def test_a_handler_must_take_a_failed_run(handler):
     """Anything else is refused when the app is created."""
-    with pytest.raises(fa.ConfigurationError, match=r"App: .*(FailedRun|workflow)"):
+    with pytest.raises(fa.ConfigurationError, match=r"App: on_failure.*(FailedRun|workflow)"):
         fa.App([], on_failure=handler)
