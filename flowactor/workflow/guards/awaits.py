@@ -425,6 +425,12 @@ class StepBody(ForgottenAwaits):
             raise error
 
 
+def refuse_in_step(reason: str) -> None:
+    """Raise ``WorkflowMisuse`` if this is the body of a step."""
+    if (owner := _STEP_BODY.get(None)) is not None:
+        raise owner.failure(reason)
+
+
 def watched_in_step(body: Body, name: str, caller: FrameType, *, is_plain: bool) -> Body:
     """The value that code outside workflows gets for its call of the step ``name``.
 

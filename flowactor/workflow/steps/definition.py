@@ -58,7 +58,13 @@ from flowactor.workflow.engine.failures import decode_failure
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.signatures import Signature, looks_async, signature_of
 from flowactor.workflow.engine.tasks import Task, Wait, suspend
-from flowactor.workflow.guards.awaits import StepBody, must_await, watched, watched_in_step
+from flowactor.workflow.guards.awaits import (
+    StepBody,
+    must_await,
+    refuse_in_step,
+    watched,
+    watched_in_step,
+)
 from flowactor.workflow.logs import logger
 from flowactor.workflow.names import checked_label, checked_name
 from flowactor.workflow.scopes import Span, span_ns
@@ -501,6 +507,11 @@ class Step(Generic[P, R]):
                 # ``finally`` blocks must not execute steps as if they were called outside a
                 # workflow.
                 raise GeneratorExit
+            if (place := self._plan.place) is not None:
+                refuse_in_step(
+                    f"step {self.name} cannot wait in the queue {place.queue!r}, because another"
+                    " step calls it. Await it in the workflow, or put the calling step in the queue"
+                )
             is_plain = not looks_async(function := self.function)
             direct: Any = self._directly(args, kwargs) if is_plain else function(*args, **kwargs)
             if is_plain:  # Python shows this name if it is never awaited, and in failed assertions

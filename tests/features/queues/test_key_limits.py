@@ -50,6 +50,11 @@ async def fails_afterwards() -> None:
     await call.options(queue="q", key="a", retry=fa.RetryPolicy(maximum_attempts=1))("a", 0, 1, 0)
 
 
+@fa.step
+async def nests() -> int:
+    return await call.options(queue="q", key="a")("a", 0, 0, 0)
+
+
 @fa.actor
 class Account:
     @fa.update
@@ -58,7 +63,7 @@ class Account:
 
 
 def app_with(release=0, **limits):
-    workflows = [Job, push, impatient, fails_afterwards, Account]
+    workflows = [Job, push, impatient, fails_afterwards, nests, Account]
     return fa.App(workflows, queues=[fa.Queue("q", **limits)], release=release)
 
 
@@ -100,6 +105,14 @@ async def test_every_attempt_counts_against_its_key(autojump_clock, nodes):
         assert await slow.result() == [2, 2, 2]
         assert 5 < shortest_window(times("a"), 2) < 5.5
         assert times("b")[-1] < times("a")[2]
+
+
+async def test_a_step_cannot_bypass_the_queue_of_another_step(autojump_clock, nodes):
+    """Only workflow code can wait in a queue, so the outer step fails without a retry."""
+    async with nodes(rate_per_key=fa.Rate(2, per=5)) as c:
+        with pytest.raises(fa.WorkflowFailed, match="step call cannot wait in the queue 'q'"):
+            await c.client(1).execute(nests.run)
+    assert not CALLS
 
 
 @pytest.mark.long
