@@ -69,6 +69,7 @@ class _Copies:
                 memo[id(value)] = value.copy()
             copied = copy.deepcopy(value, memo)
         except Exception:  # noqa: BLE001  # scopes, nurseries and the like are shared
+            self._stand_ins.check_failed_copy(value)
             return value
         if copied is not value and _equal(copied, value):
             self.comparable.append((name, copied, value))

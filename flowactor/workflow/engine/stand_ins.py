@@ -6,6 +6,7 @@ is called again with a real copy. A lazy subclass of ``list`` would avoid the se
 code reads its items directly, and would pass the run's own objects to the function.
 """
 
+import copy
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NoReturn, TypeVar
@@ -14,7 +15,10 @@ T = TypeVar("T")
 
 _ITEMS_MIN: Final = 32
 _ATTEMPTS: Final = 3
-_MISSING: Final = object()
+_PLAIN_KEYS: Final = frozenset({str, int})
+_ENDED: Final = "this collection belongs to a query or validator that has ended"
+_PROBES: Final = frozenset({"__class__", "__pydantic_serializer__"})
+"""Errors from these are ignored. Pydantic would then warn the user about an unexpected value."""
 _own: Final = object.__getattribute__
 
 
@@ -52,6 +56,19 @@ class StandIns:
     def give_up(self) -> None:
         """Use real copies from now on, and repeat the attempt if it had a stand-in."""
         self.is_allowed, self.is_spoiled = False, self._is_used
+
+    def check_failed_copy(self, value: Any) -> None:
+        """End the attempt if ``value`` can be copied without stand-ins. Its class may need the
+        collections to rebuild an object, for example in ``__setstate__``.
+        """
+        if not self._is_used:
+            return
+        try:
+            copy.deepcopy(value)
+        except Exception:  # noqa: BLE001  # it can never be copied
+            return
+        self.give_up()
+        raise RuntimeError(_ENDED)
 
     def spoil(self, collection: object) -> None:
         """Repeat the attempt with a real copy of the collection."""
@@ -94,7 +111,7 @@ def fields_of(instance: Any) -> dict[str, Any]:
 
 
 class _StandIn:
-    """Operators that it lacks raise ``TypeError``, after which the view gives up."""
+    """C code that needs the exact type raises ``TypeError``, after which the view gives up."""
 
     def __init__(self, real: Any, owner: StandIns, copied: Callable[[Any], Any]) -> None:
         _own(self, "__dict__").update(real=real, owner=owner, copied=copied)
@@ -103,7 +120,7 @@ class _StandIn:
         return len(_own(self, "real"))
 
     def __contains__(self, item: object) -> bool:
-        return item in _own(self, "real")
+        return _has(self, item)
 
     def __eq__(self, other: object) -> bool:
         """The view compares its copies with their originals."""
@@ -113,7 +130,7 @@ class _StandIn:
         if name == "get" and type(self) is _Mapping:
             return _own(self, name)
         _spoil(self)
-        return type(self) if name == "__class__" else _needs_whole(self)  # isinstance cannot fail
+        return type(self) if name in _PROBES else _needs_whole(self)
 
     def __repr__(self) -> str:
         _spoil(self)
@@ -129,10 +146,22 @@ def _spoil(stand_in: _StandIn) -> None:
 
 def _needs_whole(stand_in: _StandIn, *_args: object) -> NoReturn:
     _spoil(stand_in)
-    raise RuntimeError("this collection belongs to a query or validator that has ended")
+    raise RuntimeError(_ENDED)
 
 
-for _name in ("iter", "reversed", "dir", "setattr", "setitem", "delitem"):
+def _has(stand_in: _StandIn, item: Any) -> bool:
+    """An object that is compared by identity is found only among the copies."""
+    if item in _own(stand_in, "real"):
+        return True
+    if type(item) not in _PLAIN_KEYS and [item] != [copy.deepcopy(item)]:
+        _needs_whole(stand_in)
+    return False
+
+
+for _name in ("add", "sub", "mul", "and", "or", "xor"):
+    setattr(_StandIn, f"__{_name}__", _needs_whole)
+    setattr(_StandIn, f"__r{_name}__", _needs_whole)
+for _name in ("iter", "reversed", "dir", "setattr", "setitem", "delitem", "lt", "le", "gt", "ge"):
     setattr(_StandIn, f"__{_name}__", _needs_whole)
 
 
@@ -147,13 +176,12 @@ class _Sequence(_StandIn):
 class _Mapping(_StandIn):
     def __getitem__(self, key: Any) -> Any:
         real = _own(self, "real")
-        if type(real) is defaultdict and key not in real:
+        if not _has(self, key) and type(real) is defaultdict:
             _needs_whole(self)  # it would add the key
         return _own(self, "copied")(real[key])
 
     def get(self, key: Any, default: Any = None, /) -> Any:
-        item = _own(self, "real").get(key, _MISSING)
-        return default if item is _MISSING else _own(self, "copied")(item)
+        return self[key] if _has(self, key) else default
 
 
 _CLASSES: Final[dict[type, type[_StandIn]]] = {

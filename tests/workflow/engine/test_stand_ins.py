@@ -47,6 +47,30 @@ class Shelf:
     orders: list[Order]
 
 
+class Clerk:
+    """Is equal only to itself."""
+
+
+CLERKS = [Clerk() for _ in range(SIZE)]
+
+
+@dataclass
+class Heap:
+    """Needs its list while it is being copied."""
+
+    cents: list[int]
+
+    def __setstate__(self, state):
+        vars(self).update(state)
+        heapq.heapify(self.cents)
+
+
+@dataclass
+class Index(Heap):
+    def __setstate__(self, state):
+        self.cents = sorted(state["cents"])
+
+
 def shape(value):
     match value:
         case {"o1": order}:
@@ -75,6 +99,8 @@ class Shop:
         self.page, self.shelf = Page(orders=self.orders), Shelf([*self.orders])
         self.ids, self.recent, self.counts = {*self.by_id}, deque(self.orders), Counter(range(SIZE))
         self.groups = defaultdict(list, {number: [*range(SIZE)] for number in range(SIZE)})
+        self.heap, self.index = Heap([*range(SIZE)]), Index([*range(SIZE)])
+        self.clerks, self.desks = [*CLERKS], {(clerk, 1): 7 for clerk in CLERKS}
 
     async def run(self) -> None:
         await fa.sleep(60)
@@ -130,6 +156,13 @@ OTHERS = [
     "StrictPage(orders=self.orders)",
     "[sum(self.groups[number]) for number in range(len(self.groups))]",
     "swallow(lambda: sum(order.cents for order in self.orders))",
+    "swallow(lambda: len(self.ids - {'o1'})), swallow(lambda: len([0] + self.orders))",
+    "swallow(lambda: {'o1'} <= self.ids)",
+    "swallow(lambda: len(self.by_id | {'x': 1}))",
+    "self.clerks[3] in self.clerks, Clerk() in self.clerks",
+    "self.desks.get((self.clerks[3], 1))",
+    "swallow(lambda: self.desks[self.clerks[3], 1])",
+    "self.page.model_dump_json()",
     "self.orders[SIZE]",
     "self.by_id['x']",
     "self.recent[1:]",
@@ -148,6 +181,8 @@ CHANGES = [
     "self.ids.add('x')",
     "self.groups['x']",
     "self.groups[2].pop()",
+    "self.heap.cents.pop()",
+    "self.index.cents.pop()",
 ]
 
 
@@ -160,9 +195,10 @@ def test_only_the_items_that_are_read_are_copied(code, count):
 
 
 @pytest.mark.parametrize("code", [*CHEAP, *OTHERS, *CHANGES])
-def test_stand_ins_make_no_difference(code, monkeypatch):
-    """The outcome is the same as with whole copies, and a change is refused."""
+def test_stand_ins_make_no_difference(code, monkeypatch, recwarn):
+    """The outcome is the same as with whole copies, a change is refused, and nothing warns."""
     found = outcomes(code)
+    assert not recwarn.list
     monkeypatch.setattr(stand_ins, "_ITEMS_MIN", 10 * SIZE)
     assert found == outcomes(code)
     assert (code in CHANGES) == ("ReadOnlyViolation" in str(found[0]))
