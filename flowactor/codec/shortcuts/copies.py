@@ -1,8 +1,8 @@
 """Copies a value, and tells whether it has changed, at a fraction of the cost of the codec.
 
-This is only for values that were decoded, or that the generated writers have accepted. Their types
-are exactly those that decoding would give. ``marshal`` is the fastest way for a plain tree, and
-its bytes give the garbage collector no work. Other values are copied, and share their leaves.
+A copy replaces decoding only if it was decoded, or if the generated writers have accepted it. Then
+its types are exactly those that decoding would give. ``marshal`` is the fastest way for a plain
+tree. Other values are copied, and share their leaves.
 """
 
 import enum
@@ -46,6 +46,9 @@ class Snapshot(Protocol):
     def value(self) -> Any:
         """Return a value that nobody else has."""
 
+    def peek(self) -> Any:
+        """Return what ``value`` will return next. The caller must only read it."""
+
     def watch(self, items: list[Any], /) -> Test | None:
         """Return a function that tells whether the items are still unchanged. They are from the
         original, or from ``value`` if the snapshot was taken ``for_reader``.
@@ -68,9 +71,16 @@ class _Marshaled:
 
     def __init__(self, value: Any) -> None:
         self._data: Final = marshal.dumps(value)
+        self._next: Final[list[Any]] = []
 
     def value(self) -> Any:
+        if self._next:
+            return self._next.pop()
         return marshal.loads(self._data)  # noqa: S302  # our own bytes
+
+    def peek(self) -> Any:
+        self._next.append(value := self.value())
+        return value
 
     def watch(self, items: list[Any]) -> Test:
         def is_unchanged() -> bool:
@@ -94,6 +104,8 @@ class _Copied:
 
     def value(self) -> Any:
         return self._value
+
+    peek = value
 
     def watch(self, _items: list[Any], /) -> Test | None:
         return self._parts.watch() if CAN_FIND_TREES else None
@@ -136,7 +148,7 @@ def _copy(value: Any, parts: _Parts) -> Any:
 
 def _dict(value: dict[Any, Any], parts: _Parts) -> dict[Any, Any]:
     made = value.copy()
-    for key, item in value.items():
+    for key, item in made.items():  # another thread may change ``value``
         if type(item) not in _LEAVES:
             made[key] = _COPIERS[type(item)](item, parts)
     parts.dicts.append(made if parts.of_copy else value)
@@ -151,14 +163,14 @@ def _list(value: list[Any], parts: _Parts) -> list[Any]:
 
 def _items(value: Any, parts: _Parts) -> list[Any]:
     if len(value) >= _LONG:
-        classes = {*map(type, value)}
+        classes = {*map(type, items := [*value])}
         if classes <= _LEAVES:
-            return [*value]
-        cells = chain.from_iterable(map(dict.values, value))
-        if classes == {dict} and _LEAVES.issuperset(map(type, cells)):
-            made = [*map(dict.copy, value)]
-            parts.dicts.extend(made if parts.of_copy else value)
-            return made
+            return items
+        if classes == {dict}:
+            made = [*map(dict.copy, items)]
+            if _LEAVES.issuperset(map(type, chain.from_iterable(map(dict.values, made)))):
+                parts.dicts.extend(made if parts.of_copy else items)
+                return made
     made = []
     for item in value:  # faster than a comprehension for a few items
         made.append(item if type(item) in _LEAVES else _COPIERS[type(item)](item, parts))

@@ -94,6 +94,8 @@ def write_value(
 ) -> Copy | None:
     """Append the bytes of a value, as ``write`` does. Return a copy, if one is worth making."""
     run, start, named = ACTIVE.scheduler, len(out), CALL.named
+    if run is None:
+        return _write_for_run(value, write, level, out, argument, where)
     watched, CALL.is_unusual = _WATCHED.get((id(run), write)), False
     if watched and _write_again(value, watched, level, out):
         tree = None
@@ -101,22 +103,40 @@ def write_value(
         watched, tree = None, write(value, out, 1 if start else 0)
     if len(out) - start < BYTES_MIN or CALL.is_unusual:
         return None
-    wants_copy = where in _READ_HERE and (run is None or run.live)
+    wants_copy = where in _READ_HERE and run.live
     if watched and len(out) - start == watched.size:
         if not wants_copy:
             return None
         snapshot = watched.snapshot or snapshot_of(value, None, for_reader=False)
         return Copy(argument, start, watched.encoded, snapshot) if snapshot else None
     # If an earlier argument has named classes, we cannot tell which ones this value names.
-    needs_watch = run is not None and not named and (wants_copy or type(value) is list)
+    needs_watch = not named and (wants_copy or type(value) is list)
     if not (wants_copy or needs_watch) or _NAN in (data := bytes(out[start:])):
         return None
-    if not (snapshot := snapshot_of(value, tree, for_reader=run is None)):
+    if not (snapshot := snapshot_of(value, tree, for_reader=False)):
         return None
     copy = Copy(argument, start, Encoded(data, write, level, CALL.named), snapshot)
     if needs_watch:
         _watch(value, copy)
-    return copy._replace(is_for_run=run is None) if wants_copy else None
+    return copy if wants_copy else None
+
+
+def _write_for_run(
+    value: Any, write: Function, level: int, out: bytearray, argument: int, where: str
+) -> Copy | None:
+    """Outside of workflow code, another thread may change the value at any time. So it is copied
+    first, and the bytes are made from the copy.
+    """
+    snapshot, start = None, len(out)
+    if where in _READ_HERE:
+        tree = tree_parts(value) if CAN_FIND_TREES else None
+        snapshot = snapshot_of(value, tree, for_reader=True)
+    CALL.is_unusual = False
+    write(snapshot.peek() if snapshot else value, out, 1 if start else 0)
+    if not snapshot or len(out) - start < BYTES_MIN or CALL.is_unusual:
+        return None
+    encoded = Encoded(bytes(out[start:]), write, level, CALL.named)
+    return None if _NAN in encoded.data else Copy(argument, start, encoded, snapshot, True)
 
 
 def _write_again(value: Any, watched: _Watched, level: int, out: bytearray) -> bool:

@@ -266,6 +266,22 @@ def test_a_nan_is_never_shared(nan):
     assert first["weight"] is not second["weight"]
 
 
+@pytest.mark.parametrize(("make", "hint"), [(query, list[dict]), (items, list[Item])])
+def test_a_result_that_another_thread_changes_arrives_as_it_is_stored(make, hint, monkeypatch):
+    """A step may return a shared cache. The run must see what its replay will see."""
+    cache, snapshot_of = make(), recent_values.snapshot_of
+
+    def interrupted(*args, **options):
+        cache.pop()
+        snapshot = snapshot_of(*args, **options)
+        cache.pop()
+        return snapshot
+
+    monkeypatch.setattr(recent_values, "snapshot_of", interrupted)
+    data, received = returned(cache, hint)
+    assert received == payloads.decode_payload(data, hint, "result") != cache
+
+
 def test_another_hint_is_still_checked():
     """A copy is not handed to a reader that expects something else."""
     data = payloads.encode_payload(query(), list[dict], "result")
