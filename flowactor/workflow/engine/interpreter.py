@@ -86,7 +86,7 @@ from flowactor.workflow.engine.read_only import read_only_view
 from flowactor.workflow.engine.run_tasks import RunTasks
 from flowactor.workflow.engine.run_updates import Refusals, RunUpdates, refusals_in
 from flowactor.workflow.engine.scheduler import RunInfo, Scheduler, StopReason
-from flowactor.workflow.engine.stand_ins import StandIns
+from flowactor.workflow.engine.stand_ins import StandIns, calls_type
 from flowactor.workflow.failed_runs import failed_run
 from flowactor.workflow.guards import awaits, nondeterminism
 from flowactor.workflow.guards.endless_loops import turns_allowed
@@ -332,7 +332,8 @@ class Interpreter:
         decoded = [handler.signature.decode(arguments)]
         if self._instance is None:
             raise NotFound("the run has not started yet")
-        caller, stand_ins = f"query {name}", StandIns()
+        caller = f"query {name}"
+        stand_ins = StandIns(is_allowed=not calls_type(handler.function, self.definition.cls))
 
         def attempt() -> bytes:
             args, kwargs = decoded.pop() if decoded else handler.signature.decode(arguments)

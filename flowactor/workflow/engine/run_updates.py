@@ -41,7 +41,7 @@ from flowactor.workflow.engine.failures import encode_failure, without_traceback
 from flowactor.workflow.engine.read_only import read_only_view
 from flowactor.workflow.engine.run_tasks import RunTasks
 from flowactor.workflow.engine.scheduler import Scheduler
-from flowactor.workflow.engine.stand_ins import StandIns
+from flowactor.workflow.engine.stand_ins import StandIns, calls_type
 from flowactor.workflow.engine.tasks import Task
 from flowactor.workflow.guards import awaits
 
@@ -70,7 +70,7 @@ def refusal_of(
     """
     if not handler.validators:
         return None
-    stand_ins = StandIns()
+    stand_ins = StandIns(is_allowed=not calls_type(handler.validators[0], instance.__class__))
     view_of = partial(read_only_view, stand_ins=stand_ins) if copies else _itself
     return stand_ins.call(lambda: _validate(scheduler, instance, handler, arguments, view_of))
 

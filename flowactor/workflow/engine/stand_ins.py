@@ -7,8 +7,12 @@ code reads its items directly, and would pass the run's own objects to the funct
 """
 
 import copy
+import dis
+import inspect
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cache
+from types import CodeType, FunctionType
 from typing import Any, Final, NoReturn, TypeVar
 
 T = TypeVar("T")
@@ -26,12 +30,13 @@ class StandIns:
     """Decides which collections get a stand-in.
 
     Attributes:
-        is_allowed: false in the last attempt, which copies everything that it reads.
+        is_allowed: false if the function calls ``type``, and in the last attempt. Then everything
+            that it reads is copied.
         is_spoiled: the current attempt has used a stand-in in a way that it does not support.
     """
 
-    def __init__(self) -> None:
-        self.is_allowed = True
+    def __init__(self, *, is_allowed: bool = True) -> None:
+        self.is_allowed = is_allowed
         self.is_spoiled = False
         self._is_used = False
         self._whole: Final[set[int]] = set()
@@ -87,6 +92,34 @@ class StandIns:
                 memo[id(part)], self._is_used = cls(part, self, copied), True
             else:
                 waiting += _parts_of(part)
+
+
+@cache
+def calls_type(function: Callable[..., Any], cls: type) -> bool:
+    """True if a method, or a method or function of its module that it names, uses the builtin
+    ``type``. That is the one use of a stand-in which it cannot notice.
+    """
+    functions = [function]
+    for each in functions:
+        if not isinstance(each := inspect.unwrap(each), FunctionType):
+            continue
+        codes = [each.__code__]
+        for code in codes:
+            codes += [inner for inner in code.co_consts if isinstance(inner, CodeType)]
+            loaded = {x.argval for x in dis.get_instructions(code) if x.opname == "LOAD_GLOBAL"}
+            if "type" in loaded:
+                return True
+            members = (inspect.getattr_static(cls, name, None) for name in code.co_names)
+            for found in (*map(each.__globals__.get, loaded), *members):
+                named: Any = found.fget if isinstance(found, property) else found
+                is_function = isinstance(named, FunctionType | staticmethod | classmethod)
+                if (
+                    is_function
+                    and named not in functions
+                    and named.__module__ in {each.__module__, cls.__module__}
+                ):
+                    functions.append(named)
+    return False
 
 
 def _parts_of(value: Any) -> Iterable[Any]:

@@ -202,3 +202,38 @@ def test_stand_ins_make_no_difference(code, monkeypatch, recwarn):
     monkeypatch.setattr(stand_ins, "_ITEMS_MIN", 10 * SIZE)
     assert found == outcomes(code)
     assert (code in CHANGES) == ("ReadOnlyViolation" in str(found[0]))
+
+
+def kind_of(value):
+    return [type(each).__name__ for each in (value,)]
+
+
+@fa.workflow
+class Typed:
+    def __init__(self) -> None:
+        self.orders = [*range(SIZE)]
+
+    async def run(self) -> None:
+        await fa.sleep(60)
+
+    @property
+    def kinds(self):
+        return kind_of(self.orders)
+
+    @fa.query
+    def look(self) -> list[str]:
+        return self.kinds
+
+    @fa.query
+    def count(self, order: Any) -> int:
+        return len(self.orders) + order.type
+
+
+def test_code_that_calls_type_gets_real_collections():
+    """Also through a property and a function. An attribute with that name does not count."""
+    run = Interpreter(fa.App([Typed]).find("Typed", 1), RunInfo("a", RunId("1"), "Typed", 1, 0))
+    nothing = encode_arguments([], {}, "")
+    run.activate(0, [RunStarted(nothing, LEVEL)])
+    assert decode_payload(run.query("look", nothing), Any, "") == ["list"]
+    assert not stand_ins.calls_type(Typed.count, Typed)
+    run.close()
