@@ -25,7 +25,7 @@ QUICKLY: Final = fa.RetryPolicy(initial_interval=0.01, maximum_interval=0.01)
 
 @fa.step(retry=QUICKLY)
 async def push_row(row: int) -> int:
-    """The first attempt of row 0 is throttled, and that of row 1 fails."""
+    """On their first attempts, row 0 is throttled and row 1 fails."""
     info = fa.step_info()
     await current_world().ledger("pushes").record(row, key=info.idempotency_key, seconds=0.05)
     if info.attempt == 1 and row < 2:

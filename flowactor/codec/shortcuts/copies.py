@@ -38,7 +38,7 @@ Test = Callable[[], bool]
 
 
 class Snapshot(Protocol):
-    """What decoding a value would give. ``items`` are those of a list, or else the value itself."""
+    """What decoding a value would give. ``items`` has the items of a list, or else the value."""
 
     is_reusable: bool
     """``value`` may be called more than once."""
@@ -115,7 +115,7 @@ class _Parts:
     """The mutable parts of a value. Copying collects them.
 
     Args:
-        of_copy: collect those of the copy instead of the original.
+        of_copy: collect the parts of the copy instead of the original.
     """
 
     def __init__(self, *, of_copy: bool) -> None:

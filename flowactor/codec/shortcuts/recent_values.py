@@ -61,7 +61,7 @@ class _Checked(NamedTuple):
 
 
 class _Watched(NamedTuple):
-    """``items`` are those of a list, or else the value itself. ``snapshot`` is a reusable one."""
+    """``items`` has the items of a list, or else the value. ``snapshot`` is a reusable one."""
 
     size: int
     encoded: Encoded
@@ -196,7 +196,7 @@ def written(payload: bytes, copies: Sequence[Copy] | _Checked, where: str) -> No
     if entry is None or entry.payload != payload:
         entry = _Written(0, where, payload if copies else b"", [])
     if copies:
-        is_shared = entry.copies[-1:] == [copies]  # as those of a fan-out are
+        is_shared = entry.copies[-1:] == [copies]  # as in a fan-out
         entry = entry._replace(size=entry.size + (0 if is_shared else len(payload)))
         entry.copies.append(copies)
     _add(_WRITTEN, hash(payload), entry)
