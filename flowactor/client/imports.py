@@ -16,10 +16,10 @@ from flowactor.machine.events import Forked, RunStarted
 from flowactor.machine.forks.imported import ImportedRow, RunDetails
 from flowactor.machine.forks.plan import ForkedFrom
 from flowactor.machine.history import Arrived, Closed, Opened, OwnerAssigned
-from flowactor.machine.input_digests import input_digest
 from flowactor.machine.operations import Advance
 from flowactor.machine.requests import ImportRun
 from flowactor.machine.retention.attributes import Filing
+from flowactor.machine.values.input_digests import input_digest
 from flowactor.protocol.import_checks import check_piece
 
 

@@ -10,9 +10,10 @@ Internal operations carry the state they were based on, and are refused if that 
   tasks and replay.
 - ``live_state``, ``runs``, ``nodes``, ``load``: the open runs, their parts, and their owners.
 - ``advance``, ``steps``, ``holds``, ``continuation``, ``ownership``, ``sessions``, ``timers``,
-  ``cluster_variables``, ``level``, ``traces``: the core rules.
+  ``cluster_variables``, ``alerts``, ``level``, ``traces``: the core rules.
 - ``actors``, ``forks``, ``interaction``, ``messages``, ``migration``, ``queues``, ``retention``:
   one package for each feature, with its rules and its tables.
+- ``values``: how users' values in records are found, sealed, shared and compared.
 - ``rows``: how tables are declared, read and written.
 
 How to use a machine:

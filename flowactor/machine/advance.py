@@ -56,10 +56,10 @@ from flowactor.machine.notices import Advanced
 from flowactor.machine.operations import Advance, Consumed, InboxRef
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.runs.inbox import waiting_signals
-from flowactor.machine.shared_values import SharedAdvance, restored
 from flowactor.machine.state import RunState, StepState
 from flowactor.machine.steps import cancel_step, schedule_step
 from flowactor.machine.traces import child_trace, traced_commands
+from flowactor.machine.values.shared_values import SharedAdvance, restored
 
 ENDS_TOO_EARLY: Final = "it ends the run while unseen signals are waiting"
 

@@ -42,7 +42,7 @@ from flowactor.machine.operations import (
 from flowactor.machine.queues.declarations import Declare, DeclareApp
 from flowactor.machine.requests import ClientRequest
 from flowactor.machine.retention.attributes import DeclareRetention
-from flowactor.machine.shared_values import SharedAdvance
+from flowactor.machine.values.shared_values import SharedAdvance
 
 
 @record(50)

@@ -66,13 +66,13 @@ from flowactor.machine.runs.part import RunPart
 from flowactor.machine.runs.steps import PendingSteps
 from flowactor.machine.runs.timers import Timers
 from flowactor.machine.runs.variables import RUN_VARIABLES, RunVariables
-from flowactor.machine.shared_values import outlives_base
 from flowactor.machine.state import (
     Hold,
     RunState,
     RunSummary,
 )
 from flowactor.machine.timers import DueQueue, due_items
+from flowactor.machine.values.shared_values import outlives_base
 from flowactor.ports import RowWrite
 
 _COMPLETED = Closed(RunStatus.COMPLETED, "")

@@ -80,10 +80,10 @@ from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.tables import LEVEL_ROW, META, META_KEY
 from flowactor.machine.sessions import Sessions, SessionState
-from flowactor.machine.shared_values import SharedAdvance
 from flowactor.machine.state import RegisteredNode, RunState, RunSummary, StepState, VariableState
 from flowactor.machine.steps import fail_attempt, join_queue, report_progress, retry
 from flowactor.machine.timers import Deadlines, DueItem, DueKind, earliest
+from flowactor.machine.values.shared_values import SharedAdvance
 from flowactor.ports import RowReader, RowWrite
 
 

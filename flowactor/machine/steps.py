@@ -47,9 +47,9 @@ from flowactor.machine.notices import ProgressRecorded
 from flowactor.machine.operations import FailAttempt
 from flowactor.machine.queues.queued_steps import QueuedStep, name_in_queue
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.shared_values import joined, shared_checkpoint
 from flowactor.machine.state import PendingStep, RunState, StepState
 from flowactor.machine.timers import DueKind
+from flowactor.machine.values.shared_values import joined, shared_checkpoint
 
 if TYPE_CHECKING:
     from flowactor.machine.queues.declarations import Declarations

@@ -18,7 +18,7 @@ from flowactor.codec.sealing import Sealer
 from flowactor.errors import KeyMissing
 from flowactor.identity import RunId
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.sealed_records import opened, sealed
+from flowactor.machine.values.sealed_records import opened, sealed
 from flowactor.protocol.requests import Ended
 from flowactor.script_journal.entries import (
     CallBegun,

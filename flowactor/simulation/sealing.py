@@ -15,8 +15,8 @@ from flowactor._support.conversions import to_seconds
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import ConfigurationError
 from flowactor.limits import NANOSECONDS
-from flowactor.machine.record_values import converted_rows
-from flowactor.machine.sealed_records import opened, opening
+from flowactor.machine.values.record_values import converted_rows
+from flowactor.machine.values.sealed_records import opened, opening
 from flowactor.security.keys import KEY_BYTES, KeyRing, Keys
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.event_queue import EventQueue

@@ -23,7 +23,7 @@ from flowactor.identity import ACTOR_VERSION, SCHEDULE_TYPE, describe_version
 from flowactor.machine.actors.lifecycle import IDLE
 from flowactor.machine.actors.rows import PAST_ALL, REMINDER, StatePage
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.sealed_records import opened
+from flowactor.machine.values.sealed_records import opened
 from flowactor.protocol.calls import ActorRowsPage, ReadActorRows
 from flowactor.protocol.requests import EventView
 from flowactor.protocol.run_views import RunView

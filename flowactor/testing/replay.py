@@ -24,7 +24,7 @@ from flowactor.codec.text import utf8_lines
 from flowactor.errors import DeterminismViolation, MalformedDataError, UnsealError
 from flowactor.identity import describe_types
 from flowactor.machine.commands import Command, FailRun
-from flowactor.machine.sealed_records import opened
+from flowactor.machine.values.sealed_records import opened
 from flowactor.security.key_file import read_ring
 from flowactor.security.keys import Keys
 from flowactor.workflow import (

@@ -16,7 +16,7 @@ from flowactor.client.connection.request_sender import expect
 from flowactor.cluster.service.revealing import placeholder
 from flowactor.identity import ACTOR_VERSION
 from flowactor.limits import NANOSECONDS, PAGE_ITEMS_MAX
-from flowactor.machine.sealed_failures import names_a_key
+from flowactor.machine.values.sealed_failures import names_a_key
 from flowactor.ports import Clock
 from flowactor.protocol.requests import EventPage, EventView, GetHistory
 from flowactor.protocol.run_views import RunView

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from flowactor.machine import input_digests, shared_values
+from flowactor.machine.values import input_digests, shared_values
 from flowactor.simulation.scenario import Depth, Scenario
 from simulations import swarm
 from simulations.large_values import with_documents

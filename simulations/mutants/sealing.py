@@ -12,11 +12,11 @@ from flowactor.cluster.user_code import hosted_run
 from flowactor.cluster.user_code.hosted_run import HostedRun
 from flowactor.codec.records import encode
 from flowactor.identity import ACTOR_VERSION
-from flowactor.machine import sealed_records
 from flowactor.machine.actors.rows import REMINDER
 from flowactor.machine.commands import MarkUndo
 from flowactor.machine.entries import encode_kept
 from flowactor.machine.requests.fork import ForkRun
+from flowactor.machine.values import sealed_records
 from flowactor.simulation.scenario import Depth
 from flowactor.simulation.sealing import Sealing
 from simulations.marked import only_marked

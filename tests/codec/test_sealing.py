@@ -15,8 +15,8 @@ from flowactor.codec.sealing import HEAD, Sealer, is_sealed, key_id_of, key_ids_
 from flowactor.errors import KeyMissing, UnsealError
 from flowactor.limits import LEVEL
 from flowactor.machine.failures import Failure, Frame
-from flowactor.machine.input_digests import input_digest
-from flowactor.machine.sealed_failures import open_failure, seal_failure
+from flowactor.machine.values.input_digests import input_digest
+from flowactor.machine.values.sealed_failures import open_failure, seal_failure
 from flowactor.security.keys import KeyRing, Keys
 
 RING = KeyRing(b"h" * 32).add("k1", b"1" * 32).use("k1")

@@ -1,11 +1,16 @@
 """Fingerprints of JSON, and the idempotency keys of starts."""
 
 from flowactor.limits import LEVEL, SIGNAL_ID_SECONDS
-from flowactor.machine.fingerprints import KEY_REUSED, contradict, fingerprint_of, stored_form
 from flowactor.machine.level import RaiseLevel
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.requests import StartRun, UpdateRun
 from flowactor.machine.start_policy import IfTaken, StartPolicy
+from flowactor.machine.values.fingerprints import (
+    KEY_REUSED,
+    contradict,
+    fingerprint_of,
+    stored_form,
+)
 from flowactor.security.keys import KeyRing
 
 

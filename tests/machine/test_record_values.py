@@ -13,7 +13,7 @@ from flowactor.errors import UnsealError
 from flowactor.machine.actors.rows import reminder_key
 from flowactor.machine.commands import CompleteRun, EndMessage, MarkUndo, ScheduleStep
 from flowactor.machine.events import Reminder
-from flowactor.machine.sealed_records import opened, plain_bytes, sealed
+from flowactor.machine.values.sealed_records import opened, plain_bytes, sealed
 from flowactor.security.keys import KeyRing, Keys
 
 SEALER = Sealer(

@@ -13,7 +13,7 @@ import trio
 
 import flowactor as fa
 from flowactor.limits import LEVEL
-from flowactor.machine.fingerprints import FINGERPRINTS
+from flowactor.machine.values.fingerprints import FINGERPRINTS
 from tests.cluster.harness import cluster
 
 

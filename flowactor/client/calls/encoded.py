@@ -38,7 +38,7 @@ async def _send(send: Callable[[B], Awaitable[R]], body: B, **newer: Any) -> R:
 class EncodedCalls:
     """For a gateway such as the HTTP API, which converts values itself. The methods raise the same
     errors as their namesakes in ``Client`` and ``WorkflowHandle``. A ``key`` is an idempotency key.
-    For ``fingerprint`` see ``machine.fingerprints``.
+    For ``fingerprint`` see ``machine.values.fingerprints``.
     """
 
     def __init__(self, client: Client) -> None:

@@ -14,8 +14,8 @@ from flowactor.limits import LARGE_BYTES_MIN
 from flowactor.machine.entries import ClientOperation
 from flowactor.machine.replies import Ending, Moved, Rejected, Reply
 from flowactor.machine.requests import CompareAndSetVariable, WriteVariable
-from flowactor.machine.sealed_records import sealed
 from flowactor.machine.sessions import is_expired
+from flowactor.machine.values.sealed_records import sealed
 from flowactor.protocol.requests import Answer, Request
 
 VariableChange = WriteVariable | CompareAndSetVariable

@@ -10,8 +10,8 @@ from flowactor.errors import InvalidInput, Refused, UnsealError
 from flowactor.machine.history import Checkpoint
 from flowactor.machine.interaction.checkpoints import digest_of_arguments
 from flowactor.machine.level import STEP_CHECKPOINTS
-from flowactor.machine.sealed_records import opened
 from flowactor.machine.state import PendingStep, RunState
+from flowactor.machine.values.sealed_records import opened
 from flowactor.steps.reports import CheckpointPage
 from flowactor.workflow import Cancelled
 from flowactor.workflow.steps.checkpoints import checkpoint_bytes

@@ -33,8 +33,8 @@ from flowactor.limits import DELTA_BYTES_MIN, NANOSECONDS
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.interaction.heartbeats import ReportProgress, StepProgress
 from flowactor.machine.operations import FailAttempt, KeepResult
-from flowactor.machine.sealed_records import plain_bytes, sealed
 from flowactor.machine.state import RunState, StepState
+from flowactor.machine.values.sealed_records import plain_bytes, sealed
 from flowactor.steps import Outcome
 from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import StepCall

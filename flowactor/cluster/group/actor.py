@@ -70,7 +70,7 @@ from flowactor.limits import (
 )
 from flowactor.machine import Machine
 from flowactor.machine.operations import Advance
-from flowactor.machine.sealed_records import has_new_values
+from flowactor.machine.values.sealed_records import has_new_values
 from flowactor.observability.events import LeaderChanged, Observer, SnapshotInstalled
 from flowactor.placement.machine import ManagementMachine
 from flowactor.ports import Clock, RowReader

@@ -6,9 +6,9 @@ stream values and the entries of collections are also stored outside the history
 would need a copy of its base. Any value in the history can be a base.
 
 Only the owner does this, and its choices are not rules: whatever it picks, every node restores the
-same bytes (``machine.shared_values``). It keeps a few samples of each recent value, and takes the
-value whose samples best match the new one. It finds these values in the newest rows of the history,
-so a new owner continues where the previous one stopped.
+same bytes (``machine.values.shared_values``). It keeps a few samples of each recent value, and
+takes the value whose samples best match the new one. It finds these values in the newest rows of
+the history, so a new owner continues where the previous one stopped.
 """
 
 from collections.abc import Callable, Sequence
@@ -28,9 +28,9 @@ from flowactor.limits import DELTA_BYTES_MIN, OPERATION_BYTES_MAX
 from flowactor.machine.interaction.heartbeats import ReportProgress
 from flowactor.machine.level import DELTAS
 from flowactor.machine.operations import Advance
-from flowactor.machine.record_values import Conversion, converted
-from flowactor.machine.sealed_records import plain_bytes, sealed, with_large_values
-from flowactor.machine.shared_values import (
+from flowactor.machine.values.record_values import Conversion, converted
+from flowactor.machine.values.sealed_records import plain_bytes, sealed, with_large_values
+from flowactor.machine.values.shared_values import (
     SAME_ROW,
     Piece,
     SharedAdvance,

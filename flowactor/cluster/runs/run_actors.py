@@ -58,8 +58,8 @@ from flowactor.machine.commands import ContinueAsNew
 from flowactor.machine.notices import Notice
 from flowactor.machine.operations import ParkRun
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.sealed_records import opened_if_possible
 from flowactor.machine.state import StepState
+from flowactor.machine.values.sealed_records import opened_if_possible
 from flowactor.observability.events import ActorFailed, Observer, RunEnded, RunFailed
 from flowactor.workflow import error_texts
 

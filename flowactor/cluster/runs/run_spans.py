@@ -20,9 +20,9 @@ from flowactor.machine.messages.kinds import SendCancel, SendSignal, SendTermina
 from flowactor.machine.notices import Advanced, MessageSent, Notice, RunClosed
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import StartRun
-from flowactor.machine.sealed_records import opened_if_possible
 from flowactor.machine.state import RunState, RunSummary
 from flowactor.machine.traces import TRACES, TraceContext
+from flowactor.machine.values.sealed_records import opened_if_possible
 from flowactor.observability.spans import (
     CANCELLED,
     Attributes,

@@ -45,7 +45,7 @@ from flowactor.machine.events import Reminder, ReplyReceived, SignalReceived, ha
 from flowactor.machine.level import KEYED_ACTORS
 from flowactor.machine.requests import RunControl, SignalRun, SkipMessage, UpdateRun
 from flowactor.machine.runs.inbox import waiting_signals
-from flowactor.machine.sealed_records import plain_bytes
+from flowactor.machine.values.sealed_records import plain_bytes
 from flowactor.protocol import validation
 from flowactor.protocol.calls import (
     ActorRowsPage,

@@ -54,7 +54,6 @@ from flowactor.limits import (
     TICK_SECONDS,
 )
 from flowactor.machine.entries import ClientOperation
-from flowactor.machine.fingerprints import stored_form
 from flowactor.machine.level import CONTEXTS, SEARCHABLE_CONTEXTS
 from flowactor.machine.messages.operations import Lane
 from flowactor.machine.operations import OpenSession
@@ -80,9 +79,10 @@ from flowactor.machine.requests import (
     WriteVariable,
 )
 from flowactor.machine.retention.attributes import with_attributes
-from flowactor.machine.sealed_records import plain_bytes, sealed, sealed_copy
 from flowactor.machine.sessions import is_expired
 from flowactor.machine.state import RunSummary
+from flowactor.machine.values.fingerprints import stored_form
+from flowactor.machine.values.sealed_records import plain_bytes, sealed, sealed_copy
 from flowactor.protocol import requests, validation
 from flowactor.protocol.peers import Peers
 from flowactor.protocol.requests import Answer, Request, name_of

@@ -26,7 +26,7 @@ from flowactor.cluster.service.context import (
 )
 from flowactor.errors import Unavailable
 from flowactor.machine.level import SEALED_VALUES
-from flowactor.machine.record_values import holds_values
+from flowactor.machine.values.record_values import holds_values
 from flowactor.protocol.requests import Answer, Body, ClusterRequest, Read, Request
 
 HANDLERS: Final = handler_table(

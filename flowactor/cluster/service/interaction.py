@@ -37,8 +37,8 @@ from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import Done, Rejected, RunStatus
 from flowactor.machine.requests import SettlePromise, SignalRun, UpdateRun
 from flowactor.machine.requests.update import same_update
-from flowactor.machine.sealed_records import plain_bytes
 from flowactor.machine.state import RunSummary
+from flowactor.machine.values.sealed_records import plain_bytes
 from flowactor.protocol import validation
 from flowactor.protocol.calls import (
     AnswersPage,

@@ -41,11 +41,11 @@ from flowactor.errors import InvalidInput, NotFound, StorageError, Unavailable
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey
 from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
 from flowactor.machine.level import REPEATABLE_CANCELLATIONS, WORKERS
-from flowactor.machine.record_values import Conversion, converted
-from flowactor.machine.sealed_failures import names_a_key
-from flowactor.machine.sealed_records import opening, plain_bytes
-from flowactor.machine.shared_values import restored
 from flowactor.machine.state import RunState, RunSummary
+from flowactor.machine.values.record_values import Conversion, converted
+from flowactor.machine.values.sealed_failures import names_a_key
+from flowactor.machine.values.sealed_records import opening, plain_bytes
+from flowactor.machine.values.shared_values import restored
 from flowactor.protocol.requests import (
     EventPage,
     EventPlace,

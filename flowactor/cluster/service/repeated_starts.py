@@ -10,11 +10,11 @@ from attrs import evolve
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.user_code import UserCode
 from flowactor.codec.payloads.api import quick_first_form
-from flowactor.machine.input_digests import digest_in_advance, input_digest, needs_digest
 from flowactor.machine.replies import Started
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.rows.history import first_input
 from flowactor.machine.start_policy import IfTaken, StartPolicy
+from flowactor.machine.values.input_digests import digest_in_advance, input_digest, needs_digest
 from flowactor.workflow import Signature
 from flowactor.workflow.starting.same_input import is_same_input
 

@@ -16,10 +16,10 @@ from flowactor.codec.records import encode_plain
 from flowactor.codec.sealing import Sealer, key_id_of
 from flowactor.errors import FlowactorError, Forbidden, UnsealError
 from flowactor.machine.failures import Failure
-from flowactor.machine.record_values import Conversion, converted
 from flowactor.machine.replies import Rejected
-from flowactor.machine.sealed_failures import is_sealed_failure, open_failure
-from flowactor.machine.sealed_records import opened
+from flowactor.machine.values.record_values import Conversion, converted
+from flowactor.machine.values.sealed_failures import is_sealed_failure, open_failure
+from flowactor.machine.values.sealed_records import opened
 from flowactor.protocol.calls import ActorRowsPage, AnswersPage, StreamPage, UpdateState
 from flowactor.protocol.requests import Answer, Ended, PayloadAnswer, VariableView
 from flowactor.protocol.run_views import RunView

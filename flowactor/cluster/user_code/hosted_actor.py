@@ -19,8 +19,8 @@ from flowactor.machine.actors.rows import StatePage
 from flowactor.machine.call_identities import digest_of
 from flowactor.machine.commands import ScheduleStep
 from flowactor.machine.operations import Advance
-from flowactor.machine.record_values import converted_rows
-from flowactor.machine.sealed_records import opening
+from flowactor.machine.values.record_values import converted_rows
+from flowactor.machine.values.sealed_records import opening
 from flowactor.workflow.keyed.collections import UnreadableState
 from flowactor.workflow.keyed.definition import ActorDefinition
 from flowactor.workflow.keyed.interpreter import ActorInterpreter

@@ -53,8 +53,8 @@ from flowactor.machine.history import HistoryRecord
 from flowactor.machine.level import SEARCHABLE_CONTEXTS
 from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.operations import Advance, InboxRef
-from flowactor.machine.record_values import Conversion, converted
-from flowactor.machine.sealed_records import has_large_values, opened, sealed
+from flowactor.machine.values.record_values import Conversion, converted
+from flowactor.machine.values.sealed_records import has_large_values, opened, sealed
 from flowactor.protocol.validation import query_error
 from flowactor.workflow import (
     Activated as ReplayedActivation,

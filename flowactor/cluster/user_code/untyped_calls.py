@@ -24,9 +24,9 @@ from flowactor.identity import ACTOR_VERSION, actor_of
 from flowactor.limits import FILLED_BYTES_MAX
 from flowactor.machine import Machine
 from flowactor.machine.commands import Command, Send
-from flowactor.machine.input_digests import input_digest
 from flowactor.machine.level import COMPLETED_CALLS
 from flowactor.machine.messages.kinds import Postpone, SendSignal, StartChild
+from flowactor.machine.values.input_digests import input_digest
 from flowactor.workflow import App, Signature, WorkflowDefinition
 
 

@@ -1,8 +1,8 @@
 """The types that say whether a ``bytes`` field of a record holds a user's value.
 
 Every such field has one of these types, and a test fails if one has plain ``bytes``. They are all
-``bytes`` at run time and in the encoding. ``machine.record_values`` reads the marks to find the
-values that a node must encrypt.
+``bytes`` at run time and in the encoding. ``machine.values.record_values`` reads the marks to
+find the values that a node must encrypt.
 """
 
 import enum

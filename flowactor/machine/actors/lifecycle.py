@@ -78,9 +78,9 @@ from flowactor.machine.retention.old_answers import ANSWER_NS
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.run_records import StoredTable
 from flowactor.machine.rows.tables import INTEGER_MAX
-from flowactor.machine.shared_values import block_start
 from flowactor.machine.state import Parking, RunState, RunSummary
 from flowactor.machine.timers import DueKind, DueQueue, earliest
+from flowactor.machine.values.shared_values import block_start
 
 IDLE: Final = "idle"
 """The ``reason`` of an idle actor."""

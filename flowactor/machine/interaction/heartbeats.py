@@ -37,7 +37,7 @@ class ReportProgress:
         checkpoints: (key, payload) of the calls of ``fa.compute`` that have ended.
         holder: identifies the worker that runs the attempt; empty if that is not news.
         bases: for each checkpoint, where the history has the rest of its payload
-            (``machine.shared_values``). Empty if all payloads are whole.
+            (``machine.values.shared_values``). Empty if all payloads are whole.
         has_begun: the body has begun, and its queue waits to hear that.
     """
 

@@ -29,7 +29,6 @@ from flowactor.identity import ACTOR_VERSION, UNIQUE_ID_PREFIX, RunId, Slot, slo
 from flowactor.limits import ID_USES_SECONDS, NANOSECONDS, SIGNAL_ID_SECONDS, SIGNAL_IDS_SWEPT
 from flowactor.machine.actors.reminders import Reminders
 from flowactor.machine.call_identities import STABLE_KEYS
-from flowactor.machine.fingerprints import FINGERPRINTS
 from flowactor.machine.history import Journal
 from flowactor.machine.migration.slots import Slots
 from flowactor.machine.replies import Started
@@ -38,6 +37,7 @@ from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.schema import SLOT, declare_table
 from flowactor.machine.rows.tables import INTEGER_MAX
 from flowactor.machine.state import RunState
+from flowactor.machine.values.fingerprints import FINGERPRINTS
 
 SIGNAL_IDS: Final = declare_table("signal_ids", (SLOT, ("digest", "BLOB")), (("record", "BLOB"),))
 SIGNAL_ID_EXPIRIES: Final = declare_table(

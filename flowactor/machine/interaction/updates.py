@@ -15,9 +15,9 @@ from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.failures import Failure
-from flowactor.machine.fingerprints import FINGERPRINTS
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords, StoredTable
 from flowactor.machine.state import RunState
+from flowactor.machine.values.fingerprints import FINGERPRINTS
 
 
 @record(552)

@@ -10,7 +10,6 @@ from flowactor.machine import holds, steps
 from flowactor.machine.commands import Send
 from flowactor.machine.events import ReplyReceived
 from flowactor.machine.forks.lineage import NotedFork
-from flowactor.machine.input_digests import input_digest
 from flowactor.machine.level import REPEATABLE_SIGNALS
 from flowactor.machine.messages.kinds import (
     Address,
@@ -32,6 +31,7 @@ from flowactor.machine.messages.starts import cause_of_message, start_child, wat
 from flowactor.machine.replies import Done, Ending, Rejected, Reply
 from flowactor.machine.requests import CancelRun, SignalRun, TerminateRun, UpdateRun
 from flowactor.machine.requests.state import MachineState
+from flowactor.machine.values.input_digests import input_digest
 
 
 def receive(

@@ -9,7 +9,6 @@ from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.call_identities import STABLE_KEYS, identity_of_call
 from flowactor.machine.commands import Send
 from flowactor.machine.forks.lineage import Starter
-from flowactor.machine.input_digests import input_digest
 from flowactor.machine.level import CHILD_IDS_REUSED, OWN_CHILDREN, version_in_reply
 from flowactor.machine.messages.kinds import Address, ParentClose, Rerun, StartChild, id_of_message
 from flowactor.machine.messages.outbox import outcome_of
@@ -20,6 +19,7 @@ from flowactor.machine.requests.state import MachineState
 from flowactor.machine.retention.attributes import with_attributes
 from flowactor.machine.start_policy import IfTaken, StartPolicy
 from flowactor.machine.state import RunState, RunSummary
+from flowactor.machine.values.input_digests import input_digest
 
 _ANY_ERA: Final = -1
 """A start does not tell its era, so its wait is never replaced."""

@@ -9,13 +9,13 @@ from flowactor.codec.record_layouts import record, since
 from flowactor.limits import ENDS_REFUSED_MAX, INBOX_ITEMS_MAX
 from flowactor.machine.call_identities import STABLE_KEYS, new_cause, reuse_cause
 from flowactor.machine.events import SignalReceived
-from flowactor.machine.fingerprints import FINGERPRINTS, KEY_REUSED, contradict
 from flowactor.machine.interaction.signal_ids import AcceptedSignal
 from flowactor.machine.level import REPEATABLE_SIGNALS, UPDATES
 from flowactor.machine.replies import Done, Ending, Rejected, Reply
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.state import RunState
+from flowactor.machine.values.fingerprints import FINGERPRINTS, KEY_REUSED, contradict
 from flowactor.security import Role
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ class SignalRun:
     """Send a signal to a run. An empty ``run_id`` means the current run of the workflow id, as in
     all requests about runs. ``start`` is applied first, if the workflow id has no open run.
     A signal with an ``id`` has no effect if it repeats an accepted signal. It is refused if the two
-    have different fingerprints (see ``fingerprints``).
+    have different fingerprints (see ``values.fingerprints``).
     """
 
     needs = Role.OPERATOR

@@ -25,15 +25,7 @@ from flowactor.identity import (
 from flowactor.machine.actors.refusals import NOT_STARTED
 from flowactor.machine.call_identities import digest_of
 from flowactor.machine.events import Alert, RunStarted
-from flowactor.machine.fingerprints import (
-    FINGERPRINTS,
-    KEY_REUSED,
-    START_FINGERPRINTS,
-    StartFingerprint,
-    contradict,
-)
 from flowactor.machine.forks.plan import ForkStart
-from flowactor.machine.input_digests import input_digest
 from flowactor.machine.level import (
     DIGESTS_IN_ADVANCE,
     KEYED_ACTORS,
@@ -51,6 +43,14 @@ from flowactor.machine.retention.attributes import Filing, with_attributes
 from flowactor.machine.rows.tables import INTEGER_MAX
 from flowactor.machine.start_policy import IfTaken, QueuePlace, StartPolicy
 from flowactor.machine.state import Parking, RunState, RunSummary
+from flowactor.machine.values.fingerprints import (
+    FINGERPRINTS,
+    KEY_REUSED,
+    START_FINGERPRINTS,
+    StartFingerprint,
+    contradict,
+)
+from flowactor.machine.values.input_digests import input_digest
 from flowactor.security import Role
 
 if TYPE_CHECKING:
@@ -68,7 +68,8 @@ class StartRun:
 
     ``version`` 0 means the highest version that any node has registered. ``origin`` is the node
     that received the request; it is preferred as the owner. A timeout of 0 means none.
-    For ``digest`` see ``input_digests``, and for ``fingerprint`` see ``fingerprints``.
+    For ``digest`` see ``values.input_digests``, and for ``fingerprint`` see
+    ``values.fingerprints``.
 
     A start that repeats the idempotency ``key`` of its workflow id returns the same run as before,
     whatever its policy says, and even if that run has been replaced or deleted.

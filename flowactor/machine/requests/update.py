@@ -9,12 +9,12 @@ from flowactor.machine.call_identities import reuse_cause
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.events import UpdateReceived
 from flowactor.machine.failures import Failure
-from flowactor.machine.fingerprints import FINGERPRINTS, KEY_REUSED, contradict
 from flowactor.machine.interaction.updates import PendingUpdate
 from flowactor.machine.level import UPDATES
 from flowactor.machine.replies import Done, Rejected, Reply
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.requests.state import MachineState
+from flowactor.machine.values.fingerprints import FINGERPRINTS, KEY_REUSED, contradict
 from flowactor.security import Role
 
 
@@ -28,7 +28,8 @@ class UpdateRun:
         start: applied first, if the workflow id has no open run.
         refusal: the validator has refused the update, but an earlier attempt of the client may
             still be on its way. This becomes the answer, so that such an attempt has no effect.
-        fingerprint: see ``fingerprints``. With one, a known id is refused if the JSON differs.
+        fingerprint: see ``values.fingerprints``. With one, a known id is refused if the JSON
+            differs.
     """
 
     needs = Role.OPERATOR

@@ -19,8 +19,8 @@ from flowactor.machine.history import HISTORY, Arrived, Held, HistoryRecord, Jou
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords, StoredTable
 from flowactor.machine.rows.schema import RUN_ID, declare_table
-from flowactor.machine.shared_values import restored
 from flowactor.machine.state import RunState
+from flowactor.machine.values.shared_values import restored
 from flowactor.ports import RowReader, RowWrite
 
 HISTORY_STARTS: Final = declare_table(

@@ -30,7 +30,7 @@ from flowactor.machine.requests import (
     UpdateRun,
     WriteVariable,
 )
-from flowactor.machine.sealed_records import sealed
+from flowactor.machine.values.sealed_records import sealed
 from flowactor.simulation import scenario
 from flowactor.simulation.checks.clients import Deleted, Held, Mismatched, ObservedCall, Wrote
 from flowactor.simulation.checks.deliveries import Accepted

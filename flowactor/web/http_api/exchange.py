@@ -13,7 +13,7 @@ from flowactor.codec.json.api import from_api_json
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput
 from flowactor.limits import API_INLINE_BYTES_MAX
-from flowactor.machine.fingerprints import fingerprint_of
+from flowactor.machine.values.fingerprints import fingerprint_of
 from flowactor.web.http_api.parameters import Parameter
 from flowactor.workflow import attach_context
 from flowactor.workflow.engine.signatures import Signature

@@ -10,7 +10,7 @@ from starlette.responses import Response
 from flowactor import errors
 from flowactor.codec.cbor import may_have_long_integer
 from flowactor.codec.json.api import to_api_json, with_finite_numbers
-from flowactor.machine.fingerprints import KEY_REUSED
+from flowactor.machine.values.fingerprints import KEY_REUSED
 
 PROBLEM_TYPE: Final = "application/problem+json"
 JSON_TYPE: Final = "application/json"

@@ -13,7 +13,6 @@ from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput, WorkflowMisuse
 from flowactor.identity import ACTOR_VERSION, RunId
 from flowactor.limits import REQUEST_NUMBER_MAX
-from flowactor.machine.input_digests import digest_in_advance
 from flowactor.machine.level import CHILD_IDS_REUSED, LONG_LIVES
 from flowactor.machine.messages.kinds import (
     ParentClose,
@@ -23,6 +22,7 @@ from flowactor.machine.messages.kinds import (
     id_of_message,
 )
 from flowactor.machine.start_policy import IfTaken
+from flowactor.machine.values.input_digests import digest_in_advance
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.definition import definition_of
 from flowactor.workflow.engine.context import inside

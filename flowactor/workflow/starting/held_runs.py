@@ -1,8 +1,8 @@
 """Lets the actors of the library admit and postpone runs that have not begun."""
 
 from flowactor.errors import AlreadyClosed, NotFound
-from flowactor.machine.input_digests import digest_in_advance
 from flowactor.machine.messages.kinds import Admit, Postpone, Wanted
+from flowactor.machine.values.input_digests import digest_in_advance
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.messaging.messages import answer_to, send, sender
 from flowactor.workflow.scopes import Span, span_ns

@@ -281,7 +281,7 @@ async def test_a_reused_id_names_another_message(tmp_path, autojump_clock, monke
     for module in ("retention.old_answers", "actors.lifecycle"):
         monkeypatch.setattr(f"flowactor.machine.{module}.ANSWER_NS", 2 * 10**9)
     monkeypatch.setattr("flowactor.machine.actors.lifecycle.ACTOR_HISTORY_ROWS", 2)
-    monkeypatch.setattr("flowactor.machine.shared_values.ACTOR_HISTORY_ROWS", 2)
+    monkeypatch.setattr("flowactor.machine.values.shared_values.ACTOR_HISTORY_ROWS", 2)
 
     async def use_id(client, day):
         handle = client.get_actor(Purse, "ann") if kind is Purse else client.get_handle("tab")

@@ -2,7 +2,7 @@
 
 import flowactor as fa
 from flowactor.machine.failure_members import member_types
-from flowactor.machine.sealed_failures import seal_failure
+from flowactor.machine.values.sealed_failures import seal_failure
 from flowactor.workflow import encode_failure
 from tests.cluster.harness import cluster
 from tests.codec.test_sealing import RING, sealer

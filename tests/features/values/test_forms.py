@@ -22,8 +22,8 @@ from flowactor.codec.payloads.compact_form import (
 )
 from flowactor.codec.payloads.context import COMPACT_VALUES, FAITHFUL_VALUES
 from flowactor.limits import LARGE_BYTES_MIN
-from flowactor.machine import input_digests
 from flowactor.machine.machine import Machine
+from flowactor.machine.values import input_digests
 from flowactor.protocol.validation import readable_at
 from flowactor.testing.replay import replay_histories
 from tests.cluster.harness import cluster

@@ -11,9 +11,9 @@ from flowactor.codec import records
 from flowactor.codec.sealing import Sealer
 from flowactor.limits import ACTOR_HISTORY_ROWS
 from flowactor.machine.history import HISTORY
-from flowactor.machine.record_values import Conversion, converted
 from flowactor.machine.rows.history import kept_rows
-from flowactor.machine.sealed_records import opened
+from flowactor.machine.values.record_values import Conversion, converted
+from flowactor.machine.values.sealed_records import opened
 from flowactor.security.keys import Keys
 from flowactor.testing.replay import replay_histories
 from tests.cluster.harness import cluster

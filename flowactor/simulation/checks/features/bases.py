@@ -5,7 +5,7 @@ from flowactor.codec import records
 from flowactor.errors import UnsealError
 from flowactor.machine.history import HISTORY
 from flowactor.machine.rows.history import history_start, whole_row
-from flowactor.machine.shared_values import is_shared, pieces_of
+from flowactor.machine.values.shared_values import is_shared, pieces_of
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.sealing import ClusterKeys
 

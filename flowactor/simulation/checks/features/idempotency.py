@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 from attrs import frozen
 
-from flowactor.machine.fingerprints import fingerprint_of
+from flowactor.machine.values.fingerprints import fingerprint_of
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Cancel, Signal, Start, Update
 

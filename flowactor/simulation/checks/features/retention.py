@@ -13,11 +13,11 @@ from flowactor.identity import DEBOUNCE_TYPE, RunId, slot_of
 from flowactor.machine import TABLES
 from flowactor.machine.events import RunStarted
 from flowactor.machine.history import Arrived, Held
-from flowactor.machine.input_digests import input_digest, needs_digest
 from flowactor.machine.level import QUEUE_APART
 from flowactor.machine.retention.attributes import text_of
 from flowactor.machine.retention.index import QUEUE_ROW
 from flowactor.machine.rows.history import kept_rows
+from flowactor.machine.values.input_digests import input_digest, needs_digest
 from flowactor.simulation.failure import CheckFailed
 
 

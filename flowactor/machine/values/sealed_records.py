@@ -40,8 +40,8 @@ from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.heartbeats import ReportProgress
 from flowactor.machine.operations import Advance, FailAttempt, KeepResult, ParkRun
 from flowactor.machine.queues.counts import SCHEDULE_COUNTS
-from flowactor.machine.record_values import Conversion, converted
-from flowactor.machine.sealed_failures import is_sealed_failure, open_failure, seal_failure
+from flowactor.machine.values.record_values import Conversion, converted
+from flowactor.machine.values.sealed_failures import is_sealed_failure, open_failure, seal_failure
 
 T = TypeVar("T")
 

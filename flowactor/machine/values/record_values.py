@@ -18,7 +18,7 @@ from flowactor.codec.record_layouts import BY_CLASS
 from flowactor.machine.actors.rows import REMINDER
 from flowactor.machine.commands import MarkUndo
 from flowactor.machine.failures import Failure
-from flowactor.machine.sealed_failures import is_sealed_failure
+from flowactor.machine.values.sealed_failures import is_sealed_failure
 
 T = TypeVar("T")
 

@@ -1,0 +1,11 @@
+"""Users' values inside records: how they are found, sealed, shared and compared.
+
+To the state machine, an argument, a result or a failure is opaque. It has neither the user's
+classes nor the encryption keys, so everything here works on encoded bytes.
+
+- ``record_values`` finds and replaces the values in any record.
+- ``sealed_records`` and ``sealed_failures`` compress and encrypt them before they enter the log,
+  and open them afterwards. The nodes call these modules, and the state machine never does.
+- ``shared_values`` lets a history row refer to bytes that an earlier row already holds.
+- ``input_digests`` and ``fingerprints`` tell whether a repeated request carries the same values.
+"""
