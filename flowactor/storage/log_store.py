@@ -29,7 +29,6 @@ rejoins the group, it neither reuses a file name nor votes twice in a term.
 
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
-from itertools import chain
 from typing import Any, Final, Self
 
 import apsw
@@ -67,7 +66,7 @@ from flowactor.storage.log_rows import (
     hard_state_row,
     insert,
 )
-from flowactor.storage.open_database import open_database, transaction
+from flowactor.storage.open_database import execute_with_rows, open_database, transaction
 from flowactor.storage.rowid_tables import Conversion, leftovers
 from flowactor.storage.wal_check import lost_commit
 
@@ -440,7 +439,7 @@ class LogStore:
         rows = list(plan.rows.values())
         if not plan.cuts and not plan.starts and len(rows) <= STATEMENT_ROWS_MAX:
             if rows:
-                self._connection.execute(insert(len(rows)), list(chain.from_iterable(rows)))
+                execute_with_rows(self._connection, insert(len(rows)), rows)
             return
         with transaction(self._connection):
             for group, index in plan.cuts.items():
@@ -451,7 +450,7 @@ class LogStore:
                 self._connection.execute(_PUT_START, start.row(group))
             for at in range(0, len(rows), STATEMENT_ROWS_MAX):
                 some = rows[at : at + STATEMENT_ROWS_MAX]
-                self._connection.execute(insert(len(some)), list(chain.from_iterable(some)))
+                execute_with_rows(self._connection, insert(len(some)), some)
 
     def _compacted_start(self, group: GroupId, start: LogStart, index: int) -> LogStart:
         """The start of the log after compaction up to ``index``."""

@@ -21,10 +21,11 @@ the disk that has just failed.
 """
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
-from operator import gt
-from typing import Final
+from itertools import chain
+from operator import gt, length_hint
+from typing import Any, Final
 
 import apsw
 
@@ -36,6 +37,7 @@ from flowactor.storage.plain_files import FULL_SYNC
 CHUNK_BYTES: Final = 1 << 16
 """The size of one rewrite."""
 
+_CACHED_BYTES_MAX: Final = 64 * 1024
 _BESIDE: Final = ("-journal", "-wal")
 _HEADER: Final = struct.Struct(">18x2B24xI")
 """Format versions in the header of a SQLite file: for writing, for reading, and of the schema."""
@@ -83,6 +85,16 @@ def transaction(connection: apsw.Connection) -> Iterator[None]:
     finally:
         if connection.in_transaction:
             connection.execute("ROLLBACK")
+
+
+def execute_with_rows(connection: apsw.Connection, sql: str, rows: Iterable[Iterable[Any]]) -> None:
+    """Execute a statement whose parameters are the values of several rows.
+
+    A cached statement keeps a copy of its last parameters, and there is a statement for each number
+    of rows. So a statement with large parameters is not cached.
+    """
+    values = [*chain.from_iterable(rows)]
+    connection.execute(sql, values, can_cache=sum(map(length_hint, values)) <= _CACHED_BYTES_MAX)
 
 
 def _refuse_other_versions(connection: apsw.Connection, where: str) -> None:

@@ -32,7 +32,7 @@ from flowactor.storage.background_jobs import Slices, Work, ask
 from flowactor.storage.background_reads import Select, read_consistently
 from flowactor.storage.faults import KEEP, translated
 from flowactor.storage.file_names import copy_file, remove_database, state_file
-from flowactor.storage.open_database import open_database, transaction
+from flowactor.storage.open_database import execute_with_rows, open_database, transaction
 from flowactor.storage.snapshots import SnapshotFile, applied_index_of, copy_state
 from flowactor.storage.table_sql import TableSql, conversion, create
 
@@ -492,10 +492,10 @@ class StateStore:
     def _put(self, sql: TableSql, rows: Mapping[_Row, _Row | None]) -> None:
         kept = [key + values for key, values in rows.items() if values is not None]
         for some in _chunks(kept):
-            self._writer.execute(sql.put(len(some)), list(chain.from_iterable(some)))
+            execute_with_rows(self._writer, sql.put(len(some)), some)
         gone = [key for key, values in rows.items() if values is None]
         for some in _chunks(gone):
-            self._writer.execute(sql.delete(len(some)), list(chain.from_iterable(some)))
+            execute_with_rows(self._writer, sql.delete(len(some)), some)
 
     def _checkpoint(self) -> bool:
         """Sync the WAL and copy it to the main file. Returns whether all of it was copied; a reader

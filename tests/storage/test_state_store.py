@@ -1,5 +1,6 @@
 """State stores on any disk: reads include the overlay, and flushes are atomic."""
 
+import apsw
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -44,6 +45,17 @@ def test_rows_are_read_before_they_are_flushed(store):
     store.flush()
     assert (store.applied_index, store.dirty) == (5, False)
     assert store.select("SELECT count(*) FROM runs") == [(1,)]
+
+
+def test_sqlite_keeps_no_copies_of_large_rows(directory_disk):
+    """Each number of rows has its own statement, and a cached one would keep its parameters."""
+    store, data = opened(directory_disk), bytes(100_000)
+    before = apsw.memory_used()
+    for count in range(1, 21):
+        store.write([RowWrite("variables", (str(n),), (data,)) for n in range(count)], count)
+        store.flush()
+    assert apsw.memory_used() - before < 5_000_000  # the page cache; the rows have 21 MB
+    store.close()
 
 
 def test_an_empty_table_is_searched_only_once(store, monkeypatch):
