@@ -328,7 +328,7 @@ LARGE_BYTES_MIN: Final = 32 * 1024
 """From this size on, requests and operations are limited by their bytes instead of their number."""
 DELTA_BYTES_MIN: Final = 4 * 1024
 """A smaller value is stored whole. A delta would save too little for the CPU time that it takes."""
-OPENED_DELTAS_BYTES_MAX: Final = 8 * 1024 * 1024
+OPENED_DELTAS_BYTES_MAX: Final = 2 * 1024 * 1024
 """A node keeps the values that it has just restored from deltas, as the bases of the next ones."""
 LARGE_IN_FLIGHT_BYTES_MAX: Final = 8 * 1024 * 1024
 """Large values that a node works on at once for one group, in each stage: requests, activations,

@@ -1,8 +1,8 @@
 """Copies a value, and tells whether it has changed, at a fraction of the cost of the codec.
 
 A copy replaces decoding only if it was decoded, or if the generated writers have accepted it. Then
-its types are exactly those that decoding would give. ``marshal`` is the fastest way for a plain
-tree. Other values are copied, and share their leaves.
+its types are exactly those that decoding would give. ``marshal`` is the fastest way for a nested
+plain tree. Other values are copied, and share their leaves.
 """
 
 import enum
@@ -27,6 +27,7 @@ from flowactor.codec.shortcuts.common import (
     model_hints,
     shape_of,
     slot_of,
+    tree_parts,
 )
 
 _LEAVES: Final = frozenset({*ATOMS, *TEXTS})
@@ -47,7 +48,7 @@ class Snapshot(Protocol):
         """Return a value that nobody else has."""
 
     def peek(self) -> Any:
-        """Return what ``value`` will return next. The caller must only read it."""
+        """Return the equivalent of ``value``, which the caller must only read."""
 
     def watch(self, items: list[Any], /) -> Test | None:
         """Return a function that tells whether the items are still unchanged. They are from the
@@ -56,7 +57,13 @@ class Snapshot(Protocol):
 
 
 def snapshot_of(value: Any, tree: list[Any] | None, *, for_reader: bool) -> Snapshot | None:
-    """Take a snapshot, unless only the codec can tell. ``tree`` are the value's ``tree_parts``."""
+    """Take a snapshot, unless only the codec can tell. ``tree`` are the value's ``tree_parts``, if
+    they are known. A snapshot ``for_reader`` finds them itself.
+    """
+    if type(value) is list and (rows := _flat_rows([*value])):
+        return _Rows(rows)
+    if for_reader and tree is None and CAN_FIND_TREES:
+        tree = tree_parts(value)
     # marshal keeps shared parts shared, and cannot tell bytes from other buffers.
     if tree and len({*map(id, tree)}) == len(tree) and bytes not in map(type, tree):
         return _Marshaled(value)
@@ -93,6 +100,26 @@ class _Marshaled:
         return is_unchanged
 
 
+class _Rows:
+    """A list of flat dicts, such as the result of a query."""
+
+    is_reusable = True
+
+    def __init__(self, rows: list[dict[Any, Any]]) -> None:
+        self._rows: Final = rows
+
+    def value(self) -> Any:
+        return [*map(dict.copy, self._rows)]
+
+    def peek(self) -> Any:
+        return self._rows
+
+    def watch(self, items: list[Any]) -> Test | None:
+        parts = _Parts(of_copy=False)
+        parts.dicts.extend(items)
+        return parts.watch()
+
+
 class _Copied:
     is_reusable = False
 
@@ -103,12 +130,14 @@ class _Copied:
             parts.collections.pop()  # the list itself, which may grow
 
     def value(self) -> Any:
+        self._parts.finish_models()
         return self._value
 
-    peek = value
+    def peek(self) -> Any:
+        return self._value
 
     def watch(self, _items: list[Any], /) -> Test | None:
-        return self._parts.watch() if CAN_FIND_TREES else None
+        return self._parts.watch()
 
 
 class _Parts:
@@ -123,11 +152,27 @@ class _Parts:
         self.dicts: Final[list[Any]] = []
         self.collections: Final[list[Any]] = []
         self.objects: Final[list[Any]] = []
+        self.unfinished: Final[list[Any]] = []
 
-    def watch(self) -> Test:
+    def finish_models(self) -> None:
+        """Give each copied model its own set of the fields that were set. These sets are most of a
+        model's memory, so the copies share them while they wait for their reader.
+        """
+        if models := self.unfinished:
+            set_given = slot_of(type(models[0]), "__pydantic_fields_set__").__set__
+            sets = [{*model.__pydantic_fields_set__} for model in models]
+            for model, given in zip(models, sets, strict=True):
+                set_given(model, given)
+            if self.of_copy:
+                self.collections.extend(sets)
+            models.clear()
+
+    def watch(self) -> Test | None:
         """Return a function that tells whether the parts are still unchanged. It compares their
         contents by identity, because equality confuses 1, 1.0 and True.
         """
+        if not CAN_FIND_TREES:
+            return None
         sized = self.dicts + self.collections
         parts = sized + self.objects
 
@@ -161,19 +206,25 @@ def _list(value: list[Any], parts: _Parts) -> list[Any]:
     return made
 
 
+def _flat_rows(items: list[Any]) -> list[dict[Any, Any]] | None:
+    """Copies of the items, if they are all dicts that contain only leaves."""
+    if not {dict}.issuperset(map(type, items)):
+        return None
+    made = [*map(dict.copy, items)]
+    cells = chain.from_iterable(map(dict.values, made))
+    return made if _LEAVES.issuperset(map(type, cells)) else None
+
+
 def _items(value: Any, parts: _Parts) -> list[Any]:
     if len(value) >= _LONG:
-        classes = {*map(type, items := [*value])}
-        if classes <= _LEAVES:
+        if _LEAVES.issuperset(map(type, items := [*value])):
             return items
-        if classes == {dict}:
-            made = [*map(dict.copy, items)]
-            if _LEAVES.issuperset(map(type, chain.from_iterable(map(dict.values, made)))):
-                parts.dicts.extend(made if parts.of_copy else items)
-                return made
+        if rows := _flat_rows(items):
+            parts.dicts.extend(rows if parts.of_copy else items)
+            return rows
     made = []
     for item in value:  # faster than a comprehension for a few items
-        made.append(item if type(item) in _LEAVES else _COPIERS[type(item)](item, parts))
+        made.append(item if type(item) in _LEAVES else _COPIERS[type(item)](item, parts))  # noqa: PERF401
     return made
 
 
@@ -184,13 +235,14 @@ def _tuple(value: tuple[Any, ...], parts: _Parts) -> tuple[Any, ...]:
 def _model_copier(cls: Any) -> Callable[[Any, _Parts], Any]:
     names, private_names = [*model_hints(cls)], cls.__private_attributes__.keys()
     declared, allows_extra = set(names), cls.model_config.get("extra") == "allow"
-    is_plain = not (allows_extra or private_names)
+    is_plain, latest = not (allows_extra or private_names), set[str]()
     set_fields, set_given, set_extra, set_private = (
         slot_of(cls, f"__{name}__").__set__
         for name in ("dict", "pydantic_fields_set", "pydantic_extra", "pydantic_private")
     )
 
     def copy(model: Any, parts: _Parts) -> Any:
+        nonlocal latest
         fields, given = model.__dict__, model.__pydantic_fields_set__
         extra, private = model.__pydantic_extra__, model.__pydantic_private__
         if [*fields] != names:
@@ -201,12 +253,16 @@ def _model_copier(cls: Any) -> Callable[[Any, _Parts], Any]:
             if not given <= declared.union(extra or ()):
                 raise Unusual
             extra, private = _copy(extra, parts), _copy(private, parts)
-        made, given_too = object.__new__(cls), {*given}
+        made, shared = object.__new__(cls), latest
+        if given != shared:
+            shared = latest = {*given}
         set_fields(made, _dict(fields, parts))
-        set_given(made, given_too)
+        set_given(made, shared)
         set_extra(made, extra)
         set_private(made, private)
-        parts.collections.append(given_too if parts.of_copy else given)
+        parts.unfinished.append(made)
+        if not parts.of_copy:
+            parts.collections.append(given)
         parts.objects.append(made if parts.of_copy else model)
         return made
 

@@ -127,11 +127,8 @@ def _write_for_run(
     """Outside of workflow code, another thread may change the value at any time. So it is copied
     first, and the bytes are made from the copy.
     """
-    snapshot, start = None, len(out)
-    if where in _READ_HERE:
-        tree = tree_parts(value) if CAN_FIND_TREES else None
-        snapshot = snapshot_of(value, tree, for_reader=True)
-    CALL.is_unusual = False
+    snapshot = snapshot_of(value, None, for_reader=True) if where in _READ_HERE else None
+    start, CALL.is_unusual = len(out), False
     write(snapshot.peek() if snapshot else value, out, 1 if start else 0)
     if not snapshot or len(out) - start < BYTES_MIN or CALL.is_unusual:
         return None
