@@ -294,11 +294,8 @@ class Member:
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-def spawn(command: Sequence[str], code: Path | None = None) -> subprocess.Popen[str]:
-    """``code`` is the checkout to import flowactor from, if it is not the one that is installed."""
+def spawn(command: Sequence[str]) -> subprocess.Popen[str]:
     environment = os.environ | {"PYTHONHASHSEED": "0"}
-    if code is not None:
-        environment["PYTHONPATH"] = str(code)
     return subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment
     )
@@ -313,12 +310,8 @@ def free_addresses(count: int) -> list[str]:
 
 
 @contextmanager
-def members(
-    script: str, size: int, extra: Sequence[str] = (), code: Path | None = None
-) -> Iterator[list[Member]]:
-    """``size`` processes of ``script --member ADDRESS PEERS DATA *extra``, linked over WebSockets.
-    For ``code``, see ``spawn``.
-    """
+def members(script: str, size: int) -> Iterator[list[Member]]:
+    """``size`` processes of ``script --member ADDRESS PEERS DATA``, linked over WebSockets."""
     addresses = free_addresses(size)
     with tempfile.TemporaryDirectory(prefix="flowactor-bench-") as data:
         started = []
@@ -326,8 +319,7 @@ def members(
             for number, address in enumerate(addresses):
                 peers = ",".join(addresses)
                 command = [sys.executable, script, "--member", address, peers, f"{data}/{number}"]
-                command += extra
-                started.append(Member(spawn(command, code), address, command))
+                started.append(Member(spawn(command), address, command))
             for member in started:
                 assert member.answer()["ready"]
             yield started
@@ -348,18 +340,6 @@ def leader_of(all_members: Sequence[Member]) -> Member:
                 return member
         time.sleep(0.1)
     raise SystemExit("no leader within 20 seconds")
-
-
-def spread(drivers: Sequence[Member], load: int, **order: Any) -> dict[str, Any]:
-    """What comes of an order that many carry out at once, each with its share of ``load``."""
-    for number, member in enumerate(drivers):
-        share = load // len(drivers) + (number < load % len(drivers))
-        member.send(**order, load=share)
-    answers = [member.answer() for member in drivers]
-    return {
-        "latencies": [latency for answer in answers for latency in answer["latencies"]],
-        "elapsed": max(answer["elapsed"] for answer in answers),
-    }
 
 
 def measured_cpu(all_members: Sequence[Member], work: Callable[[], Any]) -> tuple[Any, float]:

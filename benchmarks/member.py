@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any, TextIO
 
 import trio
-from moved import settle_garbage_collector
 
 import flowactor as fa
+from flowactor.cli.commands.node import settle_garbage_collector
 from flowactor.observability import Observer, ignore
 
 Order = Callable[[fa.Node, dict[str, Any]], Awaitable[dict[str, Any]]]

@@ -6,7 +6,7 @@ reference, and after an exception the reference processes the whole value again.
 of the names of fields, never of data.
 
 ``tests/codec/shortcuts/test_generated_code.py`` compares bytes, values and errors with the
-reference for random types, and ``benchmarks/bench_codec.py`` compares the speed with pickle.
+reference for random types.
 """
 
 import dataclasses
