@@ -12,7 +12,7 @@ its task through ``StepCall``; it is not recorded again, since a replay reproduc
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from flowactor.codec.payloads.context_envelope import (
     NO_CONTEXT,
@@ -27,14 +27,16 @@ from flowactor.limits import CONTEXT_BYTES_MAX
 from flowactor.machine.level import CONTEXTS
 from flowactor.workflow.engine.context import ACTIVE
 
-if TYPE_CHECKING:
-    from flowactor.workflow.engine.scheduler import Scheduler
-    from flowactor.workflow.engine.tasks import Task
-
 CONTEXT: Final[ContextVar[Context]] = ContextVar("flowactor_context", default=NO_CONTEXT)
 """The context of code outside workflows."""
 
 _NOTHING: Final = nullcontext()
+
+
+class _Holder(Protocol):
+    """A task, or the scheduler for code that has no task."""
+
+    values: Context
 
 
 @contextmanager
@@ -116,7 +118,7 @@ def in_context(values: Context) -> Iterator[None]:
 
 
 @contextmanager
-def _held_by(holder: "Task | Scheduler", values: Context) -> Iterator[None]:
+def _held_by(holder: _Holder, values: Context) -> Iterator[None]:
     before, holder.values = holder.values, values
     try:
         yield
@@ -130,7 +132,7 @@ def resuming_context(values: Context) -> AbstractContextManager[None]:
     return _NOTHING if scheduler is None else _held_by(scheduler.task or scheduler, values)
 
 
-def receiving(scheduler: "Scheduler", arguments: bytes) -> AbstractContextManager[None]:
+def receiving(scheduler: _Holder, arguments: bytes) -> AbstractContextManager[None]:
     """Overlay the run's context with the context of these arguments, which have been decoded
     already. Handler tasks that start inside the block keep the result.
     """

@@ -14,10 +14,10 @@ from flowactor.errors import InvalidInput, TooSlowError, WorkflowMisuse
 from flowactor.identity import TimerKey
 from flowactor.limits import ENDLESS_NS, NANOSECONDS
 from flowactor.machine.level import EDGE_DURATIONS
-from flowactor.workflow.cancellation import Cancelled, CancelStatus
+from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.engine.context import ACTIVE, current
 from flowactor.workflow.engine.run_level import has_level
-from flowactor.workflow.engine.tasks import Task
+from flowactor.workflow.engine.tasks import CancelStatus, Task
 
 Span = float | dt.timedelta
 _EPOCH: Final = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)

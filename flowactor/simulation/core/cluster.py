@@ -230,7 +230,17 @@ class CoreCluster(Machines[CoreHost]):
         machine.lives += 1
         chance = stream(self._seed, f"life {node}.{machine.lives}")
         known = self._level_of(node, machine.lives)
-        machine.life = NodeProcess(node, machine.lives, machine, self._habitat, chance, known)
+        machine.life = NodeProcess(
+            node,
+            machine.lives,
+            self._habitat,
+            chance,
+            known,
+            clock=machine.clock,
+            disk=machine.disk,
+            states=machine.states,
+            memory=machine.memory,
+        )
 
     def kill(self, node: int, why: str, *, power_cut: bool = False) -> None:
         """See ``Machines``. Everything that counts as written here also survives a power cut."""

@@ -1,17 +1,14 @@
 """The machine of a node at core depth, which outlives the node's processes."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from flowactor.simulation.core.heap import Heap
+from flowactor.simulation.core.node_process import NodeProcess
 from flowactor.simulation.core.snapshots import CoreStates, SnapshotStore
 from flowactor.simulation.core.storage import CoreLog
 from flowactor.simulation.runtime.clock import NodeClock
 from flowactor.simulation.runtime.random_streams import stream
-
-if TYPE_CHECKING:
-    from flowactor.simulation.core.node_process import NodeProcess
-
 
 MEMORY_BYTES: Final = 1 << 14
 

@@ -44,8 +44,7 @@ from flowactor.raft import (
     Snapshot,
 )
 from flowactor.simulation.core.cluster_context import ClusterContext
-from flowactor.simulation.core.host import CoreHost
-from flowactor.simulation.core.snapshots import CoreCopy, CoreIncoming
+from flowactor.simulation.core.snapshots import CoreCopy, CoreIncoming, CoreStates
 from flowactor.simulation.core.step_client import StepRequests
 from flowactor.simulation.core.step_tasks import (
     ProcessDied,
@@ -53,7 +52,9 @@ from flowactor.simulation.core.step_tasks import (
     SlowPathRunner,
     StepPlace,
 )
+from flowactor.simulation.core.storage import CoreLog
 from flowactor.simulation.late_code import LateCode
+from flowactor.simulation.runtime.clock import NodeClock
 from flowactor.simulation.runtime.random_streams import SeededEntropy
 from flowactor.simulation.runtime.scheduling import unshield
 from flowactor.steps import InlineSteps
@@ -73,20 +74,24 @@ class NodeProcess:
     Args:
         node: number of the node.
         life: number of this process on its machine, from 1.
-        machine: the machine it runs on.
         context: what all nodes share.
         chance: source of randomness.
         known: highest level that its version of flowactor supports.
+        clock, disk, states, memory: those of its machine (``CoreHost``), which outlive it.
     """
 
     def __init__(
         self,
         node: int,
         life: int,
-        machine: CoreHost,
         context: ClusterContext,
         chance: Random,
         known: int,
+        *,
+        clock: NodeClock,
+        disk: CoreLog,
+        states: CoreStates,
+        memory: bytearray,
     ) -> None:
         self.node: Final = NodeId(node)
         self.alive, self.paused = True, False
@@ -99,12 +104,12 @@ class NodeProcess:
         self._machine_of: Final = partial(
             StateMachine, context.voters, known=known, at_once=context.direct_messages
         )
-        self._log: Final = machine.disk
-        self._states: Final = machine.states
+        self._log: Final = disk
+        self._states: Final = states
         self._states.brought = self._touch
         self._state = self._states.current
         self._founding: Final = Configuration(context.voters)
-        self._clock: Final = machine.clock
+        self._clock: Final = clock
         self._context: Final = context
         self._heap: Final = context.heap
         self._checkers: Final = context.checkers
@@ -118,16 +123,16 @@ class NodeProcess:
         self._met: Final[dict[int, int]] = {}
         self._unread: Final[dict[int, tuple[int, int]]] = {}
         self.vigil: Final = FailureDetector(
-            machine.clock, lambda: monitored_nodes(self.group.status), self._stir
+            clock, lambda: monitored_nodes(self.group.status), self._stir
         )
-        self.clocks: Final = WallClocks(self.node, machine.clock, self._observe)
+        self.clocks: Final = WallClocks(self.node, clock, self._observe)
         self._answers: Final[deque[Callable[[], None]]] = deque()
         self.code: Final = self._open_code(chance)
-        self.group: Final = self._recover(chance.getrandbits(64))
+        self.group: Final[ExecutionGroup] = self._recover(chance.getrandbits(64))
         keys, salts = self.keys, SeededEntropy(Random(f"salts {node}.{life}"))
         self.group.sealer = Sealer(keys.of(node), compress=keys.compress, token_hex=salts.token_hex)
         self._ring = self.group.sealer.ring
-        self._calls: Final = TrackedCalls(GROUP, FlightRecorder(memoryview(machine.memory)))
+        self._calls: Final = TrackedCalls(GROUP, FlightRecorder(memoryview(memory)))
         self.liveness: Final = self._owner_leases()
         self.step_tasks: Final = ProcessStepTasks(self, context.bodies)
         self.steps: Final = self._step_runner()
@@ -166,7 +171,16 @@ class NodeProcess:
 
     @cached_property
     def _step_requests(self) -> StepRequests:
-        return StepRequests(self, self._context, self._incarnation)
+        return StepRequests(
+            self,
+            self._context,
+            self._incarnation,
+            group=self.group,
+            run_actors=self.instances,
+            variables=self.variables,
+            leases=self.liveness,
+            code=self.code,
+        )
 
     def _run_actors(self) -> RunActors:
         return RunActors(

@@ -7,27 +7,30 @@ to use node depth.
 
 from contextvars import ContextVar
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
 
 import sniffio
 import trio
 
 from flowactor.client import Client
 from flowactor.client.in_steps import inline_client
+from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.cluster.runs.owner_leases import OwnerLeases
+from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_spans import RunSpans
+from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.cluster.service.context import RequestContext, rejection_of
 from flowactor.cluster.service.dispatch import HANDLERS, GroupService
 from flowactor.cluster.service.queries import RunQueries
+from flowactor.cluster.user_code import UserCode
 from flowactor.errors import DeadlineExceeded, FlowactorError, Unavailable, WorkflowMisuse
 from flowactor.identity import NodeId
 from flowactor.protocol import validation
 from flowactor.protocol.requests import Answer, Request
 from flowactor.simulation.core.cluster_context import ClusterContext
+from flowactor.simulation.core.step_tasks import Process, ProcessStepTasks
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.runtime.random_streams import SeededEntropy
-
-if TYPE_CHECKING:
-    from flowactor.simulation.core.node_process import NodeProcess
 
 _NEEDS_NODE_DEPTH: Final = (
     "a step uses its client to list runs, read histories or manage the cluster, which core depth"
@@ -44,28 +47,41 @@ class StepRequests(trio.abc.Instrument):
         client: sends its requests here.
     """
 
-    def __init__(self, process: "NodeProcess", cluster: ClusterContext, incarnation: str) -> None:
+    def __init__(
+        self,
+        process: Process,
+        cluster: ClusterContext,
+        incarnation: str,
+        *,
+        group: ExecutionGroup,
+        run_actors: RunActors,
+        variables: VariableActors,
+        leases: OwnerLeases,
+        code: UserCode,
+    ) -> None:
         self._process: Final = process
         self._cluster: Final = cluster
+        self._variables: Final = variables
+        self._tasks: Final = ProcessStepTasks(process, cluster.bodies)
         self._is_started = False
-        group, states = process.group, _NoStateFiles(self)
+        states = _NoStateFiles(self)
         self._service: Final = GroupService(
             RequestContext(
                 node=process.node,
                 app=cluster.app,
                 group=group,
-                run_actors=process.instances,
-                variables=process.variables,
-                queries=RunQueries(group=group, run_actors=process.instances, states=states),  # type: ignore[arg-type]
-                leases=process.liveness,
+                run_actors=run_actors,
+                variables=variables,
+                queries=RunQueries(group=group, run_actors=run_actors, states=states),  # type: ignore[arg-type]
+                leases=leases,
                 peers=_NoPeers(),
                 spans=RunSpans(group, process.node, incarnation, group.clock, None),  # type: ignore[arg-type]
-                code=process.code,
+                code=code,
                 serve=self._serve,
             )
         )
         entropy = SeededEntropy(Random(f"client of the steps of {incarnation}"))
-        tasks: Any = process.step_tasks  # all that the client needs of a nursery is start_soon
+        tasks: Any = self._tasks  # all that the client needs of a nursery is start_soon
         library, sniffio.thread_local.name = sniffio.thread_local.name, "trio"
         try:  # the first caller may be an asyncio body, but the client belongs to Trio's loop
             self.client: Final[Client] = inline_client(self._serve, entropy, tasks)
@@ -86,7 +102,7 @@ class StepRequests(trio.abc.Instrument):
             if not self._is_started:
                 self._is_started = True
                 trio.lowlevel.add_instrument(self)
-                self._process.step_tasks.start_soon(self._process.variables.run)
+                self._tasks.start_soon(self._variables.run)
             answer = await self._answer(request)
         finally:
             _SERVED_BY.reset(token)

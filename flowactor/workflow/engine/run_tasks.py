@@ -2,9 +2,9 @@
 
 from typing import Any, Final
 
-from flowactor.workflow.cancellation import Cancelled, CancelStatus
+from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.engine.scheduler import Scheduler
-from flowactor.workflow.engine.tasks import Parent, Task
+from flowactor.workflow.engine.tasks import CancelStatus, Parent, Task
 from flowactor.workflow.guards.endless_loops import describe_loop
 
 

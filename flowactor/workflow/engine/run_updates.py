@@ -32,7 +32,7 @@ from flowactor.machine.commands import AnswerUpdate, Command
 from flowactor.machine.events import UpdateReceived
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import UPDATES
-from flowactor.workflow.cancellation import Cancelled, CancelStatus
+from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
 from flowactor.workflow.engine import call_sites
@@ -42,7 +42,7 @@ from flowactor.workflow.engine.read_only import read_only_view
 from flowactor.workflow.engine.run_tasks import RunTasks
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.stand_ins import StandIns, calls_type
-from flowactor.workflow.engine.tasks import Task
+from flowactor.workflow.engine.tasks import CancelStatus, Task
 from flowactor.workflow.guards import awaits
 
 Refusals = Mapping[str, AnswerUpdate]

@@ -44,7 +44,7 @@ from flowactor.machine.level import (
     EVERY_AWAIT_IS_CHECKED,
     REPEATED_CLEANUP,
 )
-from flowactor.workflow.cancellation import Cancelled, CancelStatus, ContinuedAsNew
+from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.causes import Cause
 from flowactor.workflow.engine.cleanups import handled_error, inherit_handled_error
@@ -52,7 +52,7 @@ from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.disposal import close_permanently, silence_ignored_exits
 from flowactor.workflow.engine.earlier_calls import EarlierCalls
 from flowactor.workflow.engine.outgoing import Outbox
-from flowactor.workflow.engine.tasks import Parent, Task, Wait, Yielded, suspend
+from flowactor.workflow.engine.tasks import CancelStatus, Parent, Task, Wait, Yielded, suspend
 from flowactor.workflow.guards import awaits
 from flowactor.workflow.guards.awaits import ForgottenAwaits
 from flowactor.workflow.guards.skipped_cleanup import inherit_cleanup, warn_if_cleanup

@@ -1,14 +1,20 @@
-"""A task of a run, and how it tells the scheduler what it waits for."""
+"""A task of a run, how it tells the scheduler what it waits for, and whether it is cancelled.
+
+Cancellation is a tree of statuses. The rules are Trio's, with a defined order of delivery. Each
+task has exactly one status: the status of the innermost scope it has entered. A status is cancelled
+if it was cancelled itself, or if its parent is cancelled and it is not shielded. Cancellation is
+level-triggered: every blocking call in a cancelled scope raises ``Cancelled`` until the scope is
+left.
+"""
 
 import contextvars
-from collections.abc import Coroutine, Generator
+from collections.abc import Coroutine, Generator, Iterator
 from random import Random
 from types import coroutine
 from typing import Any, Protocol
 
 from flowactor.codec.payloads.context_envelope import NO_CONTEXT, Context
 from flowactor.identity import StepKey
-from flowactor.workflow.cancellation import CancelStatus
 from flowactor.workflow.engine.causes import Cause
 
 
@@ -43,6 +49,59 @@ class Parent(Protocol):
     """Receives the outcome of a task: a nursery, or the run."""
 
     def child_finished(self, task: "Task", value: Any, error: BaseException | None, /) -> None: ...
+
+
+class CancelStatus:
+    """A node of the cancellation tree. Dicts keep ``tasks`` and ``children`` in order."""
+
+    __slots__ = ("called", "cancelled", "children", "parent", "reason", "shield", "tasks")
+
+    def __init__(self, parent: "CancelStatus | None", *, shield: bool = False) -> None:
+        self.parent = parent
+        self.shield = shield
+        self.called = False
+        self.reason = ""
+        self.tasks: dict[Task, None] = {}
+        self.children: dict[CancelStatus, None] = {}
+        self.cancelled: bool = parent is not None and parent.cancelled and not shield
+        if parent is not None:
+            parent.children[self] = None
+
+    def close(self) -> None:
+        """Remove this node from the tree."""
+        if self.parent is not None:
+            del self.parent.children[self]
+
+    def release(self) -> None:
+        """Drop the references to tasks and children, here and further up. No task runs any more."""
+        self.tasks.clear()
+        self.children.clear()
+        if self.parent is not None:
+            self.parent.release()
+
+    def parent_is_visible(self) -> bool:
+        """True if the parent is cancelled and no shield stops that here."""
+        return self.parent is not None and self.parent.cancelled and not self.shield
+
+    def why(self) -> str:
+        """The reason of the innermost cancellation in force."""
+        status: CancelStatus | None = self
+        while status is not None and not status.called:
+            status = status.parent
+        return status.reason if status is not None else ""
+
+    def recalculate(self) -> "Iterator[Task]":
+        """Update ``cancelled`` in the subtree. Yields the tasks that are newly cancelled: outer
+        ones first, then in the order in which they entered their scopes.
+        """
+        cancelled = self.called or self.parent_is_visible()
+        if cancelled == self.cancelled:
+            return
+        self.cancelled = cancelled
+        if cancelled:
+            yield from list(self.tasks)
+        for child in list(self.children):
+            yield from child.recalculate()
 
 
 class Task:
