@@ -8,6 +8,7 @@ from typing import Any, Final
 from attrs import evolve
 
 import flowactor as fa
+from flowactor.identity import DEBOUNCE_TYPE
 from flowactor.simulation.checks.features.secrecy import marker
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Scenario, Start
@@ -34,6 +35,12 @@ async def mishap(how: str) -> None:
 
 
 @fa.workflow
+async def debounced_mishap() -> None:
+    """A built-in actor starts it, which does not count as its parent."""
+    raise ValueError(ERROR)
+
+
+@fa.workflow
 class Mishaps:
     """Has a child for each ending. It terminates the parked child once that has been reported."""
 
@@ -52,6 +59,8 @@ class Mishaps:
                     retention=brief,
                     on_parent_close="terminate" if how == "parks" else "abandon",
                 )
+        start = fa.call(debounced_mishap).to_bytes()
+        await fa.get_actor(DEBOUNCE_TYPE, f"debounced_mishap/{name}").update("call", start, 0.1, 1)
         await fa.wait_condition(lambda: (f"{name} parks", "parked") in self.reported)
 
     @fa.signal
@@ -82,6 +91,8 @@ def check_alerts(world: World) -> None:
     for _, (run, context) in world.ledger("alerts").values:
         if run.workflow_id.startswith("alert-"):
             raise CheckFailed("alerts", f"{run.workflow_id} belongs to an alert, and was reported")
+        if run.workflow_type == "debounced_mishap" and run.parent_id:
+            raise CheckFailed("alerts", f"{run.workflow_id} has the parent {run.parent_id}")
         if run.workflow_type != "mishap" or (run.status.value, run.version) == ("parked", 1):
             continue  # any run is parked while its nodes are lost
         counts[run.workflow_id, run.status.value] += 1
@@ -110,7 +121,8 @@ def with_alerts(scenario: Scenario) -> Scenario:
         Start(round(random.uniform(0, scenario.seconds / 2), 3), "Mishaps", f"{PREFIX}{number}")
         for number in range(random.randint(2, 3))
     ]
-    workflows: list[Any] = [*(each.cls for each in app.definitions), Mishaps, mishap]
+    workflows: list[Any] = [each.cls for each in app.definitions]
+    workflows += [Mishaps, mishap, debounced_mishap]
     return evolve(
         scenario,
         app=fa.App(workflows, name=app.name, on_failure=alarm, searchable=["tenant"]),

@@ -190,14 +190,12 @@ class Alerts:
 
     def _send(self, run: RunState, handler: Handler, alert_id: str) -> None:
         live = self._live
-        parent = live.outbox.relations.of((run.slot, run.run_id)).parent
-        parent_id = records.decode(parent).workflow_id if parent else ""
         alert = Alert(
             run.workflow_id,
             run.run_id,
             run.workflow_type,
             run.version,
-            "" if parent_id.partition("/")[0] in BUILT_IN_TYPES else parent_id,  # e.g. a schedule
+            self._parent_id(run),
             run.status,
             run.reason,
             run.failure,
@@ -209,6 +207,12 @@ class Alerts:
         run_id = id_of_message(run.run_id, key)
         send = Send(key, alert_id, run_id, StartAlert(alert), Wanted.NONE, attributes=inherited)
         live.outbox.send(run, send)
+
+    def _parent_id(self, run: RunState) -> str:
+        """Empty if the run has no parent, or was started by a built-in actor such as a schedule."""
+        parent = self._live.outbox.relations.of((run.slot, run.run_id)).parent
+        parent_id: str = records.decode(parent).workflow_id if parent else ""
+        return "" if parent_id.partition("/")[0] in BUILT_IN_TYPES else parent_id
 
     def _context_of(self, run: RunState) -> bytes:
         """Arguments with the context of a run, or of the message at which an actor is parked."""

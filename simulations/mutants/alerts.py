@@ -4,6 +4,7 @@ from typing import Final
 
 from attrs import evolve
 
+from flowactor.codec import records
 from flowactor.machine.alerts import Alerts
 from flowactor.machine.commands import Send
 from flowactor.machine.messages.kinds import StartChild
@@ -34,3 +35,16 @@ def child_of_an_alert_is_reported(
 ) -> Send:
     """A child does not learn that it descends from an alert."""
     return send
+
+
+@mutant(Alerts.report_parked, rule="one_alert_per_failure", workload=ALERTS)
+def parked_run_starts_no_alert(_original: Original, self: Alerts, _before_ns: int) -> None:
+    """A run stays parked, and nobody hears of it."""
+    self.waiting.clear()
+
+
+@mutant(Alerts._parent_id, rule="one_alert_per_failure", workload=ALERTS)
+def built_in_actor_is_the_parent(_original: Original, self: Alerts, run: RunState) -> str:
+    """The alert of a scheduled or debounced run names an internal actor as its parent."""
+    parent = self._live.outbox.relations.of((run.slot, run.run_id)).parent
+    return records.decode(parent).workflow_id if parent else ""

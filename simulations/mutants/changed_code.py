@@ -7,6 +7,8 @@ from attrs import evolve
 
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.run_actors import RunActors
+from flowactor.cluster.user_code import untyped_calls
+from flowactor.codec.changes import differences
 from flowactor.machine import continuation
 from flowactor.machine.ownership import Ownership
 from flowactor.simulation.scenario import Scenario
@@ -60,3 +62,25 @@ def paused_run_is_recovered(
 ) -> Any:
     """A node takes over a parked run although an operator has paused it."""
     return original(ownership, evolve(run, run_id="not paused"), node, incarnation)
+
+
+_KEPT_NAMES: Final = "tests/features/values/test_kept_names.py"
+
+
+@mutant(
+    differences.loss_in,
+    rule="stored_field_is_not_erased",
+    test=f"{_KEPT_NAMES}::test_a_rollback_does_not_erase_a_field",
+)
+def rollback_erases_a_field(original: Original, data: bytes, losses: Any) -> str:
+    """Older code writes a value back without the field that newer code has stored."""
+    return ""
+
+
+@mutant(
+    untyped_calls._filled,
+    rule="default_is_filled_in_once",
+    test=f"{_KEPT_NAMES}::test_a_default_that_a_run_omits_is_filled_in_once",
+)
+def each_replay_fills_in_the_default(original: Original, data: bytes, signature: Any) -> None:
+    """A child that is named with a string gets another default in each replay."""

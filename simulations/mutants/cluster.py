@@ -1,6 +1,7 @@
 """Mutants of clusters that change or rest: members, levels, idle groups, and slots that move."""
 
 from collections.abc import Collection
+from typing import Any
 
 from attrs import evolve
 
@@ -16,7 +17,7 @@ from flowactor.machine.migration.slots import SlotState
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.replies import Rejected
 from flowactor.machine.state import RunState
-from flowactor.placement import nodes, quorum_safety, tolerance
+from flowactor.placement import nodes, quorum_safety, tolerance, voter_selection
 from flowactor.placement.layout import Layout
 from flowactor.placement.operations import AdmitNode
 from flowactor.placement.quorum_safety import QuorumAtRisk
@@ -333,3 +334,23 @@ def processes_count_as_machines(
 def zones_ignored(original: Original, zones: Collection[str], voters: int) -> int:
     """A zone may have the majority of a group."""
     return 0
+
+
+@mutant(voter_selection.next_voters, rule="tolerance_is_kept", workload=MACHINES_AND_ZONES)
+def voter_is_added_before_the_swap(
+    original: Original, topology: Topology, desired: Any, actual: Any, ready: frozenset[NodeId]
+) -> Any:
+    """A new voter joins before the old one leaves, so one machine may have two votes."""
+    if ready:
+        return tuple(sorted({*actual.voters, *ready}))
+    return original(topology, desired, actual, ready)
+
+
+@mutant(
+    tolerance.wanted_failures,
+    rule="tolerance_is_kept",
+    test="tests/placement/test_layout.py::test_the_setting_changes_the_tolerance_in_both_directions",
+)
+def one_failure_is_always_enough(original: Original, topology: Topology) -> int:
+    """Groups keep three voters, whatever the setting ``failures`` says."""
+    return min(int(original(topology)), 1)

@@ -18,10 +18,11 @@ from flowactor.machine.start_policy import IfTaken
 from flowactor.simulation.scenario import Scenario
 from flowactor.workflow.engine.earlier_calls import EarlierCalls
 from flowactor.workflow.engine.scheduler import Scheduler
+from flowactor.workflow.steps.calls import SagaMarks
 from simulations import forked, swarm
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload, scripted
-from simulations.scenarios import two_retries_at_once
+from simulations.scenarios import a_saga_is_retried, two_retries_at_once
 
 _APP: Final = fa.App(forked.WORKFLOWS, schedules=[forked.SCHEDULE])
 
@@ -120,3 +121,14 @@ def fork_adopts_an_earlier_run(
 def delete_forgets_the_version(original: Original, variables: Any, name: str, level: int) -> Any:
     """A variable that is deleted and written again starts at version 1."""
     return original(variables, name, LASTING_VERSIONS - 1)
+
+
+@mutant(
+    SagaMarks.covering,
+    rule="retry_reuses_finished_work",
+    workload=scripted(a_saga_is_retried.STORY),
+)
+def saga_covers_its_whole_block(original: Original, marks: SagaMarks) -> Any:
+    """A saga does not record which calls it compensates, so a retry cannot reuse the others."""
+    marks.without_step()
+    return original(marks)

@@ -15,13 +15,14 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.index import RetentionIndex
 from flowactor.machine.rows.history import HistoryRows
 from flowactor.simulation.scenario import Depth, Scenario
-from flowactor.workflow import Cron
+from flowactor.workflow import Cron, Schedule
 from simulations import swarm
 from simulations.careless import with_careless
 from simulations.continuing import draw_tallies
 from simulations.mutants.mutant import Original, mutant
-from simulations.mutants.workload import Workload
+from simulations.mutants.workload import Workload, scripted
 from simulations.queued import with_queued
+from simulations.scenarios import children_in_other_groups, schedules_that_end
 
 
 def _with_tallies(scenario: Scenario) -> Scenario:
@@ -191,3 +192,31 @@ def context_is_copied_partly(original: Original, value: Any) -> Any:
 )
 def rollback_is_ignored(original: Original, declarations: Declarations) -> None:
     """A schedule keeps starting the workflow of a release that no node runs any more."""
+
+
+_BOUNDS: Final = scripted(schedules_that_end.STORY)
+
+
+@mutant(ScheduleActor._runs_left, rule="schedule_keeps_its_bounds", workload=_BOUNDS)
+def one_run_too_many(original: Original, schedule: ScheduleActor) -> int | None:
+    """A schedule with ``runs`` ends one run late."""
+    runs = schedule._schedule.runs
+    return None if runs is None else max(runs + 1 - schedule.counted, 0)
+
+
+@mutant(Schedule.times_after, rule="schedule_keeps_its_bounds", workload=_BOUNDS)
+def last_time_is_left_out(original: Original, schedule: Schedule, moment: dt.datetime) -> Any:
+    """``until`` is not inclusive."""
+    return (time for time in original(schedule, moment) if time != schedule.until)
+
+
+@mutant(
+    Exchange._with_holders,
+    rule="slot_until_the_end",
+    workload=scripted(children_in_other_groups.STORY),
+)
+def child_forgets_who_holds_a_slot(
+    original: Original, exchange: Exchange, lane: Any, send: Any, start: Any
+) -> Any:
+    """A queue misses a deadlock if a run in another group stands between the two that wait."""
+    return send

@@ -1,16 +1,18 @@
 """Mutants of the context that follows a call."""
 
 from contextlib import AbstractContextManager, nullcontext
-from typing import Final
+from typing import Any, Final
 
 from attrs import evolve
 
+from flowactor.cluster.user_code import hosted_run
 from flowactor.codec.payloads.context_envelope import context_of
 from flowactor.workflow import contexts
 from flowactor.workflow.engine.scheduler import Scheduler
 from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
-from simulations.mutants.workload import Workload
+from simulations.mutants.workload import Workload, scripted
+from simulations.scenarios import children_in_other_groups
 from simulations.tenants import with_tenants
 from simulations.workflows import app
 
@@ -26,3 +28,13 @@ def callers_context_stays_in_the_run(
     """The context of a signal is never removed again, so later handlers see an earlier caller."""
     scheduler.values = {**scheduler.values, **context_of(arguments)}
     return nullcontext()
+
+
+@mutant(
+    hosted_run._with_attributes,
+    rule="found_by_attributes",
+    workload=scripted(children_in_other_groups.STORY),
+)
+def child_lacks_its_searchable_keys(original: Original, command: Any, searchable: Any) -> Any:
+    """A search by tenant does not find the children of the tenant's runs."""
+    return command
