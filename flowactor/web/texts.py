@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 from flowactor.client.search import term_of
 from flowactor.client.views.json_shapes import payload
 from flowactor.client.views.runs import failed_count, sequel
+from flowactor.client.views.starting import activity
 from flowactor.client.views.values import size, without_declared_types, without_outer_type
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.failures import Failure
@@ -152,6 +153,7 @@ def traceback(failure: Failure) -> str:
 
 
 FILTERS: Final[dict[str, Callable[..., Any]]] = {
+    "activity": activity,
     "ago": ago,
     "attributes": attributes,
     "arguments": arguments,

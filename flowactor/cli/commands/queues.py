@@ -33,7 +33,7 @@ def print_change(output: Output, name: str, changed: bool, done: str, otherwise:
 
 
 def state_of(view: QueueView | ScheduleView) -> str:
-    return ("paused" if view.paused else "active") + (f": {view.note}" if view.note else "")
+    return starting.activity(view) + (f": {view.note}" if view.note else "")
 
 
 @click.group()

@@ -219,7 +219,7 @@ def _print(output: Output, views: Iterable[ScheduleView]) -> None:
             view.name,
             view.schedule.call.name,
             view.schedule.when,
-            starting.time_text(view.next) or ("-" if view.paused else "ended"),
+            starting.time_text(view.next) or "-",
             *(getattr(view, name) for name in counts),
             state_of(view),
         )

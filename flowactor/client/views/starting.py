@@ -48,6 +48,13 @@ def schedule(view: ScheduleView) -> dict[str, Any]:
     }
 
 
+def activity(view: QueueView | ScheduleView) -> str:
+    """``active``, ``paused``, or ``ended`` for a schedule that has no further time."""
+    if view.paused:
+        return "paused"
+    return "ended" if isinstance(view, ScheduleView) and view.next is None else "active"
+
+
 def bounds(view: ScheduleView) -> str:
     """Describe a schedule's bounds for display. Empty if it has none."""
     given = view.schedule

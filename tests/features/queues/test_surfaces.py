@@ -239,11 +239,13 @@ def test_bounds_and_prefixes_of_schedules(node):
     assert (made["next"], made["until"]) == ("2090-01-02T00:00:00Z", "2091-01-01T00:00:00Z")
     assert (made["skip"], made["runs"], made["runs_left"]) == (["2090-01-01"], 3, 3)
     assert "3 of 3 runs left; not on 2090-01-01" in command("schedules", "show", "acme.new").output
-    assert "ended" in command("schedules", "put", "old", *put, "--until", "2020-01-01").output
+    ended = command("schedules", "put", "old", *put, "--until", "2020-01-01").output
+    assert (ended.count("ended"), ended.count("active")) == (1, 0)
     listed = command.json("schedules", "list", "--prefix", "acme.")["schedules"]
     assert listed == [made]
     with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
-        assert "<dd>ended" in visitor.get("/schedules").text
+        page = visitor.get("/schedules").text
+        assert (page.count(">ended</span>"), page.count(">active</span>")) == (1, 1)
         page = visitor.send_form("/schedules?name=acme.new&prefix=acme.", action="pause").text
         assert "3 of 3 runs left" in page
         assert "schedule-old" not in page
