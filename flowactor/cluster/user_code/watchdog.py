@@ -5,6 +5,10 @@ that waits in C cannot be: it is abandoned, and its thread ends when it returns.
 
 Each loop slows down all other threads. So only the oldest few continue. Others are postponed: they
 are interrupted at once, and tried again when there is room.
+
+The first use of a value class compiles its methods (``workflow.guards.set_order``), which takes
+seconds for a large library. That time does not count toward the limits, in any thread, because
+other threads may be waiting for the same classes.
 """
 
 import ctypes
@@ -18,6 +22,7 @@ import trio
 from attrs import define, frozen
 
 from flowactor._support.stack_frames import current_frames, user_line
+from flowactor.codec.payloads.value_classes import is_announcing
 from flowactor.concurrency.system_clock import cpu_ns_of
 from flowactor.identity import RunId
 from flowactor.limits import (
@@ -121,8 +126,9 @@ class _Stay:
         self.seen_ns += passed_ns
         if progress != self.progress:
             self.progress, self.spent_ns, self.used_ns = progress, 0, 0
-        self.spent_ns += passed_ns
-        self.used_ns += used_ns
+        if not is_announcing():
+            self.spent_ns += passed_ns
+            self.used_ns += used_ns
 
 
 class Watched:

@@ -8,6 +8,7 @@ from typing import Final
 
 _CLASSES: Final[list[type]] = []
 """Bounded by the classes of the program."""
+_IN_PROGRESS: Final[list[type]] = []
 _WATCHERS: Final[list[Callable[[type], object]]] = []
 
 
@@ -15,8 +16,17 @@ _WATCHERS: Final[list[Callable[[type], object]]] = []
 def announce(cls: type) -> None:
     """Report a class whose objects are stored."""
     _CLASSES.append(cls)
-    for watcher in _WATCHERS:
-        watcher(cls)
+    try:
+        _IN_PROGRESS.append(cls)
+        for watcher in _WATCHERS:
+            watcher(cls)
+    finally:
+        _IN_PROGRESS.pop()
+
+
+def is_announcing() -> bool:
+    """True while the watchers are working on a class, in any thread."""
+    return bool(_IN_PROGRESS)
 
 
 def watch_classes(watcher: Callable[[type], object]) -> None:

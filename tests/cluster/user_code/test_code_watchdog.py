@@ -8,7 +8,8 @@ import pytest
 import trio
 
 from flowactor.cluster.user_code import watchdog
-from flowactor.limits import NANOSECONDS
+from flowactor.codec.payloads import value_classes
+from flowactor.limits import CODE_REQUEST_SECONDS, NANOSECONDS
 from flowactor.observability import ignore
 
 
@@ -34,6 +35,29 @@ def test_a_thread_between_two_runs_is_not_interrupted(monkeypatch, ends):
     watching._look()
     watching._look()
     assert interrupted == ([] if ends else [thread.thread])
+
+
+def test_compiling_value_classes_does_not_count(monkeypatch):
+    """The time limit of a request stops while a class is compiled, and continues afterwards."""
+    interrupted, thread = [], watchdog.Watched()
+    monkeypatch.setattr(watchdog, "_interrupt", interrupted.append)
+    thread.thread = threading.current_thread()
+    task = SimpleNamespace(run_id="", progress=0, is_closed=False)
+    task.answers_request = task.give_up = lambda *_: True
+    thread.begin(task, None)
+    clock = SimpleNamespace(monotonic_ns=count(0, NANOSECONDS).__next__)
+    watching = watchdog.CodeWatch(clock, watchdog.CodeLimits(), ignore, lambda _: False)
+    watching.add(thread)
+
+    def exceed_the_limit(_=None):
+        for _ in range(int(CODE_REQUEST_SECONDS) + 1):
+            watching._look()
+
+    monkeypatch.setattr(value_classes, "_WATCHERS", [exceed_the_limit])
+    value_classes.announce(type("Part", (), {}))
+    assert interrupted == []
+    exceed_the_limit()
+    assert interrupted == [thread.thread]
 
 
 async def test_an_idle_watch_looks_ever_more_rarely(autojump_clock, nursery):
