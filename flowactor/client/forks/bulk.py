@@ -62,9 +62,8 @@ class BulkForks:
     ) -> ForkRun | None:
         """Fork the selected children that the run's fork needs, and return the request for the run
         itself. None if another run has replaced or continued it, or will start it again.
-        ``above`` has
-        the workflow ids of its ancestors: a run may have failed because it gave a child such an
-        id, or its own.
+        ``above`` has the workflow ids of its ancestors: a run may have failed because it gave a
+        child such an id, or its own.
 
         Raises:
             FlowactorError: the run cannot be forked, or such a child would begin again.

@@ -19,7 +19,7 @@ from flowactor.machine.commands import Send
 from flowactor.machine.level import QUEUE_APART
 from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.replies import Rejected
-from flowactor.machine.requests import ClaimRetry, ForkRun, ImportRun, StartRun
+from flowactor.machine.requests import ForkRun, ImportRun, StartRun
 from flowactor.machine.retention.attributes import Filing, Keep
 from flowactor.machine.start_policy import StartPolicy
 from flowactor.protocol import validation
@@ -94,13 +94,6 @@ async def _claim_elsewhere(
     return conflict or (answer if isinstance(answer, Rejected) else None)
 
 
-async def claim_retry(context: RequestContext, request: Request, body: ClaimRetry) -> Answer:
-    """Propose the claim of a retry."""
-    await context.leases.announced()
-    context.check_level(body)
-    return await context.change(request, body)
-
-
 def _replay(definition: WorkflowDefinition, fork: ForkRun, kept: Iterable[Activated]) -> None:
     origin = fork.plan.origin
     info = RunInfo(origin.workflow_id, origin.run_id, definition.name, definition.version, 0)
@@ -137,4 +130,4 @@ async def start_bulk(context: RequestContext, request: Request, body: StartBulk)
     return await context.change(request, start)
 
 
-HANDLERS: Final = (fork_run, claim_retry, import_run, start_bulk)
+HANDLERS: Final = (fork_run, import_run, start_bulk)

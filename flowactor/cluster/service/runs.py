@@ -38,7 +38,7 @@ from flowactor.limits import LARGE_BYTES_MIN, START_WAIT_SECONDS_MAX
 from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Ending, Moved, Rejected, RunStatus, Started
-from flowactor.machine.requests import CancelOnce, RunControl, SignalRun, StartRun
+from flowactor.machine.requests import CancelOnce, ClaimRetry, RunControl, SignalRun, StartRun
 from flowactor.machine.state import RunSummary
 from flowactor.machine.values.fingerprints import FINGERPRINTS, fingerprint_of
 from flowactor.protocol import validation
@@ -151,8 +151,10 @@ async def control(context: RequestContext, request: Request, body: RunControl) -
     return await context.change(request, body)
 
 
-async def cancel_once(context: RequestContext, request: Request, body: CancelOnce) -> Answer:
-    """Propose a cancellation that has an id."""
+async def propose(
+    context: RequestContext, request: Request, body: CancelOnce | ClaimRetry
+) -> Answer:
+    """Propose a request that only the state machine has to check."""
     await context.leases.announced()
     context.check_level(body)
     return await context.change(request, body)
@@ -217,4 +219,4 @@ def _ended(run: RunSummary) -> Ended:
     return Ended(run.run_id, run.status, run.result or b"", run.failure, run.reason)
 
 
-HANDLERS: Final = (open_session, start, signal, control, cancel_once, query, result)
+HANDLERS: Final = (open_session, start, signal, control, propose, query, result)
