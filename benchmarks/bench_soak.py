@@ -1,153 +1,510 @@
-"""Three nodes with two workers, retention, encryption and backups, under a steady load for hours.
+"""Kill the processes of a cluster under a steady load, and check a ledger outside the cluster.
 
-Every run has five steps with a 1 KB order, of which a worker executes two. Each step waits, queries
-SQLite and computes for some milliseconds, and each result is checked.
+Three machines with two processes each and two workers run the shop of ``soak_shop.py``, with a SQL
+outbox, limits for each key, encryption and retention. A seeded schedule kills single processes,
+whole machines and workers. Backups are taken and verified meanwhile, and the last one is restored.
 
-Closed runs are kept for five minutes, and a backup is made and verified every ten. Each minute, a
-line shows the resident memory of each process and the size of one data directory. The exit code is
-1 if a result was wrong, a request failed, a process ended, or the cluster reports a problem.
+With ``--upgrade-from``, the cluster starts on that release with one process for each machine. Three
+rolling restarts under load then bring today's version, ``--cores 2`` and release 2 of the app.
 
-    python benchmarks/bench_soak.py [--minutes 120] [--rate 2]
+Each minute, a line shows the memory and the disk space in use. A wrong result is printed at once,
+and the soak continues. The exit code is then 1, and the logs and the data are kept.
+
+    python benchmarks/bench_soak.py [--minutes 60] [--rate 1] [--upgrade-from a28ed90b]
 """
 
 import argparse
 import asyncio
+import itertools
+import math
+import os
+import random
+import shutil
+import signal
+import socket
 import subprocess
 import sys
+import tarfile
 import tempfile
 import time
-from contextlib import ExitStack
+import traceback
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
-from system_flowactor import is_complete
-from workload import (
-    START_SECONDS_MAX,
-    WAIT_SECONDS,
-    WORK_MILLISECONDS,
-    Order,
-    free_ports,
-    next_order,
-    order_of,
-    server,
-    wait_for_port,
-    work_on_rows,
-)
+from workload import process_tree
 
 import flowactor as fa
+from flowactor.limits import LEVEL
 
+HERE = Path(__file__).resolve().parent
 FLOWACTOR = (sys.executable, "-m", "flowactor")
-BACKUP_MINUTES = 10
+PATIENCE_SECONDS = 150
+"""For an order, a command or a recovery. It is shorter than the shop's retention period."""
+BURST = 3
+"""A tenant places this many orders at once, which is more than its limit."""
 
 
-@fa.step
-async def in_loop(order: Order) -> Order:
-    await asyncio.sleep(WAIT_SECONDS)
-    work_on_rows(WORK_MILLISECONDS)
-    return next_order(order)
-
-
-def in_thread(order: Order) -> Order:
-    time.sleep(WAIT_SECONDS)
-    work_on_rows(WORK_MILLISECONDS)
-    return next_order(order)
-
-
-on_node = fa.step(name="on_node")(in_thread)
-on_worker = fa.step(name="on_worker", on="soak")(in_thread)
-
-
-@fa.workflow
-async def soak(order: Order) -> Order:
-    for step in (on_node, on_worker, in_loop, on_worker, on_node):
-        order = await step(order)
-    return order
-
-
-app = fa.App([soak, on_worker], loop="asyncio", retention=fa.Retention(completed=300))
-
-
-def resident_mib(process: subprocess.Popen[bytes]) -> float:
-    if process.poll() is not None:
-        raise SystemExit(f"{process.args!r} ended with code {process.returncode}")
-    status = Path(f"/proc/{process.pid}/status").read_text()
-    return int(status.partition("VmRSS:")[2].split()[0]) / 1024
-
-
-async def command(*arguments: object) -> None:
-    process = await asyncio.create_subprocess_exec(
-        *FLOWACTOR, *map(str, arguments), stdout=subprocess.DEVNULL
-    )
-    if await process.wait():
-        raise SystemExit(f"flowactor {arguments} failed")
-
-
-async def back_up(store: Path, peers: str) -> None:
-    await command("backup", "create", store, "--keep", 2, "--connect", peers)
-    await command("backup", "verify", store)
-
-
-async def one_run(client: fa.Client, number: int, seconds: list[float]) -> None:
-    order, began = order_of(10).model_copy(update={"stage": number}), time.monotonic()
-    if await client.execute(soak, order) != order.model_copy(update={"stage": number + 5}):
-        raise SystemExit(f"run {number} has a wrong result")
-    seconds.append(time.monotonic() - began)
-
-
-async def drive(
-    chosen: argparse.Namespace, folder: Path, peers: str, processes: list[subprocess.Popen[bytes]]
-) -> None:
-    async with fa.connect(peers) as client, asyncio.TaskGroup() as tasks:
-        async with asyncio.timeout(START_SECONDS_MAX):
-            while not await is_complete(client, 3):  # noqa: ASYNC110
-                await asyncio.sleep(0.1)
-        print("minute, runs, slowest run (s), MiB of 3 nodes and 2 workers, MiB on disk")
-        began, per_minute = time.monotonic(), round(60 * chosen.rate)
-        for minute in range(1, chosen.minutes + 1):
-            seconds: list[float] = []
-            for number in range((minute - 1) * per_minute, minute * per_minute):
-                tasks.create_task(one_run(client, number, seconds))
-                await asyncio.sleep(began + (number + 1) / chosen.rate - time.monotonic())
-            if minute % BACKUP_MINUTES == 0:
-                tasks.create_task(back_up(folder / "backups", peers))
-            memory = " ".join(f"{resident_mib(each):.1f}" for each in processes)
-            disk = sum(each.stat().st_size for each in (folder / "node-0").glob("*.db")) / 2**20
-            slowest = max(seconds, default=float("inf"))
-            print(f"{minute} {len(seconds)} {slowest:.2f} {memory} {disk:.0f}", flush=True)
-        if problems := (await client.status()).problems:
-            raise SystemExit(f"the cluster reports: {problems}")
-
-
-def main(folder: Path) -> None:
+def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--minutes", type=int, default=120)
-    parser.add_argument("--rate", type=float, default=2, help="runs per second")
-    chosen, keys = parser.parse_args(), folder / "keys.json"
-    for action in ("add", "use"):
-        asyncio.run(command("keys", action, keys, "k1"))
-    ports = free_ports(3)
-    addresses = [f"127.0.0.1:{port}" for port in ports]
-    peers = ",".join(addresses)
-    node = ("node", "--bootstrap", f"--peers={peers}", f"--keys={keys}")
-    commands = {
-        f"node-{number}": (*node, f"--listen={address}", f"--data={folder / f'node-{number}'}")
-        for number, address in enumerate(addresses)
-    } | {f"worker-{number}": ("worker", f"--connect={peers}") for number in range(2)}
-    with ExitStack() as stack:
-        processes = [
-            stack.enter_context(
-                server(
-                    [*FLOWACTOR, *arguments, "--app=bench_soak:app"],
-                    folder / f"{name}.log",
-                    cwd=Path(__file__).parent,
-                )
+    parser.add_argument("--minutes", type=float, default=60, help="how long to kill processes")
+    parser.add_argument("--rate", type=float, default=1, help="orders per second")
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--calm", type=float, default=30, help="mean seconds between outages")
+    parser.add_argument("--backups", type=float, default=180, help="seconds between backups")
+    parser.add_argument("--upgrade-from", metavar="COMMIT", help="a release in tests/released")
+    parser.add_argument("--at-once", action="store_true", help="upgrade in one rolling restart")
+    parser.add_argument("--keep", action="store_true", help="always keep the logs and the data")
+    return parser.parse_args()
+
+
+OPTIONS = parse_options()
+FOLDER = Path(tempfile.mkdtemp(prefix="flowactor-soak-"))
+KEYS, BACKUPS, RELEASED = FOLDER / "keys.json", FOLDER / "backups", FOLDER / "released"
+os.environ["SOAK_FOLDER"] = str(FOLDER)
+
+import soak_shop as shop  # noqa: E402  # it opens its database in that folder
+
+
+def free_addresses(count: int) -> list[str]:
+    """Each is followed by a free port. Linux gives no port in this range to a connection, so none
+    is taken while its process is down.
+    """
+    for first in random.sample(range(30_000, 32_700, 20), 100):
+        with suppress(OSError), ExitStack() as bound:
+            for port in range(first, first + 2 * count):
+                bound.enter_context(socket.create_server(("127.0.0.1", port)))
+            return [f"127.0.0.1:{first + 2 * number}" for number in range(count)]
+    raise OSError("no free ports")
+
+
+def environment(*, is_old: bool, release: int = 2) -> dict[str, str]:
+    code = RELEASED if is_old else HERE.parent
+    return os.environ | {"PYTHONPATH": str(code), "SOAK_RELEASE": str(release)}
+
+
+@dataclass
+class Server:
+    """A ``flowactor node`` or ``flowactor worker`` command, which can be started again."""
+
+    name: str
+    arguments: tuple[str, ...]
+    address: str = ""
+    is_old: bool = False
+    release: int = 2
+    cores: int = 1
+    process: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        cores = [f"--cores={self.cores}"] if self.cores > 1 else []
+        with (FOLDER / f"{self.name}.log").open("ab") as log:
+            self.process = subprocess.Popen(
+                [*FLOWACTOR, *self.arguments, *cores, "--app=soak_shop:app"],
+                cwd=HERE,
+                env=environment(is_old=self.is_old, release=self.release),
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
             )
-            for name, arguments in commands.items()
+
+    def pids(self) -> list[int]:
+        """The command's process, followed by those that it has started."""
+        if self.process is None or self.process.poll() is not None:
+            return []
+        pids = [self.process.pid]
+        for path in Path(f"/proc/{pids[0]}/task").glob("*/children"):
+            with suppress(OSError):
+                pids += map(int, path.read_text().split())
+        return pids
+
+    def kill(self) -> None:
+        for pid in self.pids():
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        if self.process:
+            self.process.wait()
+        self.process = None
+
+    async def stop(self) -> None:
+        process, self.process = self.process, None
+        process.terminate()
+        try:
+            if code := await asyncio.to_thread(process.wait, PATIENCE_SECONDS):
+                raise RuntimeError(f"{self.name} ended with code {code} after SIGTERM")
+        finally:
+            self.process = process
+            self.kill()
+
+    def resident_mib(self) -> float:
+        pages = 0
+        for pid in self.pids():
+            with suppress(OSError):
+                pages += int(Path(f"/proc/{pid}/statm").read_text().split()[1])
+        return pages * os.sysconf("SC_PAGE_SIZE") / 2**20
+
+    def disk_mib(self) -> float:
+        size = 0
+        for folder, _, names in os.walk(FOLDER / self.name):
+            for name in names:
+                with suppress(OSError):
+                    size += Path(folder, name).stat().st_size
+        return size / 2**20
+
+
+async def command(*arguments: object, is_old: bool = False) -> None:
+    done = await asyncio.to_thread(
+        subprocess.run,
+        [*FLOWACTOR, *map(str, arguments)],
+        cwd=HERE,
+        env=environment(is_old=is_old),
+        capture_output=True,
+        text=True,
+        timeout=2 * PATIENCE_SECONDS,
+    )
+    if done.returncode:
+        raise RuntimeError(f"{done.args[2:]}: code {done.returncode}\n{done.stdout}{done.stderr}")
+
+
+async def insist(request: Callable[[], Awaitable[Any]], *also: type[Exception]) -> Any:
+    """Repeat a request while it fails with an error that an outage explains."""
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while True:
+        try:
+            return await request()
+        except (fa.Unavailable, fa.DeadlineExceeded, fa.Overloaded, *also):
+            if time.monotonic() > deadline:
+                raise
+        await asyncio.sleep(1)
+
+
+@asynccontextmanager
+async def connected(addresses: str) -> AsyncIterator[fa.Client]:
+    async with AsyncExitStack() as stack:
+        yield await insist(lambda: stack.enter_async_context(fa.connect(addresses)))
+
+
+class NotYetError(Exception):
+    """The cluster is not in the expected state."""
+
+
+def expect_once(what: str, found: list[str], sales: list[shop.Sale]) -> None:
+    counts, wanted = Counter(found), Counter(sale.id for sale in sales)
+    if counts != wanted:
+        raise NotYetError(f"{what}: missing {[*wanted - counts]}, surplus {[*counts - wanted]}")
+
+
+class Soak:
+    """The servers, the load, the faults, and everything that went wrong."""
+
+    def __init__(self) -> None:
+        *addresses, spare = free_addresses(4)
+        self.peers, is_old = ",".join(addresses), bool(OPTIONS.upgrade_from)
+        shape = {"is_old": is_old, "release": 1 if is_old else 2}
+        self.machines = [
+            self.node(f"machine-{n}", address, f"--peers={self.peers}", cores=2 - is_old, **shape)
+            for n, address in enumerate(addresses, start=1)
         ]
-        for port in ports:
-            wait_for_port(port)
-        asyncio.run(drive(chosen, folder, peers, processes))
+        self.workers = [
+            Server(f"worker-{n}", ("worker", f"--connect={self.peers}"), **shape) for n in (1, 2)
+        ]
+        self.restored = self.node("restored", spare, "--label=soak")
+        self.servers = [*self.machines, *self.workers]
+        self.random, self.began = random.Random(OPTIONS.seed), time.monotonic()
+        self.sales: list[shop.Sale] = []
+        self.outages: list[tuple[float, float]] = []
+        self.counts: Counter[str] = Counter()
+        self.is_limited = False
+        self.is_over = asyncio.Event()
+
+    @staticmethod
+    def node(name: str, address: str, option: str, **shape: Any) -> Server:
+        options = (f"--listen={address}", f"--data={FOLDER / name}", f"--keys={KEYS}", option)
+        return Server(name, ("node", *options), address, **shape)
+
+    def say(self, text: str) -> None:
+        print(f"{time.strftime('%T')} {time.monotonic() - self.began:6.0f} s  {text}", flush=True)
+
+    def wrong(self, text: str) -> None:
+        self.counts["wrong"] += 1
+        self.say(f"WRONG: {text[:3000]}")
+
+    @contextmanager
+    def checking(self, what: str) -> Iterator[None]:
+        """Report an exception as a wrong result, and continue after the block."""
+        try:
+            yield
+        except Exception:  # noqa: BLE001
+            self.wrong(f"{what}: {traceback.format_exc(limit=-2)}")
+
+    async def pause(self, seconds: float) -> bool:
+        """Sleep, and return whether the load continues."""
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self.is_over.wait(), max(seconds, 0.001))
+        return not self.is_over.is_set()
+
+    # -- load -------------------------------------------------------------------------------------
+
+    async def sell(self, tasks: asyncio.TaskGroup) -> None:
+        began, tenants = time.monotonic(), math.ceil(5 * OPTIONS.rate)
+        for burst in itertools.count():
+            if not await self.pause(began + burst * BURST / OPTIONS.rate - time.monotonic()):
+                return
+            for number in range(burst * BURST, (burst + 1) * BURST):
+                sale = shop.Sale(f"order-{number}", f"tenant-{burst % tenants}", self.is_limited)
+                self.sales.append(sale)
+                tasks.create_task(self.follow(sale, by_outbox=number % 2 == 0))
+
+    async def follow(self, sale: shop.Sale, *, by_outbox: bool) -> None:
+        arguments = (shop.Fulfil.run, sale.order(), sale.is_limited)
+        options = {"id": sale.id, "queue": shop.ORDERS, "key": sale.tenant}
+        with self.checking(sale.id):
+            if not by_outbox:
+                await insist(lambda: self.client.start(*arguments, **options))
+            await asyncio.to_thread(shop.commit, sale, starts=by_outbox)
+            await self.check_result(self.client, sale, *([fa.NotFound] if by_outbox else []))
+            sale.finished = time.monotonic()
+
+    async def check_result(self, client: fa.Client, sale: shop.Sale, *also: type) -> None:
+        run = client.get_handle(sale.id, workflow=shop.Fulfil.run)
+        async with asyncio.timeout(PATIENCE_SECONDS + 10):
+            result = await insist(run.result, *also)
+        if result != sale.result():
+            self.wrong(f"{sale.id} returned {result[1:]} and {result[0]}")
+
+    async def back_up(self, *, is_old: bool = False) -> None:
+        """A backup may fail during an outage, and is then repeated."""
+        create = ("backup", "create", BACKUPS, "--keep=2", f"--connect={self.peers}")
+        for attempt in range(5):
+            began = time.monotonic()
+            try:
+                await command(*create, is_old=is_old)
+                break
+            except RuntimeError as error:
+                if attempt == 4 or all(to < began for _, to in self.outages):
+                    raise
+                self.say(f"a backup failed during an outage: {error}")
+                await asyncio.sleep(5)
+        await command("backup", "verify", BACKUPS, f"--keys={KEYS}")
+        self.counts["verified backups"] += 1
+
+    async def keep_backing_up(self) -> None:
+        while await self.pause(OPTIONS.backups):
+            with self.checking("a backup"):
+                await self.back_up()
+
+    async def report(self) -> None:
+        self.say("each minute: orders done, slowest, cores used, MiB in memory, MiB on disk")
+        since, cpu_seconds = time.monotonic(), process_tree()
+        while await self.pause(60):
+            with self.checking("the report"):
+                done = [x.finished - x.placed for x in self.sales if since < x.finished < math.inf]
+                before, cpu_seconds = cpu_seconds, process_tree()
+                del cpu_seconds[os.getpid()]  # it includes the whole lives of killed servers
+                used = sum(max(0, x - before.get(pid, 0)) for pid, x in cpu_seconds.items())
+                memory = " ".join(f"{each.resident_mib():.0f}" for each in self.servers)
+                disk = " ".join(f"{each.disk_mib():.0f}" for each in self.machines)
+                self.say(
+                    f"{len(done)} orders, slowest {max(done, default=math.inf):.1f} s,"
+                    f" {used / 60:.2f} cores, memory {memory}, disk {disk}"
+                )
+                since = time.monotonic()
+
+    # -- faults -----------------------------------------------------------------------------------
+
+    async def check_whole(self) -> None:
+        """All processes are up, and each group has three voters and its share of the slots."""
+        for server in self.servers:
+            if not server.pids():
+                if server.process:
+                    self.wrong(f"{server.name} ended with code {server.process.returncode}")
+                server.start()
+        view = await self.client.status()
+        is_upgraded = not any(machine.is_old for machine in self.machines)
+        processes = sum(machine.cores for machine in self.machines) if is_upgraded else 3
+        up = [x for x in view.nodes if (x.state, x.liveness) == ("member", "alive") and x.reachable]
+        slots = [group.slots for group in view.placements]
+        if not (
+            len(up) == len(view.nodes) == processes
+            and all(node.workflows for node in up if node.groups)
+            and (view.level == LEVEL or not is_upgraded)
+            and all(len(x.voters) == 3 and x.voters == x.members for x in view.placements)
+            and (processes < 6 or len(slots) > 1)
+            and 0 <= max(slots, default=-1) <= 2 * min(slots, default=0)
+            and not view.moves
+            and not view.problems
+            and len(view.workers.workers if view.workers else ()) >= len(self.workers)
+        ):
+            raise NotYetError(view.problems or view)
+
+    async def outage(self, what: str, fault: Callable[[], Awaitable[None]]) -> None:
+        """Cause a fault, restart what has ended, and wait until the cluster is whole again."""
+        since = time.monotonic()
+        self.outages.append((since, math.inf))
+        self.say(what)
+        with self.checking(what):
+            await fault()
+        with self.checking(f"the recovery from '{what}'"):
+            await insist(self.check_whole, NotYetError)
+        self.outages[-1] = (since, time.monotonic())
+
+    async def kill_for(self, seconds: float) -> None:
+        end, kinds = time.monotonic() + seconds, []
+        while (calm := self.random.uniform(0.5, 1.5) * OPTIONS.calm) < end - time.monotonic():
+            await asyncio.sleep(calm)
+            kinds = kinds or self.random.sample(["process", "process", "machine", "worker"], 4)
+            await self.kill_one(kinds.pop())
+        await asyncio.sleep(end - time.monotonic())
+
+    async def kill_one(self, kind: str) -> None:
+        server = self.random.choice(self.workers if kind == "worker" else self.machines)
+        core, down_seconds = self.random.choice((1, 2)), self.random.choice((0.5, 3, 15))
+
+        async def fault() -> None:
+            if kind == "process":
+                os.kill(server.pids()[core], signal.SIGKILL)
+            else:
+                server.kill()
+            self.counts[f"{kind} kills"] += 1
+            await asyncio.sleep(3 if kind == "process" else down_seconds)
+
+        what = f"a process of {server.name}" if kind == "process" else server.name
+        await self.outage(f"kill {what}", fault)
+
+    async def restart(self, server: Server, **changes: object) -> None:
+        """One step of a rolling restart, as docs/operating/cluster.md describes it."""
+        health = ("health", f"--connect={server.address}", f"--wait={PATIENCE_SECONDS}")
+
+        async def fault() -> None:
+            if server.address:
+                await command(*health, "--safe-to-stop")
+            vars(server).update(changes)
+            await server.stop()
+            server.start()
+            if server.address:
+                await command(*health, "--ready")
+
+        await self.outage(f"restart {server.name} with {changes}", fault)
+        await asyncio.sleep(OPTIONS.calm / 3)
+
+    async def upgrade(self) -> None:
+        rounds = [{"is_old": False}, {"cores": 2}, {"release": 2}]
+        if OPTIONS.at_once:
+            rounds = [rounds[0] | rounds[1] | rounds[2]]
+        await asyncio.sleep(OPTIONS.calm / 3)
+        for changes in rounds:
+            for machine in self.random.sample(self.machines, 3):
+                await self.restart(machine, **changes)
+                if old := sum(each.is_old for each in self.machines):
+                    with self.checking("a backup of a mixed cluster"):
+                        await self.back_up(is_old=old == 2)
+        for worker in self.workers:
+            await self.restart(worker, is_old=False, release=2)
+
+    # -- the whole soak ---------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
+        for action in ("add", "use"):
+            await command("keys", action, KEYS, "k1", is_old=bool(OPTIONS.upgrade_from))
+        for server in self.servers:
+            server.start()
+        async with connected(self.peers) as self.client:
+            await insist(self.check_whole, NotYetError)
+            async with asyncio.TaskGroup() as tasks:
+                for task in (self.sell(tasks), self.keep_backing_up(), self.report()):
+                    tasks.create_task(task)
+                if OPTIONS.upgrade_from:
+                    await self.upgrade()
+                limit = {"key": shop.PREMIUM, "per_key": shop.PUSHES_OF_PREMIUM}
+                await insist(lambda: self.client.queues.change(shop.CRM, **limit), fa.NotFound)
+                self.is_limited = True
+                await self.kill_for(60 * OPTIONS.minutes)
+                self.is_over.set()
+                with self.checking("the last backup"):
+                    await self.back_up()
+            await self.check_effects(self.client)
+            with self.checking("the cluster at the end"):
+                await insist(self.check_whole, NotYetError)
+            with self.checking("retention"):
+                await self.check_retention()
+        for server in self.servers:
+            server.kill()
+        with self.checking("the ledger"):
+            self.check_ledger()
+        with self.checking("the restore"):
+            await self.restore()
+
+    async def check_effects(self, client: fa.Client) -> None:
+        async def check() -> None:
+            expect_once("charges", shop.charged(), self.sales)
+            for tenant in sorted({sale.tenant for sale in self.sales}):
+                credited = await client.get_actor(shop.Account, tenant).query(shop.Account.content)
+                expect_once(tenant, credited, [x for x in self.sales if x.tenant == tenant])
+
+        with self.checking("the effects of the outbox and of `once`"):
+            await insist(check, NotYetError)
+
+    async def check_retention(self) -> None:
+        expired = time.monotonic() - shop.RETENTION_SECONDS - 20
+        for sale in [sale for sale in self.sales if sale.finished < expired][::10]:
+            try:
+                await insist(self.client.get_handle(sale.id).describe)
+                self.wrong(f"{sale.id} has outlived its retention period")
+            except fa.NotFound:
+                self.counts["sampled orders that had expired"] += 1
+
+    def check_ledger(self) -> None:
+        ledger = shop.read_ledger()
+        self.counts["steps"] = len(ledger)
+        self.counts["repeated steps"] = sum(len(each) - 1 for each in ledger.values())
+        for text in shop.wrong_steps(ledger, self.sales, self.outages):
+            self.wrong(text)
+        for name, peak, bound in shop.peaks(ledger, self.sales):
+            (self.wrong if peak > bound else self.say)(f"{name}: {peak}, at most {bound}")
+
+    async def restore(self) -> None:
+        """The last backup has open runs. They finish again, and no effect is doubled."""
+        node = self.restored
+        where = (f"--data={FOLDER / node.name}", f"--listen={node.address}")
+        await command("backup", "restore", BACKUPS, *where)
+        node.start()
+        async with connected(node.address) as client:
+            for sale in reversed(self.sales):
+                if sale.placed > time.monotonic() - shop.RETENTION_SECONDS + 60:
+                    await self.check_result(client, sale, fa.NotFound)
+                    self.counts["results read from the restored backup"] += 1
+            await self.check_effects(client)
+
+
+def main() -> int:
+    if OPTIONS.upgrade_from:
+        path = HERE.parent / f"tests/released/flowactor-{OPTIONS.upgrade_from}.tar.xz"
+        with tarfile.open(path) as archive:
+            archive.extractall(RELEASED, filter="data")
+    with shop.ENGINE.begin() as connection:
+        connection.exec_driver_sql("PRAGMA journal_mode = WAL")
+        shop.METADATA.create_all(connection)
+    soak = Soak()
+    soak.say(f"logs and data are in {FOLDER}")
+    try:
+        with soak.checking("the soak"):
+            asyncio.run(soak.run())
+    finally:
+        for server in (*soak.servers, soak.restored):
+            server.kill()
+    wrong = soak.counts.pop("wrong", 0)
+    counts = ", ".join(f"{name}: {count}" for name, count in sorted(soak.counts.items()))
+    seconds = [to - since for since, to in soak.outages]
+    soak.say(f"orders: {len(soak.sales)}, {counts}")
+    soak.say(f"outages: {sum(seconds):.0f} s in all, the longest {max(seconds, default=0):.0f} s")
+    soak.say(f"wrong results: {wrong}")
+    if not wrong and not OPTIONS.keep:
+        shutil.rmtree(FOLDER)
+    return int(wrong > 0)
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory(prefix="flowactor-bench-") as temporary:
-        main(Path(temporary))
+    sys.exit(main())

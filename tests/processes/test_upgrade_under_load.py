@@ -1,7 +1,10 @@
 """A cluster of a release is upgraded node by node while it takes orders."""
 
+import os
 import signal
 import sqlite3
+import subprocess
+import sys
 from contextlib import closing
 
 import pytest
@@ -9,13 +12,14 @@ import pytest
 import flowactor as fa
 from flowactor.limits import LEVEL, SLOTS
 from tests.processes.cluster import assert_recorded_once
+from tests.processes.nodes import ROOT
 from tests.processes.orders import QUEUE, RETRIED, Fulfil, Ledger, order_of, retry
 from tests.processes.upgrading import MISSED_ENTRIES, PATIENCE_SECONDS, upgrade_of
 from tests.processes.versions import versions
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
-RELEASED_LEVELS = {"2c508785": 5, "eeb5ec55": 6}
+RELEASED_LEVELS = {"2c508785": 5, "eeb5ec55": 6, "a28ed90b": 7}
 
 
 @pytest.fixture(scope="module", params=RELEASED_LEVELS)
@@ -45,14 +49,17 @@ async def test_queues_actors_children_and_forks_survive(
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("leader_first", [False, True])
-async def test_the_outbox_blobs_workers_and_checkpoints_survive(tmp_path, starter, leader_first):
+@pytest.mark.parametrize("commit", ["eeb5ec55", "a28ed90b"])
+async def test_the_outbox_blobs_workers_and_checkpoints_survive(
+    tmp_path, starter, commit, leader_first
+):
     """Each committed start runs once, on workers of both versions, and keeps its checkpoint."""
     pytest.importorskip("sqlalchemy")
     with (
-        versions(tmp_path / "released", "eeb5ec55", load="tests.processes.shipments") as both,
+        versions(tmp_path / "released", commit, load="tests.processes.shipments") as both,
         upgrade_of(tmp_path, starter, both) as upgrade,
     ):
-        facts = await upgrade_node_by_node(upgrade, "eeb5ec55", both, leader_first)
+        facts = await upgrade_node_by_node(upgrade, commit, both, leader_first)
         shipments = sorted(shipment for _, shipment in facts)
         async with upgrade.cluster.client() as client:
             labels = {await client.get_handle(each).result(PATIENCE_SECONDS) for each in shipments}
@@ -61,6 +68,20 @@ async def test_the_outbox_blobs_workers_and_checkpoints_survive(tmp_path, starte
         with closing(sqlite3.connect(tmp_path / "shop.db")) as shop:
             assert sorted(each for (each,) in shop.execute("SELECT * FROM charges")) == shipments
         assert upgrade.digests().differing() == []
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("options", [[], ["--at-once"]], ids=["in stages", "at once"])
+def test_a_cluster_of_0_4_0_gets_cores_and_limits_for_each_key(tmp_path, options):
+    """With encryption, workers, an outbox and backups, the soak's ledger has no wrong result."""
+    pytest.importorskip("sqlalchemy")
+    command = [sys.executable, ROOT / "benchmarks" / "bench_soak.py", "--upgrade-from=a28ed90b"]
+    command += ["--minutes=0.5", "--calm=6", *options]
+    with subprocess.Popen(command, env=os.environ | {"TMPDIR": str(tmp_path)}) as soak:
+        try:
+            assert soak.wait() == 0
+        finally:
+            soak.terminate()  # it then ends its servers
 
 
 async def upgrade_node_by_node(upgrade, release, both, leader_first):
