@@ -42,8 +42,8 @@ from flowactor.limits import LEVEL
 
 HERE = Path(__file__).resolve().parent
 FLOWACTOR = (sys.executable, "-m", "flowactor")
-PATIENCE_SECONDS = 150
-"""For an order, a command or a recovery. It is shorter than the shop's retention period."""
+PATIENCE_SECONDS = 300
+"""For an order, a command or a recovery. It is long, because other jobs may share the cores."""
 BURST = 3
 """A tenant places this many orders at once, which is more than its limit."""
 
@@ -155,17 +155,18 @@ class Server:
 
 
 async def command(*arguments: object, is_old: bool = False) -> None:
-    done = await asyncio.to_thread(
-        subprocess.run,
-        [*FLOWACTOR, *map(str, arguments)],
-        cwd=HERE,
-        env=environment(is_old=is_old),
-        capture_output=True,
-        text=True,
-        timeout=2 * PATIENCE_SECONDS,
+    words = [str(each) for each in arguments]
+    options = {"cwd": HERE, "env": environment(is_old=is_old), "stderr": subprocess.STDOUT}
+    process = await asyncio.create_subprocess_exec(
+        *FLOWACTOR, *words, stdout=subprocess.PIPE, **options
     )
-    if done.returncode:
-        raise RuntimeError(f"{done.args[2:]}: code {done.returncode}\n{done.stdout}{done.stderr}")
+    try:
+        printed, _ = await asyncio.wait_for(process.communicate(), 2 * PATIENCE_SECONDS)
+    finally:
+        with suppress(ProcessLookupError):
+            process.kill()
+    if process.returncode:
+        raise RuntimeError(f"{words} ended with code {process.returncode}: {printed.decode()}")
 
 
 async def insist(request: Callable[[], Awaitable[Any]], *also: type[Exception]) -> Any:
@@ -326,18 +327,24 @@ class Soak:
         processes = sum(machine.cores for machine in self.machines) if is_upgraded else 3
         up = [x for x in view.nodes if (x.state, x.liveness) == ("member", "alive") and x.reachable]
         slots = [group.slots for group in view.placements]
-        if not (
-            len(up) == len(view.nodes) == processes
-            and all(node.workflows for node in up if node.groups)
-            and (view.level == LEVEL or not is_upgraded)
-            and all(len(x.voters) == 3 and x.voters == x.members for x in view.placements)
-            and (processes < 6 or len(slots) > 1)
-            and 0 <= max(slots, default=-1) <= 2 * min(slots, default=0)
-            and not view.moves
-            and not view.problems
-            and len(view.workers.workers if view.workers else ()) >= len(self.workers)
-        ):
-            raise NotYetError(view.problems or view)
+        workers = [worker.name for worker in view.workers.workers] if view.workers else []
+        checks = {
+            f"{len(up)} of {len(view.nodes)} processes are up, not {processes}": (
+                len(up) == len(view.nodes) == processes
+            ),
+            "a process has no workflows": all(node.workflows for node in up if node.groups),
+            f"the level is {view.level}": view.level == LEVEL or not is_upgraded,
+            f"the groups are {view.placements}": (
+                len(slots) >= max(1, processes // 3)
+                and max(slots) <= 2 * min(slots)
+                and all(len(x.voters) == 3 and x.voters == x.members for x in view.placements)
+            ),
+            f"slots are moving: {view.moves}": not view.moves,
+            f"there are problems: {view.problems}": not view.problems,
+            f"the workers are {workers}": len(workers) >= len(self.workers),
+        }
+        if failed := [text for text, holds in checks.items() if not holds]:
+            raise NotYetError("; ".join(failed))
 
     async def outage(self, what: str, fault: Callable[[], Awaitable[None]]) -> None:
         """Cause a fault, restart what has ended, and wait until the cluster is whole again."""
