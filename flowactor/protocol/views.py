@@ -164,7 +164,8 @@ class ClusterView:
     Attributes:
         groups: the groups with a replica on this node; in a view of the whole cluster, all groups
             that answered.
-        runs_open: the open runs in ``groups``; None if a group did not answer.
+        runs_open: the open runs in ``groups`` and ``remote_groups``; None if a group did not
+            answer.
         placements, moves, settings: all of them, as recorded by the management group.
         level: the cluster's level. It is 0 if the node is too old to report it.
         level_supported: the highest level that all nodes support.

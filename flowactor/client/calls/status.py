@@ -30,5 +30,11 @@ async def read_status(sender: RequestSender) -> ClusterView:
     local = {each.group for each in view.groups}
     if all(each.group in local for each in view.placements):
         return view
-    groups = expect(await sender.send_read(DescribeCluster(everywhere=True), 0), ClusterView).groups
-    return evolve(view, remote_groups=tuple(each for each in groups if each.group not in local))
+    whole = expect(await sender.send_read(DescribeCluster(everywhere=True), 0), ClusterView)
+    return evolve(
+        view,
+        nodes=whole.nodes,
+        runs_open=whole.runs_open,
+        placements=whole.placements,
+        remote_groups=tuple(each for each in whole.groups if each.group not in local),
+    )

@@ -21,9 +21,11 @@ APP = fa.App([Sleeps])
 @pytest.mark.long
 async def test_view_of_all_groups_is_the_same_everywhere(tmp_path, autojump_clock):
     """Leaders, lags, open runs, owners and registered workflows are the same on every node, also
-    for groups without a replica there. Without ``everywhere``, a node reports only its own groups.
+    for groups without a replica there. Without ``everywhere``, a node reports only its own groups,
+    but ``status()`` still counts the runs of all.
     """
     async with cluster(tmp_path, APP) as c:
+        await c.client(1).cluster.configure(failures=1)  # or else each node has all groups
         for _ in range(2):
             await c.join(APP)
         topology = c.node(1).controller.topology
@@ -44,8 +46,11 @@ async def test_view_of_all_groups_is_the_same_everywhere(tmp_path, autojump_cloc
         assert [workflows for _, _, workflows in nodes] == [("Sleeps v1",)] * 5
         assert [group for group, leader, *_ in groups if leader] == [0, 1, 2]
         assert all(by_leader and lags for _, by_leader, lags in lagging)
-        alone = [len((await c.client(asked).status()).groups) for asked in c.running]
-        assert 2 in alone, "some node has a replica of one of the groups only"
+        statuses = [await c.client(asked).status() for asked in c.running]
+        assert any(len(each.groups) == 2 for each in statuses), "some node lacks a group"
+        for status in statuses:
+            assert status.runs_open == sum(each.runs for each in status.placements) == 20
+            assert [(n.node, n.runs_owned, n.workflows) for n in status.nodes] == nodes
 
 
 @pytest.mark.long
