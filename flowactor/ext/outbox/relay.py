@@ -424,7 +424,7 @@ class Round:
             f" cluster, stop it and run `flowactor start {self._name} true`. This happens by itself"
             " within half a minute if the other cluster had stopped before this one started."
         )
-        shown = await self._client.cluster.view()
+        shown = await self._client.cluster.view(everywhere=True)
         if not any(each.trouble == trouble for each in shown.outboxes if each.name == self._name):
             fa.logger.warning("the outbox %r is not relayed: %s. %s", self._name, trouble, advice)
         report = await self._use(lambda x: _counts(x, has_messages=True))
@@ -439,7 +439,7 @@ async def _counts_after_failure(name: str, client: fa.Client, use: UseTables) ->
     """Count the rows, or else repeat the last report. Zeros would look like an empty outbox."""
     with suppress(Exception):  # each library has its own errors
         return await use(lambda x: _counts(x, has_messages=x.has("messages")))
-    for last in (await client.cluster.view()).outboxes:
+    for last in (await client.cluster.view(everywhere=True)).outboxes:
         if last.name == name:
             oldest = system.now() - last.waited_ms / 1000 if last.waiting else 0.0
             return OutboxReport(last.waiting, oldest, last.refused, last.example)

@@ -1,6 +1,7 @@
 """The outbox in a cluster whose groups have no replicas."""
 
 import shutil
+from contextlib import asynccontextmanager
 
 import pytest
 import trio
@@ -20,18 +21,26 @@ async def ship() -> None:
     pass
 
 
+@asynccontextmanager
+async def separate_groups(folder, app):
+    """Three nodes, each of which is the only member of the group with its number."""
+    shutil.copytree(template(1), folder, dirs_exist_ok=True)
+    async with trio.open_nursery() as nursery:
+        c = Cluster(nursery, folder, app, 1)
+        c.members |= {number: Member(number, app, folder, seed="memory:1") for number in (2, 3)}
+        for member in c.members.values():
+            member.clock = SystemClock()  # the relay waits for a real database
+        await c.start()
+        yield c
+        await c.stop()
+
+
 @pytest.mark.parametrize("has_counter", [False, True])
 async def test_a_stopped_group_holds_up_only_its_own_rows(small_shop, tmp_path, has_counter):
     """The other rows are delivered meanwhile, and the remaining ones when the group is back."""
     shop, names = small_shop, [f"order-{number}" for number in range(450)]
     app = fa.App([ship, shop.db.relay], schedules=[shop.db.schedule])
-    shutil.copytree(template(1), tmp_path, dirs_exist_ok=True)
-    async with trio.open_nursery() as nursery:
-        c = Cluster(nursery, tmp_path, app, 1)
-        c.members |= {number: Member(number, app, tmp_path, seed="memory:1") for number in (2, 3)}
-        for member in c.members.values():
-            member.clock = SystemClock()  # the relay waits for a real database
-        await c.start()
+    async with separate_groups(tmp_path, app) as c:
         slots = c.node(1).controller.topology.slots
         with_state = slots[slot_of(f"flowactor.outbox/{shop.db.schedule.name}")]
         stopped = 3 if with_state == 2 else 2  # the number of a group and of its only member
@@ -46,4 +55,20 @@ async def test_a_stopped_group_holds_up_only_its_own_rows(small_shop, tmp_path, 
         await c.start()
         await c.until(lambda: not shop.column(shop.db.starts.c.id))
         assert await c.client(1).select(type=ship).count() == len(names)
-        await c.stop()
+
+
+async def test_a_failing_relay_keeps_the_numbers_of_another_node(small_shop, tmp_path, monkeypatch):
+    """The last report is in a group that the relay's node does not have."""
+    shop = small_shop
+    with Session(shop.engine) as session, session.begin():
+        shop.db.start(session, fa.call(ship), id="order")
+    async with separate_groups(tmp_path, fa.App([ship, shop.db.relay])) as c:
+        slots, client = c.node(1).controller.topology.slots, c.client(1)
+        with_reports = slots[slot_of("flowactor.outboxes")]
+        names = (f"relay-{number}" for number in range(100))
+        elsewhere = (name for name in names if slots[slot_of(name)] != with_reports)
+        for broken in ("update", "has"):
+            monkeypatch.setattr(f"flowactor.ext.sqlalchemy.tables.Tables.{broken}", None)
+            await (await client.start(shop.db.relay.run, id=next(elsewhere))).wait()
+            (outbox,) = (await client.status()).outboxes
+            assert (outbox.waiting, "its relay fails" in outbox.trouble) == (1, True)
