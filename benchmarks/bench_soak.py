@@ -368,6 +368,11 @@ class Soak:
     async def kill_one(self, kind: str) -> None:
         server = self.random.choice(self.workers if kind == "worker" else self.machines)
         core, down_seconds = self.random.choice((1, 2)), self.random.choice((0.5, 3, 15))
+        victims = server.pids()[core : core + 1] if kind == "process" else server.pids()
+        for _ in range(250):  # a kill in the middle of a step is the harder case
+            if shop.is_in_step(victims):
+                break
+            await asyncio.sleep(0.02)
 
         async def fault() -> None:
             if kind == "process":
@@ -466,7 +471,10 @@ class Soak:
     def check_ledger(self) -> None:
         ledger = shop.read_ledger()
         self.counts["steps"] = len(ledger)
-        self.counts["repeated steps"] = sum(len(each) - 1 for each in ledger.values())
+        for each in (each for executions in ledger.values() for each in executions[:-1]):
+            self.counts[
+                f"repeated steps that {'' if each.ended < math.inf else 'never '}ended"
+            ] += 1
         for text in shop.wrong_steps(ledger, self.sales, self.outages):
             self.wrong(text)
         for name, peak, bound in shop.peaks(ledger, self.sales):

@@ -11,7 +11,7 @@ import os
 import time
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import accumulate, pairwise
 from pathlib import Path
@@ -206,6 +206,15 @@ def read_ledger() -> Ledger:
     for each in sorted(latest.values(), key=lambda each: each.attempt):
         ledger[each.order_id, each.stage].append(each)
     return dict(ledger)
+
+
+def is_in_step(pids: list[int]) -> bool:
+    """Whether the last line of the ledger is the start of a body in one of these processes."""
+    with suppress(OSError, ValueError, TypeError), (FOLDER / "ledger").open("rb") as ledger:
+        ledger.seek(-300, os.SEEK_END)
+        last = Execution(*json.loads(ledger.read().splitlines()[-1]))
+        return last.ended == math.inf and last.pid in pids
+    return False
 
 
 def wrong_steps(

@@ -43,6 +43,31 @@ async def test_the_workload_rejects_a_wrong_result(monkeypatch):
 
 
 @pytest.mark.long
+def test_the_ledger_of_the_soak_shows_wrong_steps(monkeypatch, tmp_path):
+    """A missing step, a repetition without an outage and an exceeded limit are all found."""
+    pytest.importorskip("sqlalchemy")
+    monkeypatch.syspath_prepend(ROOT / "benchmarks")
+    monkeypatch.setenv("SOAK_FOLDER", str(tmp_path))
+    shop = load("soak_shop")
+    sales = [shop.Sale(name, "tenant-1", is_limited=True) for name in "abc"]
+    ledger = {
+        (sale.id, stage): [shop.Execution(sale.id, stage, 1, "key", 7, stage, stage + 0.5)]
+        for sale in sales
+        for stage in range(8)
+    }
+    assert [*shop.wrong_steps(ledger, sales, [])] == []
+    assert [peak > bound for _, peak, bound in shop.peaks(ledger, sales)] == [True] * 3
+    assert not any(peak > bound for _, peak, bound in shop.peaks(ledger, sales[:1]))
+
+    ledger["a", 1].append(shop.Execution("a", 1, 2, "key", 7, 1.8, 1.9))
+    del ledger["b", 7]
+    repeated, missing = shop.wrong_steps(ledger, sales, [(3, 4)])
+    assert "stage 1 of a was repeated without an outage" in repeated
+    assert "stage 7 of b had no effect" in missing
+    assert [*shop.wrong_steps(ledger, sales, [(1.2, 4)])] == [missing]
+
+
+@pytest.mark.long
 def test_the_main_benchmark_prints_its_tables(tmp_path):
     """It measures a real node, saves the figures and prints four Markdown tables."""
     command = [sys.executable, ROOT / "benchmarks" / "bench_steps.py", "--json", tmp_path / "out"]
