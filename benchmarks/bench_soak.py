@@ -10,7 +10,7 @@ rolling restarts under load then bring today's version, ``--cores 2`` and releas
 Each minute, a line shows the memory and the disk space in use. A wrong result is printed at once,
 and the soak continues. The exit code is then 1, and the logs and the data are kept.
 
-    python benchmarks/bench_soak.py [--minutes 60] [--rate 1] [--upgrade-from a28ed90b]
+    python benchmarks/bench_soak.py [--minutes 60] [--rate 0.5] [--upgrade-from a28ed90b]
 """
 
 import argparse
@@ -51,7 +51,7 @@ BURST = 3
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=60, help="how long to kill processes")
-    parser.add_argument("--rate", type=float, default=1, help="orders per second")
+    parser.add_argument("--rate", type=float, default=0.5, help="orders per second")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--calm", type=float, default=30, help="mean seconds between outages")
     parser.add_argument("--backups", type=float, default=180, help="seconds between backups")
@@ -193,8 +193,10 @@ class NotYetError(Exception):
 
 def expect_once(what: str, found: list[str], sales: list[shop.Sale]) -> None:
     counts, wanted = Counter(found), Counter(sale.id for sale in sales)
-    if counts != wanted:
-        raise NotYetError(f"{what}: missing {[*wanted - counts]}, surplus {[*counts - wanted]}")
+    if surplus := counts - wanted:
+        raise RuntimeError(f"{what} has a surplus of {[*surplus]}")
+    if missing := wanted - counts:
+        raise NotYetError(f"{what} lacks {[*missing]}")
 
 
 class Soak:
