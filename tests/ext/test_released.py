@@ -1,6 +1,7 @@
 """The integrations keep what was released. See ``tests/released/README.md``."""
 
 import json
+import os
 import subprocess
 import sys
 import tarfile
@@ -26,13 +27,28 @@ def test_the_tables_of_sqlalchemy(release):
     assert not list(stored.table_breaks(old, stored.sqlalchemy_tables()))
 
 
-def test_a_script_of_format_7_continues(tmp_path):
-    """Its journal, the rows of its outbox, and the checkpoints of its graph and its agent."""
-    with tarfile.open(DATA / "7/script.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
-    command = [sys.executable, "script_v7.py", "now"]
-    printed = subprocess.check_output(command, cwd=tmp_path, timeout=100)
-    assert json.loads(printed) == [
-        *("call then", "poll now", "poll now", "left then", "right then", "tool then"),
+def continued(data_format, folder, script, *arguments):
+    """Run a script that was killed again, and return what it prints."""
+    with tarfile.open(DATA / f"{data_format}/script.tar.xz") as archive:
+        archive.extractall(folder, filter="data")
+    (path,) = folder.rglob(script)
+    command, environment = [sys.executable, script, *arguments], os.environ | {"WHEN": "now"}
+    return json.loads(
+        subprocess.check_output(command, cwd=path.parent, env=environment, timeout=100)
+    )
+
+
+def test_long_conversations_of_format_8_continue(tmp_path):
+    """The script's calls keep their outcomes, and its thread and its chat get another turn."""
+    assert continued(8, tmp_path, "script_v8.py") == ["then " * 10 + "now"] * 2
+
+
+@pytest.mark.parametrize(("data_format", "call"), [(7, "call then"), (8, "call now")])
+def test_a_script_continues(data_format, call, tmp_path):
+    """Its journal, the rows of its outbox, and the checkpoints of its graph and its agent. Since
+    format 8, the outcome of a finished call belongs to its command line, which differs here.
+    """
+    assert continued(data_format, tmp_path, "script_v7.py", "now") == [
+        *(call, "poll now", "poll now", "left then", "right then", "tool then"),
         *("delivered signal", "delivered start", "waiting signal", "waiting start"),
     ]

@@ -16,7 +16,7 @@ from flowactor.cli import main
 from tests.processes.nodes import NodeProcess
 from tests.released.surface import command_line, describe, http_api, plugin, session, stored, web
 
-RELEASED = "fafea870"
+RELEASED = "6e503643"
 HERE = Path(__file__).parent / "surface" / RELEASED
 WIDTH = 100
 
@@ -98,10 +98,11 @@ def take() -> None:
             session.report_an_outbox(node)
             repairs = [play_later(command, node.address) for command in session.REPAIRS]
             keyed = [ask_later(node, request) for request in http_api.KEYED_REQUESTS]
+            limits = [play_later(command, node.address) for command in session.LIMITS]
             answers = {"requests": requests, "keyed": keyed}
             write("http_api", {"operations": http_api.operations(node), **answers})
     parts = {"cluster": cluster, "office": office, "alone": alone, "demo": demo}
-    write("outputs", parts | {"operations": operations, "repairs": repairs})
+    write("outputs", parts | {"operations": operations, "repairs": repairs, "limits": limits})
 
 
 if __name__ == "__main__":

@@ -102,10 +102,13 @@ class Opened:
 async def opened(kept: Kept, app: fa.App, now_ns: int = 0) -> AsyncIterator[Opened]:
     """All nodes of the cluster, running again: at once, or at a later moment."""
     network, clock = MemoryNetwork(), LaterClock(now_ns or kept.now_ns)
+    zones = {node.address: node.zone for node in kept.view.nodes}
     async with AsyncExitStack() as stack:
         nodes = [
             await stack.enter_async_context(
-                node_at(kept.directory(number), app, network, clock, address)
+                node_at(
+                    kept.directory(number), app, network, clock, address, zones.get(address, "")
+                )
             )
             for number, address in enumerate(kept.addresses, 1)
         ]
@@ -113,7 +116,12 @@ async def opened(kept: Kept, app: fa.App, now_ns: int = 0) -> AsyncIterator[Open
 
 
 def node_at(
-    directory: Path, app: fa.App, network: MemoryNetwork, clock: LaterClock, address: str
+    directory: Path,
+    app: fa.App,
+    network: MemoryNetwork,
+    clock: LaterClock,
+    address: str,
+    zone: str = "",
 ) -> fa.Node:
     """A node on this directory."""
     world = fa.World(
@@ -126,7 +134,7 @@ def node_at(
     if (directory.parent / KEYS).exists():
         keys = directory.parent / KEYS
         keys.chmod(0o600)
-    return fa.Node(app, fa.NodeConfig(data=directory, listen=address, keys=keys), world)
+    return fa.Node(app, fa.NodeConfig(data=directory, listen=address, keys=keys, zone=zone), world)
 
 
 async def until(condition: Any, what: str) -> None:

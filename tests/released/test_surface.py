@@ -34,7 +34,9 @@ from tests.released.surface import (
 pytestmark = pytest.mark.processes
 
 HERE = Path(__file__).parent
-FIRST, SECOND, THIRD, FOURTH = RELEASES = ("9954ed2", "2c508785", "eeb5ec55", "fafea870")
+RELEASES = ("9954ed2", "2c508785", "eeb5ec55", "fafea870", "6e503643")
+FIRST = RELEASES[0]
+SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH = (RELEASES[start:] for start in range(1, 5))
 PROGRAMS = session.PROGRAMS
 MODULES = {"desk", "shop"}
 """Imported by others."""
@@ -107,13 +109,13 @@ def test_command_lines(release):
     assert_works(command_line.breaks(old, command_line.describe(main)))
 
 
-@pytest.mark.parametrize("release", [SECOND, THIRD, FOURTH])
+@pytest.mark.parametrize("release", SINCE_SECOND)
 def test_routes_and_metrics(release):
     """Each route still exists for the same role, and each metric keeps its kind and its labels."""
     assert_works(web.breaks(released(release, "web"), web.describe()))
 
 
-@pytest.mark.parametrize("release", [THIRD, FOURTH])
+@pytest.mark.parametrize("release", SINCE_THIRD)
 def test_worker_protocol(release):
     """Workers in other languages read and write each message by its tag and its field positions."""
     assert_works(stored.message_breaks(released(release, "worker_protocol")))
@@ -180,7 +182,7 @@ def test_outputs_and_exit_codes_of_a_cluster(folder):
 @pytest.mark.long
 def test_outputs_of_queues_schedules_repairs_and_probes(folder):
     """So do the commands that the second release added, and the probes of a node."""
-    *records, health, ready, end = recorded("office", [SECOND, THIRD, FOURTH])
+    *records, health, ready, end = recorded("office", SINCE_SECOND)
     with session.office_node(folder) as node:
         assert_works(broken(records, node.address))
         now = [*web.probes(node), session.end_of(node)]
@@ -190,18 +192,19 @@ def test_outputs_of_queues_schedules_repairs_and_probes(folder):
 
 @pytest.mark.long
 def test_outputs_of_operations_and_the_http_api(folder):
-    """So do the commands that the third and fourth releases added. The HTTP API takes the same
+    """So do the commands that later releases added. The HTTP API takes the same
     requests, and answers with the same statuses and at least the same JSON.
     """
     with session.office_node(folder, "--api") as node:
-        assert_works(broken(recorded("operations", [THIRD, FOURTH]), node.address))
-        for release in (THIRD, FOURTH):
+        assert_works(broken(recorded("operations", SINCE_THIRD), node.address))
+        for release in SINCE_THIRD:
             old = released(release, "http_api")["operations"]
             assert_works(http_api.operation_breaks(old, http_api.operations(node)))
-        assert_works(http_api.broken(recorded("requests", [THIRD, FOURTH], "http_api"), node))
+        assert_works(http_api.broken(recorded("requests", SINCE_THIRD, "http_api"), node))
         session.report_an_outbox(node)
-        assert_works(broken(recorded("repairs", [FOURTH]), node.address))
-        assert_works(http_api.broken(recorded("keyed", [FOURTH], "http_api"), node))
+        assert_works(broken(recorded("repairs", SINCE_FOURTH), node.address))
+        assert_works(http_api.broken(recorded("keyed", SINCE_FOURTH, "http_api"), node))
+        assert_works(broken(recorded("limits", SINCE_FIFTH), node.address))
 
 
 @pytest.mark.long

@@ -15,6 +15,7 @@ def test_names_signatures_and_tables(release):
     )
 
 
-def test_settings():
+@pytest.mark.parametrize("release", RELEASES[1:])
+def test_settings(release):
     """Each option of the setting ``FLOWACTOR`` still takes the values that it took."""
-    assert not pinned(RELEASES[-1], "django_settings").items() - stored.django_settings().items()
+    assert not pinned(release, "django_settings").items() - stored.django_settings().items()

@@ -225,6 +225,20 @@ status --json
 """.strip().splitlines()
 """What is new in version 0.4.0. These follow ``OPERATIONS`` and ``report_an_outbox``."""
 
+LIMITS = """
+queues change line --rate-per-key 5/1s --json
+queues change line --key acme --per-key 3 --rate-per-key 50/1s --json
+queues keys line --prefix ac --limit 5 --json
+queues resume line --key acme --json
+queues reset line --key acme --json
+schedules put acme.trial Report --every 1d --since 2040-12-24 --runs 3 --skip 2040-12-25 --json
+schedules put acme.offer Report --every 1d --until 2040-12-24 --json
+schedules list --prefix acme. --json
+groups settings failures=1 --json
+status --json
+""".strip().splitlines()
+"""What is new in version 0.5.0. These follow ``REPAIRS``."""
+
 READING = ("health", "list", "show", "queues list", "schedules show", "schedules list", "versions")
 """Commands that change nothing, so they can be repeated until the runs have got far enough."""
 
