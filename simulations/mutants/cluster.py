@@ -123,7 +123,7 @@ def truncated_configuration_stays(
     """A node follows a configuration that was truncated from its log."""
 
 
-@mutant(RaftState.replace, rule="snapshot_carries_config", workload=CHANGING_VOTERS)
+@mutant(RaftState.replace, rule="snapshot_carries_config", workload=CHANGING_VOTERS, seeds=200)
 def snapshot_without_members(original: Original, state: RaftState, snapshot: Snapshot) -> None:
     """A node that installs a snapshot keeps the configuration that it had before."""
     before = state.membership.history[:1]

@@ -96,6 +96,7 @@ def test_flowactor_passes(control):
         ("acknowledged-before-sync", "I10"),
         ("result-stays-pending", "I22"),
         ("two-changes-at-once", "I13"),
+        ("turn-trusted-as-a-lock", "I18"),
         pytest.param("begun-run-is-forgotten", "I96", marks=pytest.mark.long),
         pytest.param("newest-of-a-key-is-first", "I97", marks=pytest.mark.long),
         pytest.param("time-returns-in-another-zone", "I98", marks=pytest.mark.long),

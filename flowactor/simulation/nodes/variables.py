@@ -8,6 +8,7 @@ from attrs import evolve
 from flowactor.client import Client
 from flowactor.client.cluster_variable import ClusterVariable
 from flowactor.client.variable_values import Versioned
+from flowactor.codec.payloads.api import decode_payload
 from flowactor.errors import FlowactorError
 from flowactor.simulation.checks.clients import Deleted, Held, Mismatched, ObservedCall, Wrote
 
@@ -61,13 +62,13 @@ class RecordedVariable(ClusterVariable[int]):
         """See ``ClusterVariable``."""
         return await self._change("delete", (), super().delete(), Deleted)
 
-    async def _set_if(self, expected: int, value: int) -> int:
+    async def _store_if(self, expected: int, data: bytes) -> int:
         if self._seen:
             self._record_read(self._update_ns, Held(self._seen.pop(), expected))
         return await self._change(
             "compare_and_set",
-            (expected, value),
-            super()._set_if(expected, value),
+            (expected, decode_payload(data, int, self.name)),
+            super()._store_if(expected, data),
             lambda version: Wrote(version) if version else Mismatched(),
         )
 
