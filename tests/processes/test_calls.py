@@ -13,6 +13,15 @@ from tests.features.calls.workflows import Account, Count, Decision, Purchase, w
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
 
+async def idle(client, workflow):
+    """Start a run and wait until it has nothing to do, so that the next one gets the same owner."""
+    run = await client.start(workflow.run)
+    with trio.fail_after(30):
+        while (view := await run.describe()).steps or not view.position:  # noqa: ASYNC110
+            await trio.sleep(0.05)
+    return run
+
+
 async def test_callers_get_their_answers_when_the_owner_is_killed(new_cluster):
     """Updates, promises and streams survive when the leader, which owns their runs, is killed."""
     cluster = new_cluster
@@ -20,8 +29,8 @@ async def test_callers_get_their_answers_when_the_owner_is_killed(new_cluster):
     await cluster.settle()
     leader = await cluster.leader()
     async with cluster.client(leader, *sorted({1, 2, 3} - {leader})) as client:
-        account, slow = await client.start(Account.run), await client.start(Account.run)
-        purchase, count = await client.start(Purchase.run), await client.start(Count.run)
+        account, slow, purchase = [await idle(client, x) for x in (Account, Account, Purchase)]
+        count = await client.start(Count.run)
         token, reader = await purchase.query(Purchase.token), count.stream(words)
         assert (await slow.describe()).owner == leader
         seen = [await anext(reader) for _ in range(7)]
