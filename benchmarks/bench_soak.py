@@ -35,8 +35,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from workload import process_tree
-
 import flowactor as fa
 from flowactor.limits import LEVEL
 
@@ -299,19 +297,16 @@ class Soak:
                 await self.back_up()
 
     async def report(self) -> None:
-        self.say("each minute: orders done, slowest, cores used, MiB in memory, MiB on disk")
-        since, cpu_seconds = time.monotonic(), process_tree()
+        self.say("each minute: orders done, slowest, MiB in memory, MiB on disk")
+        since = time.monotonic()
         while await self.pause(60):
             with self.checking("the report"):
                 done = [x.finished - x.placed for x in self.sales if since < x.finished < math.inf]
-                before, cpu_seconds = cpu_seconds, process_tree()
-                del cpu_seconds[os.getpid()]  # it includes the whole lives of killed servers
-                used = sum(max(0, x - before.get(pid, 0)) for pid, x in cpu_seconds.items())
                 memory = " ".join(f"{each.resident_mib():.0f}" for each in self.servers)
                 disk = " ".join(f"{each.disk_mib():.0f}" for each in self.machines)
                 self.say(
                     f"{len(done)} orders, slowest {max(done, default=math.inf):.1f} s,"
-                    f" {used / 60:.2f} cores, memory {memory}, disk {disk}"
+                    f" memory {memory}, disk {disk}"
                 )
                 since = time.monotonic()
 
