@@ -1,5 +1,5 @@
 """Makes the fixtures of data format 8. Frozen with them: it runs with the code of the commit that
-``README.md`` names for format 8. Its clusters are like those of ``make_data_7.py``, and each of the
+``README.md`` names for format 8. Its clusters resemble the ones in ``make_data_7.py``. Each of the
 three nodes has its own zone. A third cluster is one machine with two real processes.
 """
 

@@ -1,4 +1,4 @@
-"""The workflows and actors in the fixtures of data format 8. Frozen, like those of format 1."""
+"""The workflows and actors in the fixtures of data format 8. Frozen with these fixtures."""
 
 import enum
 from dataclasses import dataclass, field

@@ -77,7 +77,7 @@ class NodeProcess:
         context: what all nodes share.
         chance: source of randomness.
         known: highest level that its version of flowactor supports.
-        clock, disk, states, memory: those of its machine (``CoreHost``), which outlive it.
+        clock, disk, states, memory: these belong to its machine (``CoreHost``), and outlive it.
     """
 
     def __init__(
