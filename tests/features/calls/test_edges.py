@@ -6,6 +6,7 @@ import pytest
 
 import flowactor as fa
 from flowactor.cluster.api.access import Access
+from flowactor.identity import slot_of
 from flowactor.limits import LEVEL
 from flowactor.machine.requests import UpdateRun
 from flowactor.observability import ignore
@@ -14,7 +15,7 @@ from flowactor.protocol.validation import readable_at
 from flowactor.security import Account as User
 from flowactor.security import Role
 from tests.cluster.harness import cluster
-from tests.cluster.test_moving import two_groups
+from tests.cluster.test_moving import topology, two_groups
 from tests.features.calls.test_streams import COUNTED, read
 from tests.features.calls.together import after, together
 from tests.features.calls.workflows import Account, Count, Decision, Purchase, app, flood
@@ -141,7 +142,7 @@ async def test_callers_and_readers_follow_their_runs(tmp_path, autojump_clock):
         assert [await client.resolve(token, Decision(True)) for token in tokens] == [True] * 6
         assert [len(await read(run)) for run in floods] == [1500] * 6
         for runs in (accounts, counts):
-            assert {(await run.describe()).epoch > 1 for run in runs} == {True, False}
+            assert {topology(c).group_of(slot_of(run.id)) for run in runs} == {1, 2}
 
 
 def test_wrong_declarations_say_what_to_change():
