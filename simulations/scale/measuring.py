@@ -14,7 +14,7 @@ from flowactor.placement.tables import rows_of
 from flowactor.simulation.runtime.running import Runtime, simulate
 from simulations.scale.counting import Count
 from simulations.scale.fleet import Fleet, Waits
-from simulations.scale.model import Costs, Shape
+from simulations.scale.model import RANGE_BYTES, Costs, Shape
 
 COMMANDS: Final = 20
 GROUPS_MEASURED: Final = 5
@@ -58,7 +58,8 @@ async def _costs(fleet: Fleet, runtime: Runtime) -> Costs:
         await _write(fleet, group)
     await trio.sleep(MOMENT_SECONDS)
     awake = await _passing(fleet, WINDOW_SECONDS)
-    state = rows_of(fleet.topology, runtime.time.now_ns)
+    state = list(rows_of(fleet.topology, runtime.time.now_ns))
+    further_ranges = sum(row[0] == "slots" for row in state) - len(groups)
     await trio.sleep(REST_SECONDS)
     resting = await _passing(fleet, WINDOW_SECONDS)
     entries = fleet.management_index
@@ -73,7 +74,7 @@ async def _costs(fleet: Fleet, runtime: Runtime) -> Costs:
         awake_messages=sum(awake.sent.values()) / WINDOW_SECONDS,
         lead_messages=awake.most(MANAGEMENT_GROUP) / WINDOW_SECONDS,
         rest_frames=resting.frames / WINDOW_SECONDS / len(fleet.pairs()),
-        state_bytes=sum(len(encode_plain(row[1:])) for row in state),
+        state_bytes=sum(len(encode_plain(row[1:])) for row in state) - further_ranges * RANGE_BYTES,
     )
 
 

@@ -21,6 +21,8 @@ CORE_BYTES: Final = 52
 GROUP_BYTES: Final = 38
 PLACE_BYTES: Final = 9
 """Size of one group member in the management state: planned member, founder and voter."""
+RANGE_BYTES: Final = 10
+"""Each range of hash slots beyond one for each group. Their number depends on past moves."""
 
 
 @frozen
@@ -49,7 +51,7 @@ class Costs:
             meanwhile.
         rest_frames: frames per second when all groups are quiet, for each pair of nodes of which
             one leads a group with the other as a member.
-        state_bytes: size of the management group's state.
+        state_bytes: size of the management group's state, without ``RANGE_BYTES``.
         busy_entries: entries per second in the management group's log, while runs come and go in
             all groups. Each one costs all nodes a sync.
     """
