@@ -9,9 +9,11 @@ from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.user_code import untyped_calls
 from flowactor.codec.changes import differences
+from flowactor.codec.changes.descriptions import _Describer
 from flowactor.machine import continuation
 from flowactor.machine.ownership import Ownership
 from flowactor.simulation.scenario import Scenario
+from flowactor.workflow.keyed import key_types
 from simulations import swarm
 from simulations.continuing import check_tallies, draw_tallies
 from simulations.mutants.mutant import Original, mutant
@@ -84,3 +86,36 @@ def rollback_erases_a_field(original: Original, data: bytes, losses: Any) -> str
 )
 def each_replay_fills_in_the_default(original: Original, data: bytes, signature: Any) -> None:
     """A child that is named with a string gets another default in each replay."""
+
+
+_MEANING: Final = "values_keep_their_meaning"
+_CLASS_CHANGES: Final = "tests/codec/changes/test_class_changes.py"
+
+
+@mutant(
+    _Describer._tokens,
+    rule=_MEANING,
+    test=f"{_CLASS_CHANGES}::test_a_new_member_does_not_inherit_a_value_while_others_move",
+)
+def only_numbers_are_described(original: Original, describer: Any, cls: Any) -> Any:
+    """A stored string becomes whichever member of its enum has that value now."""
+    return {name: x for name, x in original(describer, cls).items() if type(x) is int}
+
+
+@mutant(
+    _Describer._converter,
+    rule=_MEANING,
+    test=f"{_CLASS_CHANGES}::test_the_output_of_a_converter_keeps_its_names",
+)
+def converters_are_not_described(original: Original, describer: Any, converter: Any) -> None:
+    """After an edit of the class that a converter returns, its fields get each other's values."""
+
+
+@mutant(
+    key_types.with_shapes_of,
+    rule=_MEANING,
+    test=f"{_KEPT_NAMES}::test_keys_keep_their_type_without_source_code",
+)
+def keys_lose_their_type(original: Original, keys: Any, shapes: str) -> str:
+    """A node without the source code of an actor reads the keys of its ``Map`` as strings."""
+    return ""

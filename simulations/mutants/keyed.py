@@ -19,6 +19,7 @@ from flowactor.machine.rows import history
 from flowactor.simulation.scenario import Depth, Scenario
 from flowactor.workflow import Interpreter
 from flowactor.workflow.keyed.rows import StateRows
+from flowactor.workflow.keyed.state import ActorObject
 from simulations import swarm
 from simulations.continuing import check_tallies, draw_tallies
 from simulations.keyed import check_accounts, draw_accounts, draw_mailrooms
@@ -142,3 +143,16 @@ def new_entries_are_swept(
 def old_history_is_replayed(original: Original, rows: Any, run_id: Any) -> int:
     """A replay after continue_as_new begins in rows that wait to be deleted."""
     return 2
+
+
+@mutant(
+    ActorObject._store,
+    rule="idle_actor_loses_nothing",
+    test="tests/features/actors/test_code_changes.py::test_an_attribute_whose_default_is_none_accepts_none",
+)
+def none_is_not_stored(
+    original: Original, actor: ActorObject, attribute: Any, value: Any, writes: Any
+) -> Any:
+    """An attribute cannot return to its initial value of None."""
+    actor._optional = set()
+    return original(actor, attribute, value, writes)

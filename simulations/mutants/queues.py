@@ -210,6 +210,12 @@ def last_time_is_left_out(original: Original, schedule: Schedule, moment: dt.dat
     return (time for time in original(schedule, moment) if time != schedule.until)
 
 
+@mutant(Schedule.times_after, rule="schedule_keeps_its_bounds", workload=_BOUNDS)
+def skipped_date_starts_runs(original: Original, schedule: Schedule, moment: dt.datetime) -> Any:
+    """``skip`` is ignored."""
+    return original(evolve(schedule, skip=()), moment)
+
+
 @mutant(
     Exchange._with_holders,
     rule="slot_until_the_end",

@@ -9,6 +9,7 @@ from flowactor.machine.requests import fork
 from flowactor.simulation.faults import Partition
 from flowactor.simulation.scenario import Depth, Scenario
 from flowactor.steps.reports import AttemptReports
+from flowactor.workflow.steps import call_data
 from flowactor.workflow.steps.checkpoints import Checkpoints
 from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
@@ -66,3 +67,13 @@ def fork_forgets_checkpoints(original: Original, live: Any, run: Any, plan: Any)
 @mutant(Checkpoints.resume, rule="checkpoint_is_final", workload=RESEARCHES)
 def resumed_attempt_counts_from_zero(original: Original, checkpoints: Any, details: bytes) -> None:
     """An attempt that skips calls after a heartbeat gets the results of the skipped calls."""
+
+
+@mutant(
+    call_data.data_digest,
+    rule="checkpoint_is_final",
+    test="tests/workflow/steps/test_checkpoint_data.py::test_other_data_is_reported",
+)
+def checkpoint_has_no_digest(original: Original, function: Any, args: Any) -> bytes:
+    """A call with other data gets the result of an earlier attempt, and nobody is told."""
+    return b""

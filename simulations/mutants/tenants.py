@@ -7,6 +7,7 @@ from attrs import evolve
 
 from flowactor.cluster.user_code import hosted_run
 from flowactor.codec.payloads.context_envelope import context_of
+from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.workflow import contexts
 from flowactor.workflow.engine.scheduler import Scheduler
 from simulations import swarm
@@ -38,3 +39,13 @@ def callers_context_stays_in_the_run(
 def child_lacks_its_searchable_keys(original: Original, command: Any, searchable: Any) -> Any:
     """A search by tenant does not find the children of the tenant's runs."""
     return command
+
+
+@mutant(
+    KeyedActors._change,
+    rule="found_by_attributes",
+    test="tests/features/context/test_searchable.py::test_an_actor_keeps_its_first_value_until_it_is_deleted",
+)
+def actor_lacks_its_searchable_keys(original: Original, actors: Any, run: Any, end: Any) -> None:
+    """A search by tenant does not find the tenant's actors."""
+    original(actors, run, evolve(end, attributes=()))

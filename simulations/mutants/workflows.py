@@ -5,6 +5,7 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any
 
+from flowactor.machine.commands import Send
 from flowactor.workflow.engine import disposal
 from flowactor.workflow.engine.interpreter import Interpreter
 from flowactor.workflow.engine.scheduler import Scheduler, StopReason
@@ -59,3 +60,15 @@ def closed_code_runs_again(original: Original, body: Coroutine[Any, Any, Any]) -
     """Code that ignores its end goes on when Python frees it, in the middle of another run."""
     with suppress(BaseException):
         body.close()
+
+
+@mutant(
+    Scheduler.emit,
+    rule="activations_are_bounded",
+    test="tests/cluster/runs/test_backlogs.py::test_an_activation_starts_a_limited_number_of_children",
+)
+def all_children_start_at_once(
+    original: Original, scheduler: Scheduler, command: Any, payload_bytes: int = 0
+) -> None:
+    """One log entry starts all children of a run, and stalls every node that applies it."""
+    original(scheduler, command, 0 if isinstance(command, Send) else payload_bytes)

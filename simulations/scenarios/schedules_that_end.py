@@ -1,6 +1,7 @@
 """One schedule ends after three runs and another at a given time, while the nodes crash in turn.
 
-Both have exactly three times within their bounds, and both must start three runs.
+Both have exactly three times within their bounds, and both must start three runs. A third
+schedule skips the dates of all its times, and must start none.
 
 Protects: the bounds of a schedule, and its count of runs, survive a change of the owner.
 """
@@ -25,12 +26,13 @@ async def tick() -> None:
 
 @fa.workflow
 async def organizer() -> None:
-    """Both schedules have the same number of times within their bounds."""
     since = fa.now().replace(microsecond=0) + dt.timedelta(seconds=3)
     until = since + dt.timedelta(seconds=RUNS - 1)
+    dates = [fa.now().date() + dt.timedelta(days) for days in range(2)]
     for schedule in (
         fa.Schedule("counted", fa.call(tick), every=1, overlap="allow_all", runs=RUNS),
         fa.Schedule("dated", fa.call(tick), every=1, overlap="allow_all", since=since, until=until),
+        fa.Schedule("skipped", fa.call(tick), every=1, overlap="allow_all", skip=dates),
     ):
         await fa.get_actor(SCHEDULE_TYPE, schedule.name).update("put", schedule, False)
     await fa.sleep(9)
@@ -38,8 +40,8 @@ async def organizer() -> None:
 
 def check_runs(world: World) -> None:
     """Each schedule has started exactly the runs that its bounds allow."""
-    for name in ("counted", "dated"):
-        if (count := sum(each.startswith(f"{name}@") for each in world.results)) != RUNS:
+    for name, runs in (("counted", RUNS), ("dated", RUNS), ("skipped", 0)):
+        if (count := sum(each.startswith(f"{name}@") for each in world.results)) != runs:
             raise CheckFailed("results", f"the schedule {name} has started {count} runs")
 
 
