@@ -8,6 +8,8 @@ Protects: the bounds of a schedule, and its count of runs, survive a change of t
 
 import datetime as dt
 
+from attrs import evolve
+
 import flowactor as fa
 from flowactor.identity import SCHEDULE_TYPE
 from flowactor.simulation.failure import CheckFailed
@@ -28,11 +30,13 @@ async def tick() -> None:
 async def organizer() -> None:
     since = fa.now().replace(microsecond=0) + dt.timedelta(seconds=3)
     until = since + dt.timedelta(seconds=RUNS - 1)
-    dates = [fa.now().date() + dt.timedelta(days) for days in range(2)]
+    dated = fa.Schedule(
+        "dated", fa.call(tick), every=1, overlap="allow_all", since=since, until=until
+    )
     for schedule in (
         fa.Schedule("counted", fa.call(tick), every=1, overlap="allow_all", runs=RUNS),
-        fa.Schedule("dated", fa.call(tick), every=1, overlap="allow_all", since=since, until=until),
-        fa.Schedule("skipped", fa.call(tick), every=1, overlap="allow_all", skip=dates),
+        dated,
+        evolve(dated, name="skipped", skip=[since.date(), until.date()]),
     ):
         await fa.get_actor(SCHEDULE_TYPE, schedule.name).update("put", schedule, False)
     await fa.sleep(9)
