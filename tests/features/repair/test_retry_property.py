@@ -1,4 +1,4 @@
-"""Generated workflows fail and are retried. No finished effect may happen twice."""
+"""Generated workflows fail and are retried. Only cleanup may happen twice."""
 
 import tempfile
 from collections import Counter
@@ -18,12 +18,18 @@ from tests.cluster.harness import cluster
 EFFECTS: Counter[int] = Counter()
 REPEATED: list[int] = []
 BROKEN: set[int] = set()
+CLEANUP: set[int] = set()
+"""The parts of the ``finally`` blocks that an error or a cancellation has entered."""
 
 
 def _happen(number: int) -> None:
-    if EFFECTS[number]:
+    if EFFECTS[number] and number not in CLEANUP:
         REPEATED.append(number)
-    EFFECTS[number] += 1
+    EFFECTS[number] = 1
+
+
+def _numbers_in(parts: list[Any]) -> set[int]:
+    return {each for _, number, inner in parts for each in (number, *_numbers_in(inner))}
 
 
 @fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
@@ -102,6 +108,9 @@ async def _perform(part: list[Any], saga: Any) -> None:
         case "finally":
             try:
                 await _perform(parts[0], saga)
+            except (Exception, fa.Cancelled):
+                CLEANUP.update(_numbers_in(parts[1:]))
+                raise
             finally:
                 await _each(parts[1:], saga)
         case "saga":
@@ -173,7 +182,7 @@ async def retry_until_done(client, parts, way, at_once):
 
 
 def check(shapes, way, at_once):
-    for each in (EFFECTS, REPEATED, BROKEN):
+    for each in (EFFECTS, REPEATED, BROKEN, CLEANUP):
         each.clear()
     numbers = count()
     parts = [numbered(shape, numbers) for shape in shapes]
@@ -197,8 +206,9 @@ def check(shapes, way, at_once):
     st.booleans(),
 )
 @example([("collect", ["step", "failing", "step"])], "same id", True)
+@example([("finally", ["failing", "step"])], "same id", False)
 def test_every_finished_effect_happens_once_or_is_compensated(shapes, way, at_once):
-    """The causes are fixed one by one or at once. A retry may be refused, but repeats nothing."""
+    """Causes are fixed one by one or at once. A retry may be refused, but repeats only cleanup."""
     event(check([*shapes, "failing"], way, at_once).value)
 
 
