@@ -10,6 +10,7 @@ from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.identity import NodeId
 from flowactor.limits import NANOSECONDS
 from flowactor.protocol.peer_messages import GroupMessage, Heartbeat
+from flowactor.protocol.validation import Serve
 from flowactor.raft import Configuration
 from flowactor.simulation.changes import Change, Reshape
 from flowactor.simulation.checks.checkers import Checkers
@@ -97,6 +98,7 @@ class CoreCluster(Machines[CoreHost]):
             bodies=bodies,
             world=world,
             send=network.send,
+            server_of=self._server_of,
             limits=asdict(windows) | {"cache_bytes_max": cache_bytes_max},
             compaction=compaction,
             pace=lambda: self.pace,
@@ -112,6 +114,9 @@ class CoreCluster(Machines[CoreHost]):
     def _common_level(self) -> int:
         """The highest level that all nodes support, as reported at their last start."""
         return min(self._level_of(node, m.lives or 1) for node, m in self.machines.items())
+
+    def _server_of(self, node: int) -> Serve | None:
+        return next((life.serve for life in self._lives if life.node == node), None)
 
     # -- queries ----------------------------------------------------------------------------------
 

@@ -8,6 +8,7 @@ from flowactor.cluster.group.compaction import Compaction
 from flowactor.cluster.group.snapshot_sender import TransferRate
 from flowactor.identity import NodeId
 from flowactor.protocol.peer_messages import GroupMessage, Heartbeat
+from flowactor.protocol.validation import Serve
 from flowactor.simulation.checks.checkers import Checkers
 from flowactor.simulation.core.heap import Heap
 from flowactor.simulation.core.step_tasks import StepTasks
@@ -28,6 +29,7 @@ class ClusterContext:
         bodies: runs step bodies.
         world: the outside world.
         send: sends an envelope: (sender, receiver, envelope).
+        server_of: returns what answers requests on a node, or None while the node is down.
         limits: values of ``RaftConfig`` that differ from the defaults.
         compaction: when logs are compacted.
         pace: returns the current snapshot transfer rate.
@@ -46,6 +48,7 @@ class ClusterContext:
     bodies: StepTasks
     world: World
     send: Callable[[int, int, GroupMessage | Heartbeat], None]
+    server_of: Callable[[int], Serve | None]
     limits: Mapping[str, int]
     compaction: Compaction
     pace: Callable[[], TransferRate]

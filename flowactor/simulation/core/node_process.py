@@ -34,6 +34,7 @@ from flowactor.machine import Notice
 from flowactor.observability.events import ObservedEvent
 from flowactor.ports import RowWrite
 from flowactor.protocol.peer_messages import GroupMessage, Heartbeat
+from flowactor.protocol.requests import Answer, Request
 from flowactor.raft import (
     Configuration,
     Entry,
@@ -168,6 +169,10 @@ class NodeProcess:
 
     def _client(self) -> object:
         return self._step_requests.client
+
+    async def serve(self, request: Request) -> Answer:
+        """Answer a request that another node has relayed."""
+        return await self._step_requests.serve(request)
 
     @cached_property
     def _step_requests(self) -> StepRequests:

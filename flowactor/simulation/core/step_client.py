@@ -11,6 +11,7 @@ from typing import Any, Final, NoReturn
 
 import sniffio
 import trio
+from attrs import evolve, frozen
 
 from flowactor.client import Client
 from flowactor.client.in_steps import inline_client
@@ -28,7 +29,7 @@ from flowactor.identity import NodeId
 from flowactor.protocol import validation
 from flowactor.protocol.requests import Answer, Request
 from flowactor.simulation.core.cluster_context import ClusterContext
-from flowactor.simulation.core.step_tasks import Process, ProcessStepTasks
+from flowactor.simulation.core.step_tasks import Process, ProcessDied, ProcessStepTasks
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.runtime.random_streams import SeededEntropy
 
@@ -74,17 +75,17 @@ class StepRequests(trio.abc.Instrument):
                 variables=variables,
                 queries=RunQueries(group=group, run_actors=run_actors, states=states),  # type: ignore[arg-type]
                 leases=leases,
-                peers=_NoPeers(),
+                peers=_Peers(cluster),
                 spans=RunSpans(group, process.node, incarnation, group.clock, None),  # type: ignore[arg-type]
                 code=code,
-                serve=self._serve,
+                serve=self.serve,
             )
         )
         entropy = SeededEntropy(Random(f"client of the steps of {incarnation}"))
         tasks: Any = self._tasks  # all that the client needs of a nursery is start_soon
         library, sniffio.thread_local.name = sniffio.thread_local.name, "trio"
         try:  # the first caller may be an asyncio body, but the client belongs to Trio's loop
-            self.client: Final[Client] = inline_client(self._serve, entropy, tasks)
+            self.client: Final[Client] = inline_client(self.serve, entropy, tasks)
         finally:
             sniffio.thread_local.name = library
         # The relay of an outbox asks for this, and only a management group could answer.
@@ -95,7 +96,8 @@ class StepRequests(trio.abc.Instrument):
         if task.context.get(_SERVED_BY) is self:
             self._process.poke()
 
-    async def _serve(self, request: Request) -> Answer:
+    async def serve(self, request: Request) -> Answer:
+        """Answer a request of a step body, which may run in another process."""
         await self._process.when_running()
         token = _SERVED_BY.set(self)
         try:
@@ -144,14 +146,24 @@ class _NoStateFiles:
         self._requests.refuse()
 
 
-class _NoPeers:
-    """``Peers`` that cannot be asked. Every node has the group and all the code."""
+@frozen
+class _Peers:
+    """``Peers`` whose relays are direct calls. Faults of the network do not affect them."""
 
-    async def relay(self, peer: NodeId, request: Request) -> Answer:  # noqa: ARG002
-        raise Unavailable(f"requests are not relayed to node {peer} at core depth")
+    _cluster: ClusterContext
 
-    def connected(self, peer: NodeId) -> bool:  # noqa: ARG002
-        return False
+    async def relay(self, peer: NodeId, request: Request) -> Answer:
+        serve = self._cluster.server_of(peer)
+        if serve is None:
+            raise Unavailable(f"node {peer} can answer this request, but is down")
+        try:
+            return await serve(evolve(request, hops=request.hops + 1))
+        except ProcessDied:
+            error = Unavailable(f"node {peer} died before it had answered")
+            error.outcome_unknown = True
+            raise error from None
 
-    def is_alive(self, peer: NodeId) -> bool:  # noqa: ARG002
-        return False
+    def connected(self, peer: NodeId) -> bool:
+        return self._cluster.server_of(peer) is not None
+
+    is_alive = connected
