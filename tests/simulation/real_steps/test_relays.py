@@ -46,6 +46,7 @@ async def visitor() -> None:
 
 @pytest.mark.parametrize("faults", [(), (Crash(1, 2.002, 3.0),)], ids=["calm", "owner crashes"])
 def test_a_step_reaches_a_run_that_its_node_does_not_follow(faults):
+    """Its node relays the request to the run's owner, as a real node does."""
     visitors = (Start(2.0, "visitor", f"visitor {n}", client=n) for n in (1, 2, 3))
     acts = (Start(1.0, "Desk", "desk", client=1), *visitors)
     app = fa.App([Desk, visitor])
