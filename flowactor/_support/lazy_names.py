@@ -13,6 +13,7 @@ Anything that runs workflow code calls ``import_everything`` first.
 
 import os
 import sys
+from contextlib import suppress
 from functools import cache, cached_property
 from importlib import import_module
 from importlib.util import find_spec
@@ -25,8 +26,15 @@ FIRST_USE: Final = RLock()
 can deadlock on Python's import locks, and one of them then fails. A fork waits for this lock too,
 so that the child does not inherit half of an import.
 """
+
+
+def _release_in_child() -> None:
+    with suppress(RuntimeError):  # uWSGI calls only the child's handlers
+        FIRST_USE.release()
+
+
 os.register_at_fork(
-    before=FIRST_USE.acquire, after_in_parent=FIRST_USE.release, after_in_child=FIRST_USE.release
+    before=FIRST_USE.acquire, after_in_parent=FIRST_USE.release, after_in_child=_release_in_child
 )
 
 

@@ -16,6 +16,8 @@ import flowactor as fa
 pytestmark = pytest.mark.processes
 
 UWSGI = Path(sys.executable).with_name("uwsgi")
+FORK_HOOKS = ("--enable-threads", "--py-call-uwsgi-fork-hooks")
+WARNING = "a worker may hang"
 WEB = """
 import os
 import flowactor as fa
@@ -67,13 +69,14 @@ def uwsgi(folder, *options, view, module=""):
                 server.wait()
 
 
-@pytest.mark.parametrize("options", [["--enable-threads"], []], ids=["threads", "none"])
+@pytest.mark.parametrize("options", [FORK_HOOKS, FORK_HOOKS[1:]], ids=["threads", "none"])
 def test_a_client_that_was_used_before_the_fork_works(tmp_path, options):
     """The address is a name, which Trio resolves in a thread that the worker does not have."""
     config = fa.NodeConfig(data=tmp_path / "node", listen="127.0.0.1:0", bootstrap=True)
     with fa.sync.Node(fa.App([]), config) as node:
         address = node.address.replace("127.0.0.1", "localhost")
         module = f"count = fa.sync.connect({address!r}).variable('count', int)\ncount.set(0)"
+        module += "\n__import__('time').sleep(0.3)"  # without threads, uWSGI calls no fork hooks
         view = "count.update(lambda old: old + 1)"
         with uwsgi(tmp_path, "--processes=2", *options, view=view, module=module) as get:
             assert [get() for _ in range(4)] == list("1234")
@@ -93,9 +96,21 @@ def test_a_step_runs_in_a_process(tmp_path):
         assert get() == "49"
 
 
-def test_workers_use_a_node_that_the_master_has_started(tmp_path):
+def test_workers_use_a_node_that_the_master_has_started(tmp_path, capfd):
     """They reach it like any other process that shares the node."""
     view = "node.client.execute(square.run, 7), node.is_holder"
     module = "if __import__('sys').executable.endswith('uwsgi'): node.start()"
-    with uwsgi(tmp_path, "--enable-threads", view=f"({view})", module=module) as get:
+    with uwsgi(tmp_path, *FORK_HOOKS, view=f"({view})", module=module) as get:
         assert get() == "(49, False)"
+    output = capfd.readouterr().err
+    assert WARNING not in output
+    assert "Exception ignored" not in output
+
+
+@pytest.mark.parametrize("is_lazy", [False, True], ids=["master", "lazy"])
+def test_a_thread_in_the_master_gets_a_warning(tmp_path, capfd, is_lazy):
+    """The thread has ended before the fork, so this worker cannot hang."""
+    options = ["--enable-threads", *["--lazy-apps"] * is_lazy]
+    with uwsgi(tmp_path, *options, view="1", module="node.start().stop()") as get:
+        assert get() == "1"
+    assert (WARNING in capfd.readouterr().err) != is_lazy

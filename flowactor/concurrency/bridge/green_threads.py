@@ -4,6 +4,8 @@ of gevent and eventlet that Trio cannot run under.
 Other patches are allowed, such as those that ``grequests`` applies before flowactor is imported.
 """
 
+import logging
+import os
 import select
 import socket
 import sys
@@ -13,6 +15,7 @@ import trio
 
 from flowactor.errors import ConfigurationError
 
+_LOGGER: Final = logging.getLogger("flowactor")
 _PATCHERS: Final = (
     ("gevent.monkey", "is_module_patched", "threading"),
     ("eventlet.patcher", "is_monkey_patched", "thread"),
@@ -49,6 +52,22 @@ def refuse_starved_threads() -> None:
             "a node or a worker cannot run in this process, because uWSGI has turned off Python's"
             " threads, so timers and steps would stop between requests. Start uWSGI with"
             " --enable-threads, or set enable-threads = true in its configuration"
+        )
+
+
+def warn_of_unprepared_forks() -> None:
+    """Call before starting a thread. By default uWSGI forks without taking the GIL, so a worker
+    hangs if another thread of the master had it at that moment.
+    """
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is None or not hasattr(uwsgi, "has_threads"):
+        return
+    is_master = uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid())
+    if is_master and not (uwsgi.has_threads and "py-call-uwsgi-fork-hooks" in uwsgi.opt):
+        _LOGGER.warning(
+            "flowactor has started a thread in the master process of uWSGI, so a worker may hang"
+            " when it is forked. Start uWSGI with --lazy-apps, or with --enable-threads and"
+            " --py-call-uwsgi-fork-hooks"
         )
 
 

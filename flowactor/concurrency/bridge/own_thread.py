@@ -14,7 +14,10 @@ import trio
 
 from flowactor._support.fork_safety import after_fork, notice_fork
 from flowactor.concurrency.bridge.event_loops import current_loop
-from flowactor.concurrency.bridge.green_threads import refuse_green_threads
+from flowactor.concurrency.bridge.green_threads import (
+    refuse_green_threads,
+    warn_of_unprepared_forks,
+)
 from flowactor.concurrency.bridge.latch import Latch
 from flowactor.concurrency.system_clock import SteadyClock
 from flowactor.limits import EXIT_SECONDS
@@ -51,6 +54,7 @@ class OwnThread(Generic[T]):
     ) -> None:
         notice_fork()
         refuse_green_threads()
+        warn_of_unprepared_forks()
         self._manager: Final = manager
         self._scope: Final = trio.CancelScope()
         self._must_leave: Final = trio.Event()
