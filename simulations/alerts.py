@@ -9,14 +9,17 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.identity import DEBOUNCE_TYPE
+from flowactor.machine.level import FAILURE_HANDLERS
 from flowactor.simulation.checks.features.secrecy import marker
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Scenario, Start
 from flowactor.simulation.world import World, current_world
+from flowactor.workflow import has_level
 
 PREFIX: Final = "mishaps-"
 ENDINGS: Final = {"fails": "failed", "is late": "timed_out", "parks": "parked"}
 ERROR: Final = marker("error")
+OLDER: Final = "older run"
 
 
 @fa.workflow(name="mishap", version=2)
@@ -47,7 +50,9 @@ class Mishaps:
     def __init__(self) -> None:
         self.reported: set[tuple[str, str]] = set()
 
-    async def run(self) -> None:
+    async def run(self) -> str | None:
+        if not has_level(FAILURE_HANDLERS):  # a slow founder has kept the level down
+            return OLDER
         name, brief = fa.workflow_info().workflow_id, fa.Retention(failed=1)
         with fa.context(tenant=name, secret=marker("context")):
             for how in (*ENDINGS, "completes"):
@@ -62,6 +67,7 @@ class Mishaps:
         start = fa.call(debounced_mishap).to_bytes()
         await fa.get_actor(DEBOUNCE_TYPE, f"debounced_mishap/{name}").update("call", start, 0.1, 1)
         await fa.wait_condition(lambda: (f"{name} parks", "parked") in self.reported)
+        return None
 
     @fa.signal
     def hear(self, child: str, status: str) -> None:
@@ -103,7 +109,7 @@ def check_alerts(world: World) -> None:
     wanted = Counter(
         (f"{root} {how}", status)
         for root in roots
-        if root.startswith(PREFIX)
+        if root.startswith(PREFIX) and world.results.get(root) != OLDER
         for how, status in ENDINGS.items()
     )
     # Nothing is promised about progress if a group has lost its majority for good.

@@ -194,6 +194,15 @@ class AccountRefused:
 
 
 @frozen
+class LevelNotRaised:
+    """A group accepts runs at a lower level, because a node has not reported its version."""
+
+    group: GroupId
+    level: int
+    reason: str
+
+
+@frozen
 class DeclarationIgnored:
     """The app declares a queue or schedule otherwise than the cluster knows it."""
 
@@ -394,6 +403,7 @@ ObservedEvent = (
     | ConnectionRefused
     | AccountActed
     | AccountRefused
+    | LevelNotRaised
     | DeclarationIgnored
     | CertificateChanged
     | CertificateProblem

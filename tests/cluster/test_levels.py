@@ -12,6 +12,7 @@ from flowactor.errors import StorageRefused
 from flowactor.limits import LEVEL
 from flowactor.machine.events import RunStarted
 from flowactor.machine.history import Arrived
+from flowactor.observability.events import LevelNotRaised, LinkUp
 from tests.cluster.harness import OUTSIDE, Cluster, cluster
 from tests.cluster.runs.test_signals import Collect
 
@@ -93,4 +94,21 @@ async def test_the_first_runs_of_a_new_cluster_have_its_level(tmp_path, autojump
                 await c.start(number)
                 clients.start_soon(start_run, number)
         assert levels == [LEVEL] * 3
+        assert not c.seen(LevelNotRaised)
+        await c.stop()
+
+
+@pytest.mark.long
+async def test_nodes_warn_if_a_founder_keeps_the_level_down(tmp_path, autojump_clock):
+    """It is cut off after the founders have met, and before it has reported its version."""
+    async with trio.open_nursery() as nursery:
+        c = Cluster(nursery, tmp_path, APP, 3)
+        await c.start(1, 2, 3)
+        await c.until(lambda: len(c.seen(LinkUp)) == 6, "the founders have met")
+        c.isolate(3)
+        await c.client(1).start(Collect.run, 3)
+        (warning,) = c.seen(LevelNotRaised, 1)
+        assert (warning.level, levels(c)) == (1, {1})
+        c.heal()
+        await c.until(lambda: levels(c) == {LEVEL}, "all nodes use the new level")
         await c.stop()

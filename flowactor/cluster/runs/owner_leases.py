@@ -45,7 +45,7 @@ from flowactor.machine.operations import AnnounceNode, ReassignRuns
 from flowactor.machine.queues.declarations import Declare, DeclareApp
 from flowactor.machine.retention.attributes import DeclareRetention
 from flowactor.observability.connection_events import ignore
-from flowactor.observability.events import DeclarationIgnored, Observer
+from flowactor.observability.events import DeclarationIgnored, LevelNotRaised, Observer
 from flowactor.placement.state import Topology
 from flowactor.ports import Clock
 from flowactor.workflow import App
@@ -96,7 +96,7 @@ class OwnerLeases:
         version: of flowactor; named in errors on nodes that do not know that level.
         clock: limits how often a proposal is repeated.
         calls: knows the runs that may have killed earlier processes of this node.
-        observer: learns of the queues and schedules that have no effect.
+        observer: learns of a level that is too low, and of declarations that have no effect.
     """
 
     def __init__(
@@ -153,6 +153,7 @@ class OwnerLeases:
             self._propose(_DECLARATIONS_KEY, encode(undeclared))
         elif self._is_registered:
             if not self._awaits_level() and not self._registered.done:
+                self._report_low_level()
                 self._report_ignored()
                 self._registered.set(None)
         elif (announcement := self._with_suspects()) is not None:
@@ -162,6 +163,14 @@ class OwnerLeases:
                 self._propose(_LEVEL_KEY, encode(RaiseLevel(self._level().number, self._version)))
             for peer in self._silent_peers():
                 self._propose(peer, encode(ReassignRuns(peer, self._group.status.term)))
+
+    def _report_low_level(self) -> None:
+        if self._level().may_rise:
+            reason = (
+                "a node has not reported its version, so new runs may lack features such as"
+                " contexts. Find the node with `flowactor status`, and start or remove it"
+            )
+            self._observer(LevelNotRaised(self._group.group, self._group.machine.level, reason))
 
     def _report_ignored(self) -> None:
         machine = self._group.machine
