@@ -90,10 +90,11 @@ def test_a_node_without_threads_is_refused(tmp_path):
         assert "--enable-threads" in get() if is_old else get() == "1"
 
 
-def test_a_step_runs_in_a_process(tmp_path):
-    """It gets the interpreter of the server's environment."""
+def test_a_step_runs_in_a_process(tmp_path, capfd):
+    """It gets the interpreter of the server's environment. A node in a worker gets no warning."""
     with uwsgi(tmp_path, "--enable-threads", view="node.client.execute(square.run, 7)") as get:
         assert get() == "49"
+    assert WARNING not in capfd.readouterr().err
 
 
 def test_workers_use_a_node_that_the_master_has_started(tmp_path, capfd):
@@ -107,10 +108,10 @@ def test_workers_use_a_node_that_the_master_has_started(tmp_path, capfd):
     assert "Exception ignored" not in output
 
 
-@pytest.mark.parametrize("is_lazy", [False, True], ids=["master", "lazy"])
-def test_a_thread_in_the_master_gets_a_warning(tmp_path, capfd, is_lazy):
-    """The thread has ended before the fork, so this worker cannot hang."""
-    options = ["--enable-threads", *["--lazy-apps"] * is_lazy]
-    with uwsgi(tmp_path, *options, view="1", module="node.start().stop()") as get:
-        assert get() == "1"
-    assert (WARNING in capfd.readouterr().err) != is_lazy
+def test_a_thread_in_the_master_gets_a_warning(tmp_path):
+    """The program exits before the fork, which could hang."""
+    (tmp_path / "web.py").write_text(WEB.format(view="1", module="node.start()\nos._exit(0)"))
+    options = ["--master", "--enable-threads", "--socket", "web.socket", "--module", "web"]
+    program = [UWSGI, "--home", sys.prefix, "--need-app", *options]
+    ended = subprocess.run(program, cwd=tmp_path, capture_output=True, timeout=60, check=True)
+    assert WARNING in ended.stderr.decode()
