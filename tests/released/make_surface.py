@@ -16,7 +16,7 @@ from flowactor.cli import main
 from tests.processes.nodes import NodeProcess
 from tests.released.surface import command_line, describe, http_api, plugin, session, stored, web
 
-RELEASED = "6e503643"
+RELEASED = "0d47621d"
 HERE = Path(__file__).parent / "surface" / RELEASED
 WIDTH = 100
 

@@ -34,7 +34,7 @@ from tests.released.surface import (
 pytestmark = pytest.mark.processes
 
 HERE = Path(__file__).parent
-RELEASES = ("9954ed2", "2c508785", "eeb5ec55", "fafea870", "6e503643")
+RELEASES = ("9954ed2", "2c508785", "eeb5ec55", "fafea870", "0d47621d")
 FIRST = RELEASES[0]
 SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH = (RELEASES[start:] for start in range(1, 5))
 PROGRAMS = session.PROGRAMS

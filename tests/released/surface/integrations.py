@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.released.surface import compare, describe, stored
 
-RELEASES = ("eeb5ec55", "fafea870", "6e503643")
+RELEASES = ("eeb5ec55", "fafea870", "0d47621d")
 """The releases that have integrations."""
 
 
