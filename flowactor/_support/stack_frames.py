@@ -3,7 +3,8 @@
 import gc
 import sys
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from sys import stdlib_module_names
 from types import FrameType
 from typing import Final
@@ -16,21 +17,39 @@ _LOCKS: Final[dict[int, threading.Lock]] = {}
 """A forked child needs its own lock, because another thread may have held the parent's."""
 
 
-def current_frames() -> dict[int, FrameType]:
-    """The innermost frame of each thread, by the thread's id.
-
-    Python 3.11 may collect garbage inside ``sys._current_frames``, while it holds the lock of its
-    list of threads. If a finalizer then releases the GIL, the next thread that needs that lock
-    freezes the whole process. So the collector is disabled during the call.
+@contextmanager
+def _without_collections() -> Iterator[None]:
+    """Python 3.11 may collect garbage while it creates the object for a frame, and a finalizer may
+    then release the GIL. In ``sys._current_frames``, the next thread that needs the list of threads
+    would freeze the whole process. In ``f_back``, the frame's thread could return from that frame,
+    and free the memory that is being read.
     """
     with _LOCKS.setdefault(FORKS.depth, threading.Lock()):
         was_enabled = gc.isenabled()
         gc.disable()
         try:
-            return sys._current_frames()  # noqa: SLF001  # there is no other way
+            yield
         finally:
             if was_enabled:
                 gc.enable()
+
+
+def current_frames() -> dict[int, FrameType]:
+    """The innermost frame of each thread, by the thread's id.
+
+    These threads keep running, so an attribute such as ``f_back`` may change between two reads.
+    """
+    with _without_collections():
+        return sys._current_frames()  # noqa: SLF001  # there is no other way
+
+
+def frames_from(innermost: FrameType) -> list[FrameType]:
+    """A frame and its callers. The frame may belong to another thread."""
+    frames = [innermost]
+    with _without_collections():
+        while (caller := frames[-1].f_back) is not None:
+            frames.append(caller)
+    return frames
 
 
 def add_to_program(packages: Iterable[str]) -> None:
@@ -40,8 +59,8 @@ def add_to_program(packages: Iterable[str]) -> None:
 
 def top_package(frame: FrameType) -> str:
     """The top-level package of the frame's module."""
-    name: str = frame.f_globals.get("__name__", "")
-    return name.partition(".")[0]
+    name = frame.f_globals.get("__name__")  # generated code may have any value there
+    return name.partition(".")[0] if isinstance(name, str) else ""
 
 
 def is_installed(frame: FrameType) -> bool:
@@ -68,9 +87,5 @@ def user_line(innermost: FrameType) -> str:
     """Return ``file:line`` of the innermost frame of the user's code, or of ``innermost`` itself if
     the stack has no such frame.
     """
-    frame: FrameType | None = innermost
-    while frame is not None:
-        if is_user(frame):
-            return f"{frame.f_code.co_filename}:{frame.f_lineno}"
-        frame = frame.f_back
-    return f"{innermost.f_code.co_filename}:{innermost.f_lineno}"
+    frame = next(filter(is_user, frames_from(innermost)), innermost)
+    return f"{frame.f_code.co_filename}:{frame.f_lineno or frame.f_code.co_firstlineno}"

@@ -59,6 +59,7 @@ from typing import Any, Final
 from attrs import evolve
 
 from flowactor._support.conversions import to_seconds
+from flowactor._support.thread_errors import keep_running
 from flowactor.backups.blob_search import blob_ids_of
 from flowactor.backups.catalog import ABANDONED_SECONDS
 from flowactor.backups.manifest import (
@@ -418,7 +419,9 @@ class Announcement:
         """Create the object, and return the time by the store's own clock."""
         self._put()
         if self._store.blocks:  # other stores live in tests, whose time may be virtual
-            threading.Thread(target=self._renew, name="backup", daemon=True).start()
+            threading.Thread(
+                target=keep_running, args=(self._renew,), name="backup", daemon=True
+            ).start()
         return listed(self._store, self._store.list(IN_PROGRESS), self._key).modified_ns
 
     def has_rivals(self) -> bool:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from flowactor._support.fork_safety import FORKS
+from flowactor._support.thread_errors import keep_running
 from flowactor.limits import OUTPUT_BYTES_MAX, OUTPUT_FLUSH_SECONDS
 
 
@@ -46,7 +47,8 @@ class BackgroundFile(io.RawIOBase):
         self._lost = 0
         self._is_writing = False
         self._rest = b""  # a line that has not ended
-        threading.Thread(target=self._run, name=f"output {descriptor}", daemon=True).start()
+        name = f"output {descriptor}"
+        threading.Thread(target=keep_running, args=(self._run,), name=name, daemon=True).start()
 
     def fileno(self) -> int:
         return self._descriptor
@@ -94,9 +96,11 @@ class BackgroundFile(io.RawIOBase):
                 self._changed.wait_for(lambda: self._waiting)
                 data, self._waiting = b"".join(self._waiting), []
                 self._is_writing = True
-            self._write_all(data if self._convert is None else self._converted(data))
-            with self._changed:
-                self._size -= len(data)
+            try:
+                self._write_all(data if self._convert is None else self._converted(data))
+            finally:
+                with self._changed:
+                    self._size -= len(data)
 
     def _converted(self, data: bytes) -> bytes:
         assert self._convert is not None

@@ -4,6 +4,7 @@ behind that Python would wait for.
 
 import json
 import os
+import select
 import signal
 import threading
 from _queue import Empty, SimpleQueue  # gevent replaces the class in ``queue``
@@ -14,6 +15,7 @@ from typing import Final
 
 from attrs import frozen
 
+from flowactor._support.thread_errors import keep_running
 from flowactor.cli.exit_codes import Exit
 from flowactor.limits import EXIT_SECONDS
 
@@ -36,14 +38,18 @@ class ForcedEnd:
     def __init__(self, *, as_json: bool = False) -> None:
         self._as_json: Final = as_json
         # Signal handlers may put into it at any time, also in the middle of another ``put``.
-        self._orders: Final[SimpleQueue[_Order]] = SimpleQueue()
-        threading.Thread(target=self._watch, name="forced end", daemon=True).start()
+        self._changes: Final[SimpleQueue[None]] = SimpleQueue()
+        self._order = _Order(None)
+        threading.Thread(
+            target=keep_running, args=(self._watch,), name="forced end", daemon=True
+        ).start()
 
-    def within(self, seconds: float, code: int, reason: str = "") -> None:
+    def within(self, seconds: float | None, code: int, reason: str = "") -> None:
         """End the process with ``code`` if it still runs after ``seconds``. Replaces earlier calls.
         ``reason`` is then printed to stderr.
         """
-        self._orders.put(_Order(seconds, code, reason))
+        self._order = _Order(seconds, code, reason)
+        self._changes.put(None)
 
     def follow(self, signals: Iterable[int], seconds: Iterable[float | None]) -> None:
         """Set a limit at each signal: the n-th value of ``seconds`` at the n-th signal, where None
@@ -68,21 +74,27 @@ class ForcedEnd:
         """The node has stopped, so there is no limit until Python ends. Then users' threads and
         exit handlers have one.
         """
-        self._orders.put(_Order(None))
+        self.within(None, code)
         # What ``atexit`` calls would come after Python has waited for all threads.
         threading._register_atexit(  # type: ignore[attr-defined]  # noqa: SLF001
             partial(self.within, EXIT_SECONDS, code)
         )
 
     def _watch(self) -> None:
-        order = self._orders.get()
         while True:
+            order = self._order
             try:
-                order = self._orders.get(timeout=order.seconds)
+                self._changes.get(timeout=order.seconds)
             except Empty:
-                if order.reason:
-                    os.write(_STDERR, f"{self._described(order.reason)}\n".encode())
-                os._exit(order.code)
+                self._exit(order)
+
+    def _exit(self, order: _Order) -> None:
+        try:
+            # The pipe may be closed or full.
+            if order.reason and select.select([], [_STDERR], [], 0)[1]:
+                os.write(_STDERR, f"{self._described(order.reason)}\n".encode())
+        finally:
+            os._exit(order.code)
 
     def _described(self, reason: str) -> str:
         if not self._as_json:

@@ -136,7 +136,7 @@ def _as_json(stream: str, line: bytes) -> bytes:
     try:
         if text.startswith("{") and isinstance(json.loads(text), dict):
             return escaped_json(text).encode()
-    except ValueError:
+    except (ValueError, RecursionError):
         pass
     when = time(SystemClock().now_ns())
     document = {"time": when, "level": "info", "event": "output", "stream": stream, "message": text}

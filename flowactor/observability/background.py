@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, Generic, TypeVar
 
+from flowactor._support.thread_errors import keep_running
 from flowactor.concurrency.gil import GIL_WATCH, Enrolled
 from flowactor.limits import LOGGED_EVENTS_MAX, LOGGING_IDLE_SECONDS, OUTPUT_FLUSH_SECONDS
 
@@ -46,7 +47,9 @@ class BackgroundQueue(Generic[T]):
             self._waiting.append(partial(self._handle, item))
             self._changed.notify()
             if self._thread is None:
-                thread = threading.Thread(target=self._run, name=self._name, daemon=True)
+                thread = threading.Thread(
+                    target=keep_running, args=(self._run,), name=self._name, daemon=True
+                )
                 with suppress(RuntimeError):  # no more threads: the next item tries again
                     thread.start()
                     self._thread = thread
@@ -66,8 +69,13 @@ class BackgroundQueue(Generic[T]):
             thread.join(OUTPUT_FLUSH_SECONDS)
 
     def _run(self) -> None:
-        with Enrolled(lambda: self._is_handling):
-            self._serve()
+        if self._is_own_thread():  # otherwise it has failed after it had finished its work
+            with Enrolled(lambda: self._is_handling):
+                self._serve()
+
+    def _is_own_thread(self) -> bool:
+        with self._changed:
+            return self._thread is threading.current_thread()
 
     def _serve(self) -> None:
         while True:
@@ -80,11 +88,10 @@ class BackgroundQueue(Generic[T]):
                 if not self._waiting:
                     self._thread = None
                     return
-                call = self._waiting.popleft()
             self._is_handling = True
             GIL_WATCH.stir()
             try:
-                call()
+                self._waiting.popleft()()
             except BaseException:  # noqa: BLE001  # not logged: logging may be what fails
                 with suppress(OSError, ValueError):
                     traceback.print_exc()

@@ -18,6 +18,7 @@ from attrs import define
 from trio._core._run import GLOBAL_RUN_CONTEXT
 
 from flowactor._support.stack_frames import current_frames, user_line
+from flowactor._support.thread_errors import keep_running
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.concurrency.gil import Enrolled
 from flowactor.limits import BLOCKED_REPORT_SECONDS, NANOSECONDS, WATCH_SECONDS
@@ -126,9 +127,11 @@ class BlockWatch:
         self._observer: Final = observer
         self._loops: Final[dict[WatchedLoop, Enrolled]] = {}
         self._places: Final[set[str]] = set()
-        self._wake: Final[SimpleQueue[bool]] = SimpleQueue()
-        self._rests = True
-        Thread(target=self._run, name="flowactor step watch", daemon=True).start()
+        self._wake: Final[SimpleQueue[None]] = SimpleQueue()
+        self._rests, self._is_closed = True, False
+        Thread(
+            target=keep_running, args=(self._run,), name="flowactor step watch", daemon=True
+        ).start()
 
     def add(self, loop: WatchedLoop) -> None:
         """Watch a loop, in its thread."""
@@ -136,32 +139,36 @@ class BlockWatch:
 
     def remove(self, loop: WatchedLoop) -> None:
         """Watch it no longer. For any thread."""
-        self._loops.pop(loop).leave()
+        if (enrolled := self._loops.pop(loop, None)) is not None:
+            enrolled.leave()
 
     def stir(self) -> None:
         """A body begins, so there is something to watch."""
         if self._rests:
             self._rests = False
-            self._wake.put(True)
+            self._wake.put(None)
 
     def close(self) -> None:
         """End the thread."""
-        self._wake.put(False)
+        self._is_closed = True
+        self._wake.put(None)
 
     def _run(self) -> None:
-        goes_on, looks_without_bodies = self._wake.get(), 0
-        while goes_on:
+        looks_without_bodies = 0
+        while not self._is_closed:
             try:
-                goes_on = self._wake.get(timeout=WATCH_SECONDS)
+                self._wake.get(timeout=None if self._rests else WATCH_SECONDS)
             except Empty:
-                for loop in list(self._loops):
-                    self._look(loop)
-                self._back.flush()
+                try:
+                    for loop in list(self._loops):
+                        self._look(loop)
+                finally:
+                    self._back.flush()
                 looks_without_bodies = 0 if self._slots.taken else looks_without_bodies + 1
                 if looks_without_bodies > _LOOKS_WITHOUT_BODIES_MAX:
-                    self._rests = True
-                    if not self._slots.taken:  # a body that began just now wakes nobody
-                        goes_on, looks_without_bodies = self._wake.get(), 0
+                    self._rests, looks_without_bodies = True, 0
+                    if self._slots.taken:  # a body that began just now wakes nobody
+                        self._rests = False
 
     def _look(self, loop: WatchedLoop) -> None:
         turn, block, now_ns = loop.turn(), loop.block, self._clock.monotonic_ns()

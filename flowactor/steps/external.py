@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from attrs import define, evolve, frozen
 
+from flowactor._support.thread_errors import keep_running, log_thread_error
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.errors import ConfigurationError, WorkerLost, WorkflowMisuse
 from flowactor.limits import STEP_GRACE_SECONDS
@@ -46,7 +47,8 @@ class ExternalExecutor:
         self._create: Final = create
         self._default_loop: Final[LoopKind] = default_loop
         self._back: Final = back
-        self._calls: Final[SimpleQueue[Callable[[], object] | None]] = SimpleQueue()
+        self._calls: Final[SimpleQueue[Callable[[], object]]] = SimpleQueue()
+        self._jobs: Final[set[Job]] = set()  # that the thread has yet to settle or skip
         self._thread: threading.Thread | None = None
         self._is_closed = False
         self._received = 0
@@ -60,11 +62,14 @@ class ExternalExecutor:
         """See ``Place``."""
         if self._thread is None:
             name = f"flowactor executor {self._label}"
-            thread = threading.Thread(target=Context().run, args=(self._serve,), name=name)
+            thread = threading.Thread(
+                target=Context().run, args=(keep_running, self._serve), name=name
+            )
             thread.daemon = True
             thread.start()
             self._thread = thread
         self._received += 1
+        self._jobs.add(job)
         self._calls.put(partial(self._submit, job, self._received))
 
     def cancel(self, job: Job, taker: object) -> None:  # noqa: ARG002
@@ -74,21 +79,36 @@ class ExternalExecutor:
     def close(self) -> None:
         """Cancel what can be cancelled and shut the executor down, without waiting for bodies."""
         self._is_closed = True
-        self._calls.put(None)
+        self._calls.put(lambda: None)
         if self._thread is not None:
             self._thread.join(STEP_GRACE_SECONDS)
 
     # -- in the executor's thread -----------------------------------------------------------------
 
     def _serve(self) -> None:
-        for call in iter(self._calls.get, None):
-            call()
+        while not (self._is_closed and self._calls.empty()):
+            try:
+                self._calls.get()()
+            except BaseException as error:  # noqa: BLE001  # any job may have been affected
+                self._abandon_all(error)
+                log_thread_error(error)
         for job in list(self._futures):
             self._cancel(job)
         self._discard(self._executor)
 
+    def _abandon_all(self, error: BaseException) -> None:
+        """Fail all attempts, so that they are retried on a new executor."""
+        self._discard(self._executor)
+        for job in self._jobs.copy():
+            self._cancel(job)
+            self._futures.pop(job, None)
+            if job.take(self) or job.running is self:
+                self._settle(job, self._lost(f"failed while it had step {job.info.name}", error))
+            self._jobs.discard(job)
+
     def _submit(self, job: Job, number: int) -> None:
         if job.is_taken or self._is_closed:
+            self._jobs.discard(job)
             return
         if job.call.heartbeat:
             ready: Executor | Outcome = encode_failure(
@@ -97,7 +117,9 @@ class ExternalExecutor:
         else:
             ready = self._ready(number)
         if not job.take(self):
+            self._jobs.discard(job)
             return
+        job.running = self
         if not isinstance(ready, Executor):
             self._settle(job, ready)
             return
@@ -139,7 +161,9 @@ class ExternalExecutor:
                 future.cancel()
 
     def _done(self, job: Job, executor: Executor) -> None:
-        future = self._futures.pop(job)
+        future = self._futures.pop(job, None)
+        if future is None:
+            return  # it was abandoned
         if future.cancelled():
             was_asked = job.is_given_up
             self._settle(job, None if was_asked else self._lost(f"cancelled step {job.info.name}"))
@@ -162,6 +186,7 @@ class ExternalExecutor:
         return encode_failure(lost)
 
     def _settle(self, job: Job, outcome: Outcome | None) -> None:
+        self._jobs.discard(job)
         self._back.put(job.settle, outcome)
         self._back.flush()
 

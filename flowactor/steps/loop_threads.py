@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol
 
 import trio
 
+from flowactor._support.thread_errors import log_thread_error
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge.crossing import Crossing, PassEnd
 from flowactor.concurrency.system_clock import SteadyClock, SteadyLoop
@@ -344,7 +345,11 @@ class AsyncioThread(LoopThread):
             self._jobs.add(job)
             self._resources.share()
             job.running = asyncio.current_task()
-            self._end(job, await self._perform(job))
+            try:
+                self._end(job, await self._perform(job))
+            except Exception as error:  # noqa: BLE001  # asyncio would only log it
+                self._end(job, encode_failure(Unavailable(f"the event loop failed: {error!r}")))
+                log_thread_error(error)
             self._cancelled.discard(job)
 
     async def _perform(self, job: Job) -> Outcome | None:

@@ -5,6 +5,7 @@ import threading
 from _queue import SimpleQueue  # gevent replaces the class in ``queue``
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 import trio
@@ -38,8 +39,11 @@ class ThreadWorker:
 
     def __init__(self, name: str) -> None:
         self._wake: Final = waker()
-        self._jobs: Final[SimpleQueue[_Job | None]] = SimpleQueue()
-        self._outcomes: Final[deque[tuple[Callable[[Any], None], Any]]] = deque()
+        self._jobs: Final[SimpleQueue[Callable[[], Any] | None]] = SimpleQueue()
+        self._outcomes: Final[deque[Any]] = deque()
+        self._waiting: Final[deque[Callable[[Any], None]]] = deque()  # in the order of the jobs
+        self._error: BaseException | None = None
+        self._token: Final = trio.lowlevel.current_trio_token()
         self._started = self._closed = False
         sys.setswitchinterval(min(sys.getswitchinterval(), SWITCH_SECONDS_MAX))
         self._thread: Final = threading.Thread(target=self._run, name=name, daemon=True)
@@ -48,15 +52,18 @@ class ThreadWorker:
         """See ``ports.Worker``."""
         if self._closed:
             raise AssertionError(f"the worker {self._thread.name} is closed")
+        self._waiting.append(done)
         if not self._started:
             try:
                 self._thread.start()
             except RuntimeError:  # Python 3.12 starts no threads while it runs exit handlers
-                self._perform(job, done)
+                self._perform(job)
                 return
             self._started = True
         GIL_WATCH.stir()  # so that a follower, which runs no steps, notices starvation too
-        self._jobs.put((job, done))
+        self._jobs.put(job)
+        if self._error is not None:
+            self._wake(self._deliver)
 
     def close(self) -> None:
         """Finish all jobs, deliver their results, and stop. Blocks. Call it on the event loop."""
@@ -68,27 +75,36 @@ class ThreadWorker:
             self._deliver()
             # Jobs that were submitted by a ``done`` above. There is no thread to run them.
             while not self._jobs.empty():
-                if item := self._jobs.get():
-                    job, done = item
-                    done(_outcome(job))
+                if (job := self._jobs.get()) and self._error is None:
+                    self._outcomes.append(_outcome(job))
+                self._deliver()
         self._closed = True
 
     def _run(self) -> None:
-        while (item := self._jobs.get()) is not None:
-            self._perform(*item)
+        try:
+            while (job := self._jobs.get()) is not None:
+                self._perform(job)
+        except BaseException as error:  # noqa: BLE001  # a job may be lost, so all others fail
+            self._error = error
+            with suppress(trio.RunFinishedError):
+                self._token.run_sync_soon(self._deliver)
 
-    def _perform(self, job: Callable[[], Any], done: Callable[[Any], None]) -> None:
-        self._outcomes.append((done, _outcome(job)))
+    def _perform(self, job: Callable[[], Any]) -> None:
+        self._outcomes.append(_outcome(job))
         try:
             self._wake(self._deliver)
         except trio.RunFinishedError:
             # The event loop has ended, but the remaining jobs must still run.
-            self._outcomes.clear()
+            while self._outcomes:
+                self._outcomes.popleft()
+                self._waiting.popleft()
 
     def _deliver(self) -> None:
+        error = self._error  # read first: the thread sets it after its last outcome
         while self._outcomes:
-            done, outcome = self._outcomes.popleft()
-            done(outcome)
+            self._waiting.popleft()(self._outcomes.popleft())
+        for _ in range(len(self._waiting) if error else 0):
+            self._waiting.popleft()(error)
 
 
 class InlineWorker:

@@ -13,6 +13,7 @@ from typing import Any, Final
 import trio
 from attrs import evolve
 
+from flowactor._support.thread_errors import keep_running
 from flowactor.cli.cores import supervisor
 from flowactor.cli.early_signals import hold_signals
 from flowactor.concurrency.cpu_limit import usable_cpus
@@ -110,7 +111,9 @@ class Supervised:
         self._link: Final = socket.socket(fileno=plan["link"])
         for file in (plan["link"], plan["table"]):
             os.set_inheritable(file, False)
-        threading.Thread(target=self._end_with_supervisor, name="supervisor", daemon=True).start()
+        threading.Thread(
+            target=keep_running, args=(self._end_with_supervisor,), name="supervisor", daemon=True
+        ).start()
 
     def _end_with_supervisor(self) -> None:
         with suppress(OSError):

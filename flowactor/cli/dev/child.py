@@ -14,11 +14,13 @@ import sys
 import threading
 import traceback
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
+from flowactor._support.thread_errors import keep_running
 from flowactor.cli import node_logging
 from flowactor.cli.commands.node import run_node
 from flowactor.cli.dev.loader import Loaded, Target, import_until_run, load
@@ -73,7 +75,8 @@ def main(
             supervisor.sendall(f"{json.dumps(message)}\n".encode())
 
     def prepare() -> tuple[App, NodeConfig]:
-        threading.Thread(target=_stop_when_closed, args=(supervisor,), daemon=True).start()
+        watch = partial(_stop_when_closed, supervisor)
+        threading.Thread(target=keep_running, args=(watch,), name="supervisor", daemon=True).start()
         sys.meta_path.insert(0, ImportRecorder(lambda path, at: send(file=str(path), stamp=at)))
         loaded = _load_or_exit(target)
         if loaded.stopped_at:

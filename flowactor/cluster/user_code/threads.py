@@ -95,6 +95,7 @@ class CodeThreads(trio.abc.Instrument):
         self.back: Final = Crossing()
         self.back.open(waker())
         self._is_closed = False
+        self._failure: Final[Promise[None]] = Promise()
         self._active = _Worker(self._serve)
         self._watch: Final = CodeWatch(clock, limits, observer, self._displace)
         self._watch.add(self._active)
@@ -158,6 +159,10 @@ class CodeThreads(trio.abc.Instrument):
         """Look after blocked code. Runs as long as the node."""
         await self._watch.run()
 
+    async def raise_failure(self) -> None:
+        """Wait for an unexpected error of a thread, and raise it."""
+        await self._failure.wait()
+
     def close(self) -> None:
         """Tell the thread to end, without waiting for it. It closes all interpreters before."""
         self._is_closed = True
@@ -195,7 +200,21 @@ class CodeThreads(trio.abc.Instrument):
         return True
 
     def _serve(self, worker: _Worker) -> None:
-        """The main function of each thread."""
+        """The main function of each thread. An unexpected error fails the node, because it may
+        have lost a request, and its run would wait forever.
+        """
+        try:
+            self._serve_until_displaced(worker)
+        except BaseException as error:  # noqa: BLE001  # see ``raise_failure``
+            is_needed = worker is self._active and not self._is_closed
+            if is_needed or not isinstance(error, Interrupted):
+                failure = RuntimeError(f"the thread that runs workflow code failed: {error!r}")
+                failure.__cause__ = error
+                self.back.put(self._failure.fail, failure)
+        self.back.put(self._watch.discard, worker)
+        self.back.flush()
+
+    def _serve_until_displaced(self, worker: _Worker) -> None:
         worker.cpu_clock = thread_cpu_clock()
         is_needed = True
         with Enrolled(lambda: worker.work):
@@ -206,8 +225,6 @@ class CodeThreads(trio.abc.Instrument):
                 except Interrupted:  # its code had just ended, or was cleaning up
                     worker.end()
                     worker.inbox.put(True)
-        self.back.put(self._watch.discard, worker)
-        self.back.flush()
 
     def _drain(self, worker: _Worker) -> None:
         """Do all work that is ready, until another thread takes over."""
@@ -415,6 +432,7 @@ def open_code(
         return
     threads = CodeThreads(clock, limits, observer)
     tasks.start_soon(threads.watch, name="blocked workflows")
+    tasks.start_soon(threads.raise_failure, name="failure of a workflow thread")
     try:
         yield threads
     finally:

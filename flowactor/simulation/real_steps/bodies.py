@@ -30,18 +30,17 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 import trio
 from attrs import define, evolve, field
 
-from flowactor._support.stack_frames import current_frames
+from flowactor._support.stack_frames import current_frames, user_line
 from flowactor.concurrency.bridge.event_loops import current_loop
 from flowactor.errors import ConfigurationError, WorkflowMisuse
 from flowactor.identity import RunId
 from flowactor.limits import NANOSECONDS
 from flowactor.simulation.failure import Endless
 from flowactor.simulation.real_steps.loops import RealLoop
-from flowactor.simulation.runtime.stack_frames import place_of
 from flowactor.simulation.world import Place, at_place
 from flowactor.steps.inline_calls import OUTSIDE_BODY
 from flowactor.steps.outcomes import Outcome, failure_of
-from flowactor.workflow import Cancelled, StepCall, StepInfo, step_context
+from flowactor.workflow import Cancelled, StepCall, StepInfo, encode_failure, step_context
 from flowactor.workflow.steps.lifespans import provided
 
 if TYPE_CHECKING:
@@ -261,7 +260,7 @@ class RealBody:
         if self._is_locked and not may_be_locked:
             self._is_killed = True
             frame = current_frames().get(self._thread)
-            where = f" It is at {place_of(frame)}." if frame and loop is None else ""
+            where = f" It is at {user_line(frame)}." if frame and loop is None else ""
             outside.fail(
                 Endless(
                     f"the real step {self.info.name} has not ended after {seconds:g} s of real"
@@ -314,7 +313,7 @@ class RealBody:
         loop = self._loop
         if loop is None:
             work = partial(context.run, self._run_plain)
-            trio.lowlevel.start_thread_soon(work, lambda ended: self._post_end(ended.unwrap()))
+            trio.lowlevel.start_thread_soon(work, self._thread_ended)
             return
 
         def start() -> None:
@@ -338,6 +337,14 @@ class RealBody:
                 return self._call.invoke_plainly()
         except BaseException as error:  # noqa: BLE001  # any error of the body is its outcome
             return failure_of(error, self.info, ())
+
+    def _thread_ended(self, ended: Any) -> None:
+        try:
+            outcome = ended.unwrap()
+        except Exception as error:  # noqa: BLE001  # the simulation raises it
+            self._outside.post(partial(self._outside.fail, error))
+            outcome = encode_failure(error)
+        self._post_end(outcome)
 
     async def _run_async(self) -> None:
         outcome: Outcome

@@ -11,11 +11,12 @@ import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextvars import Context, copy_context
-from functools import cache, partial
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import trio
 
+from flowactor._support.thread_errors import keep_running, log_thread_error
 from flowactor.concurrency.bridge.event_loops import EventLoop, current_loop
 from flowactor.workflow import LoopKind
 
@@ -30,19 +31,31 @@ class RealLoop(trio.abc.Instrument):
 
     Attributes:
         thread: the identity of that thread.
+        has_ended: the loop has crashed, and a new one replaces it.
     """
 
     def __init__(self, kind: LoopKind) -> None:
-        self.thread = 0
+        self.thread, self.has_ended = 0, False
         self._kind: Final = kind
         self._when_idle: Final[list[Callable[[], None]]] = []
         self._passes = 0
         self._nursery: trio.Nursery
         self._tasks: Final[set[asyncio.Task[None]]] = set()
+        self._submitted: Final[set[Future[Any]]] = set()
         opened: Future[EventLoop] = Future()
-        main = partial(self._run_trio if kind == "trio" else self._run_asyncio, opened)
+        main = partial(self._run, opened)
         threading.Thread(target=main, name=f"flowactor real steps ({kind})", daemon=True).start()
         self._loop: Final = opened.result()
+
+    def _run(self, opened: Future[EventLoop]) -> None:
+        try:
+            (self._run_trio if self._kind == "trio" else self._run_asyncio)(opened)
+        except BaseException as error:  # noqa: BLE001  # passed to all who wait
+            self.has_ended = True
+            for waiting in (opened, *self._submitted.copy()):
+                if not waiting.done():
+                    waiting.set_exception(error)
+            log_thread_error(error)
 
     def _run_trio(self, opened: Future[EventLoop]) -> None:
         async def main() -> None:
@@ -59,7 +72,7 @@ class RealLoop(trio.abc.Instrument):
         loop = asyncio.SelectorEventLoop(_Selector(self))
         asyncio.set_event_loop(loop)
         loop.run_until_complete(main())
-        loop.run_forever()
+        keep_running(loop.run_forever)  # a task that raises SystemExit stops it
 
     def _open(self, opened: Future[EventLoop]) -> None:
         self.thread = threading.get_ident()
@@ -75,6 +88,8 @@ class RealLoop(trio.abc.Instrument):
     def submit(self, function: Callable[[], Awaitable[T]]) -> Future[T]:
         """Run an async function in the loop."""
         outcome: Future[T] = Future()
+        self._submitted.add(outcome)
+        outcome.add_done_callback(self._submitted.discard)
 
         async def run() -> None:
             try:
@@ -135,9 +150,10 @@ class _Selector(selectors.DefaultSelector):
 
 def real_loop(kind: LoopKind) -> RealLoop:
     """This process's loop of that kind. The first call starts it."""
-    return _loop_of(kind, os.getpid())
+    key = kind, os.getpid()
+    if key not in _LOOPS or _LOOPS[key].has_ended:
+        _LOOPS[key] = RealLoop(kind)
+    return _LOOPS[key]
 
 
-@cache
-def _loop_of(kind: LoopKind, _process: int) -> RealLoop:
-    return RealLoop(kind)
+_LOOPS: Final[dict[tuple[LoopKind, int], RealLoop]] = {}

@@ -15,6 +15,7 @@ from typing import Any, Final, Literal, NamedTuple
 import trio
 from attrs import evolve, frozen
 
+from flowactor._support.thread_errors import log_thread_error
 from flowactor.cluster.attempts.step_probe import CRASHED, ProbedStep, RunBody
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.errors import ConfigurationError, FlowactorError
@@ -382,8 +383,11 @@ class Trial:
                 await client.get_handle(run.workflow_id).terminate("the crash test has timed out")
 
         for client in list(self._clients):
-            with suppress(FlowactorError):
-                asyncio.run(terminate(client))
+            try:
+                with suppress(FlowactorError):
+                    asyncio.run(terminate(client))
+            except Exception as error:  # noqa: BLE001  # the test may wait for another client
+                log_thread_error(error)
 
 
 def _call_at(place: Place) -> Place:
