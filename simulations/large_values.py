@@ -1,7 +1,8 @@
 """A workload that passes large values from step to step, so that they are stored as deltas.
 
-The run continues as new a few times, and at node depth its hash slot migrates meanwhile. In some
-scenarios, an actor's large attribute also grows until the actor has deleted a part of its history.
+The run continues as new a few times, and at node depth its hash slot migrates meanwhile. It is
+also forked. In some scenarios, an actor's large attribute also grows until the actor has deleted a
+part of its history.
 """
 
 from dataclasses import dataclass
@@ -14,7 +15,7 @@ import flowactor as fa
 from flowactor.errors import Refused
 from flowactor.limits import ACTOR_HISTORY_ROWS, LARGE_BYTES_MIN
 from flowactor.simulation.failure import CheckFailed
-from flowactor.simulation.scenario import Depth, Scenario, Start
+from flowactor.simulation.scenario import Depth, Fork, Scenario, Start
 from flowactor.simulation.world import World
 from simulations.families import moves_near
 
@@ -115,8 +116,9 @@ def check_documents(world: World) -> None:
     expected = TEXT
     for _ in range(4 * ROUNDS):
         expected = _revised(expected)
-    if (outcome := world.results.get(NAME, expected)) != expected:
-        raise CheckFailed("results", f"{NAME} ended with {outcome!r}, not with {expected!r}")
+    for name in (NAME, "copy"):
+        if (outcome := world.results.get(name, expected)) != expected:
+            raise CheckFailed("results", f"{name} ended with {outcome!r}, not with {expected!r}")
 
 
 def with_documents(scenario: Scenario, depth: Depth, share: float = NOTEBOOK_SHARE) -> Scenario:
@@ -124,11 +126,12 @@ def with_documents(scenario: Scenario, depth: Depth, share: float = NOTEBOOK_SHA
     rng = Random(f"documents {scenario.seed}")
     start = Start(round(rng.uniform(0, scenario.seconds / 3), 3), "Document", NAME, (TEXT, ROUNDS))
     archive = Start(start.at, "Archivist", "archivist", ())
+    fork = Fork(round(start.at + rng.uniform(0.3, 3), 3), NAME, "differences", "copy")
     moves = moves_near(rng, [start], scenario.seconds) if depth is Depth.NODE else ()
     diary = [Start(start.at, "Diarist", "diarist", ())] if rng.random() < share else []
     return evolve(
         scenario,
-        acts=tuple(sorted((*scenario.acts, start, archive, *diary), key=lambda act: act.at)),
+        acts=tuple(sorted((*scenario.acts, start, archive, fork, *diary), key=lambda act: act.at)),
         invariants=(*scenario.invariants, check_documents),
         changes=(*scenario.changes, *moves),
     )

@@ -15,6 +15,10 @@ The number of that version follows in two bytes. The envelope is then followed b
 form: a plain payload, an envelope, or another delta with its base. So a stored value is always
 complete, although histories leave out the bytes that they already have. A delta is made before it
 is encrypted, and has the same key as its base.
+
+A delta can reveal everything in its base. So since level 9, a value that outlives its base is
+instead sealed *in parts*. The box holds a digest of the value, and is followed by one envelope for
+each consecutive part. The next version reuses the envelopes of the parts that it still contains.
 """
 
 import hmac
@@ -32,6 +36,7 @@ from flowactor.codec.blob_ids import find_blob_ids
 from flowactor.codec.deltas import DEPTH_MAX, apply_delta, base_number, make_delta
 from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.codec.payloads.forms import first_form
+from flowactor.codec.similar_values import split_at_parts
 from flowactor.errors import KeyMissing, UnsealError
 from flowactor.limits import OPENED_DELTAS_BYTES_MAX, OPERATION_BYTES_MAX, PAYLOAD_BYTES_MAX
 from flowactor.security.keys import (
@@ -68,7 +73,7 @@ _UP_TO_KEY: Final = (
 # Both sizes always take four bytes, so that one match finds every part.
 _ENVELOPE: Final = re.compile(
     _UP_TO_KEY
-    + rb"(.{4})(?:\x80|\x9f(?:\x78\x27\w{39})++\xff)\x5a(.{4})([\x00\x01]|\x02(?!\0\0)(..))",
+    + rb"(.{4})(?:\x80|\x9f(?:\x78\x27\w{39})++\xff)\x5a(.{4})([\x00\x01\x03]|\x02(?!\0\0)(..))",
     re.DOTALL,
 )
 _MISSING: Final = "a value is encrypted with the key "
@@ -81,7 +86,12 @@ _MISSED_MAX: Final = 100
 """Missing keys that are remembered for the status. Damaged values may name any number."""
 _TAG_BYTES: Final = 16
 _NONCE: Final = bytes(12)
-_PLAIN, _ZLIB, _DELTA = b"\x00", b"\x01", b"\x02"
+_PLAIN, _ZLIB, _DELTA, _PARTS = b"\x00", b"\x01", b"\x02", b"\x03"
+_PART_BYTES_MIN: Final = 1536
+"""A change stores the parts that it touches again. Smaller parts would compress badly."""
+_PLAIN_PART_BYTES: Final = 1024
+_MARGIN_BYTES: Final = 64
+"""Plain shared bytes end this far from new ones, so that a new blob id is never split."""
 _WITH_BASE_BYTES_MAX: Final = PAYLOAD_BYTES_MAX * 5 // 4
 _OPENED_MAX: Final = 128
 _ZLIB_LEVEL: Final = 1
@@ -97,6 +107,11 @@ def plain_size(data: bytes) -> int:
     """The size of a payload once it is opened. It needs no key, and never raises."""
     found = _ENVELOPE.match(data)
     return len(data) if found is None else int.from_bytes(found[2])
+
+
+def is_delta(data: bytes) -> bool:
+    """True if this stored payload carries a base."""
+    return _version_at(data)[0] > 0
 
 
 def key_id_of(data: bytes) -> str:
@@ -279,26 +294,88 @@ class Sealer:
         except UnsealError:
             return None
         body = make_delta(data, earlier)
-        start, form = _NO_FIRST + cbor2.dumps(key_id), _DELTA + number.to_bytes(2)
-        header = partial(_header, start, data, form, base=earlier)
-        if ring is not None and key_id:
-            key = _prepared(key_id, ring.secrets[key_id])
-            delta = _encrypted(header, body, key, *self._new_cipher(key))
-        else:
-            delta = header(len(body)) + body
+        delta = self._envelope(ring, key_id, data, _DELTA + number.to_bytes(2), body, earlier)
         if len(delta) > min(room, len(data) * 3 // 4):
             return None
         stored = delta + base
         self._remember(stored, data, earlier)
         return stored, len(base)
 
+    def seal_sharing(self, data: bytes, similar: bytes, *, in_parts: bool) -> list[bytes | range]:
+        """Like ``seal``, but reuse bytes of the stored payload ``similar``. Unlike a delta, the
+        result contains nothing but ``data``. Pass ``in_parts`` only if every node can open parts.
+
+        Returns: the stored form, as a sequence of new bytes and ranges of ``similar``.
+        """
+        ring = self.ring
+        key_id = (ring and self._key_in_use(ring)) or ""
+        if not (key_id or self.compress or is_sealed(data) or is_sealed(similar)):
+            return list(_plain_sharing(data, similar))
+        try:
+            is_usable = similar.startswith(_NO_FIRST) and key_id_of(similar) == key_id
+            known = self._parts(similar) if is_usable and not is_delta(similar) else []
+        except UnsealError:
+            known = []
+        if known and b"".join(part for _, part in known) == data:
+            return [range(len(similar))]
+        if not in_parts or not (key_id or self.compress):
+            return [self.seal(data)]
+        found: list[bytes | range] = []
+        for gap in split_at_parts(data, [x for x in known if len(x[1]) >= _PART_BYTES_MIN]):
+            if isinstance(gap, range):
+                found.append(gap)
+                continue
+            count = max(1, len(gap) // _PART_BYTES_MIN)
+            for number in range(count):
+                part = gap[len(gap) * number // count : len(gap) * (number + 1) // count]
+                body = (
+                    min(part, zlib.compress(part, _ZLIB_LEVEL), key=len) if self.compress else part
+                )
+                form = _PLAIN if body is part else _ZLIB
+                found.append(self._envelope(ring, key_id, part, form, body))
+        listed = b"".join(similar[x.start : x.stop] if isinstance(x, range) else x for x in found)
+        return [self._envelope(ring, key_id, data, _PARTS, _digest(data), listed), *found]
+
+    def _envelope(
+        self,
+        ring: KeyRing | None,
+        key_id: str,
+        plain: bytes,
+        form: bytes,
+        body: bytes,
+        base: bytes = b"",
+    ) -> bytes:
+        header = partial(_header, _NO_FIRST + cbor2.dumps(key_id), plain, form, base=base)
+        if ring is None or not key_id:
+            return header(len(body)) + body
+        key = _prepared(key_id, ring.secrets[key_id])
+        return _encrypted(header, body, key, *self._new_cipher(key))
+
+    def _parts(self, data: bytes) -> list[tuple[range, bytes]]:
+        """The place and the plain form of each part. An ordinary envelope is a single part."""
+        head = _ENVELOPE.match(data)
+        if head is None or head[4] != _PARTS:
+            return [(range(len(data)), self.open(data))]
+        parts, at, key_id = list[tuple[range, bytes]](), _end(head), head[1].decode()
+        room = min(int.from_bytes(head[2]), OPERATION_BYTES_MAX)
+        while at < len(data):
+            found = _ENVELOPE.match(data, at)
+            if found is None or found[4] not in (_PLAIN, _ZLIB) or found[1] != head[1]:
+                raise _damaged(key_id)
+            if (room := room - int.from_bytes(found[2])) < 0:
+                raise _damaged(key_id)
+            parts.append((range(at, _end(found)), self.open(data[at : _end(found)])))
+            at = _end(found)
+        return parts
+
     def without_delta(self, data: bytes) -> bytes:
         """Return a stored payload in a form that every version can read, with the same key. Every
         node gets the same bytes, so an export can continue on another node in the middle of a row.
-        A delta that this node cannot open stays as it is.
+        A value that this node cannot open stays as it is.
         """
+        found = _ENVELOPE.match(data)
         try:
-            plain = self.open(data) if _version_at(data)[0] else data
+            plain = self.open(data) if found and found[4] not in (_PLAIN, _ZLIB) else data
         except UnsealError:
             return data
         if plain is data or (key := self._key(key_id_of(data))) is None:
@@ -343,8 +420,12 @@ class Sealer:
             raise _damaged("")
         if found[5]:
             return self._open_delta(data, found[1].decode())
-        key_id, size, body = self._body(data, found)
-        if found[4] == _ZLIB:
+        key_id, size, body = self._body(data[: _end(found)] if found[4] == _PARTS else data, found)
+        if found[4] == _PARTS:
+            digest, body = body, b"".join(part for _, part in self._parts(data))
+            if digest != _digest(body):
+                raise _damaged(key_id)
+        elif found[4] == _ZLIB:
             body = _decompressed(body, size, key_id)
         if len(body) != size:
             raise _damaged(key_id)
@@ -433,9 +514,26 @@ class Sealer:
         return KeyMissing(f"{_MISSING}{key_id}, {advice}", key_id)
 
 
+def _digest(plain: bytes) -> bytes:
+    return blake2b(plain, digest_size=16).digest()
+
+
+def _plain_sharing(data: bytes, similar: bytes) -> Iterator[bytes | range]:
+    size = _PLAIN_PART_BYTES
+    places = [range(at, min(at + size, len(similar))) for at in range(0, len(similar), size)]
+    for each in split_at_parts(data, [(x, similar[x.start : x.stop]) for x in places]):
+        if isinstance(each, bytes):
+            yield each
+        elif len(each) < 4 * _MARGIN_BYTES:
+            yield similar[each.start : each.stop]
+        else:
+            inner = each[_MARGIN_BYTES:-_MARGIN_BYTES]
+            yield from (similar[each.start : inner.start], inner, similar[inner.stop : each.stop])
+
+
 def _header(start: bytes, plain: bytes, form: bytes, body_size: int, base: bytes = b"") -> bytes:
     """Everything up to and including ``form``, which begins the box. ``start`` ends with the key
-    id. A delta does not list the blobs of its base again.
+    id. It does not list the blobs that its base or its parts list.
     """
     blobs = b"\x80"
     if (ids := find_blob_ids(plain)) and (ids := sorted({*ids} - {*find_blob_ids(base)})):

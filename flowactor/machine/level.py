@@ -373,6 +373,14 @@ attempts of a step can wait in a queue.
 AWAITED_CLEANUP: Final = 8
 """From this level on, a run can wait until the body of a step that it has cancelled has ended."""
 
+VALUES_IN_PARTS: Final = 9
+"""From this level on, a large value can be sealed in parts, which it shares with an earlier value.
+Below it, a sealed value that outlives its history is stored whole.
+"""
+
+COPIED_DELTAS: Final = 9
+"""From this level on, forks and imports store the large values that they copy as deltas."""
+
 
 def version_in_reply(version: int, level: int) -> str:
     """Like ``describe_version``. Replies are state, so their text depends on the level."""

@@ -273,6 +273,7 @@ RULES: Final = (
     "digest_matches_input",
     "shared_values_are_equal",
     "bases_outlive_deltas",
+    "outliving_values_have_no_base",
     "declarations_follow_live_nodes",
     "values_are_sealed",
     "tolerance_is_kept",

@@ -5,7 +5,8 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from flowactor.machine.values import input_digests, shared_values
+from flowactor.machine.forks.plan_values import PlanValues
+from flowactor.machine.values import input_digests, repeated_values, shared_values
 from flowactor.simulation.scenario import Depth, Scenario
 from simulations import swarm
 from simulations.large_values import with_documents
@@ -34,6 +35,20 @@ def base_is_taken_from_the_start(original: Original, pieces: Any, offset: int, s
 def row_refers_to_earlier_block(original: Original, data: bytes, row: int) -> bool:
     """An actor deletes a block of history rows that later rows still refer to."""
     return False
+
+
+@mutant(repeated_values.outlives_history, rule="outliving_values_have_no_base", workload=DOCUMENTS)
+def result_carries_its_base(original: Original, holder: object) -> bool:
+    """A run's result and next input are deltas, and keep the data of an earlier value."""
+    return False
+
+
+@mutant(PlanValues.row, rule="shared_values_are_equal", workload=DOCUMENTS)
+def fork_refers_to_the_wrong_row(
+    original: Original, values: PlanValues, fact: Any, number: int
+) -> Any:
+    """The rows of a fork look for their bases one row too early."""
+    return original(values, fact, number - 1)
 
 
 @mutant(input_digests.digest_in_advance, rule="digest_matches_input", workload=DOCUMENTS)

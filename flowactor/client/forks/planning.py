@@ -44,6 +44,7 @@ from flowactor.client.forks.compensations import Compensations, OldCompensations
 from flowactor.client.forks.effects import ForkPoint, check_repeats
 from flowactor.client.forks.finished_work import Work, names_of
 from flowactor.codec.records import encode
+from flowactor.codec.sealing import Sealer
 from flowactor.errors import AlreadyExists, InvalidInput, NotFound
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, TimerKey, describe_key
 from flowactor.limits import FORK_BYTES_MAX
@@ -52,6 +53,7 @@ from flowactor.machine.commands import CreatePromise, FailRun, ScheduleStep, Sen
 from flowactor.machine.events import RunEvent
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.plan import ForkedFrom, ForkPlan, KeptActivation, without_earlier
+from flowactor.machine.forks.plan_values import packed
 from flowactor.machine.history import Arrived, Held, Opened, Released
 from flowactor.machine.level import FAITHFUL_FORKS
 from flowactor.machine.messages.kinds import (
@@ -147,9 +149,10 @@ def fork_request(
     forked = events.Forked(workflow_id, run_id, info.workflow_id, info.run_id)
     plan = _with_answers(_plan(origin, before, forked, joins), origin, answers)
     check_repeats(origin.rows, plan, before)
+    recorded, plan = sum(len(each.value) for each in plan.checkpoints), _as_sent(plan)
     if (size := len(encode(plan))) > FORK_BYTES_MAX:
         problem = f"the fork would keep {size} bytes of history, but the limit is {FORK_BYTES_MAX}"
-        if recorded := sum(len(each.value) for each in plan.checkpoints):
+        if recorded:
             raise InvalidInput(
                 f"{problem}. The results of fa.compute in unfinished steps take {recorded} bytes."
                 " Fork before an earlier step or start a new run, which both repeat those calls"
@@ -171,6 +174,11 @@ def fork_request(
             policy = StartPolicy(place=row.place) if row.place else start.policy
             start = evolve(start, policy=policy, timeout_ns=row.timeout_ns or start.timeout_ns)
     return ForkRun(evolve(start, filing=filing and evolve(filing, expires_ns=0)), plan)
+
+
+def _as_sent(plan: ForkPlan) -> ForkPlan:
+    """Use deltas only if the plan needs them, because older clusters do not accept them."""
+    return packed(plan, Sealer()) if len(encode(plan)) > FORK_BYTES_MAX else plan
 
 
 def era_of(origin: ExportedHistory) -> int:
@@ -374,7 +382,7 @@ def _with_answers(
     given = (row.event for row in origin.rows if isinstance(row, Arrived))
     in_history = {event.id for event in given if isinstance(event, events.UpdateReceived)}
     earlier = [each for each in answers if not each.refused and each.id not in in_history]
-    excess = len(encode(evolve(plan, answers=tuple(earlier)))) - FORK_BYTES_MAX
+    excess = len(encode(_as_sent(evolve(plan, answers=tuple(earlier))))) - FORK_BYTES_MAX
     earlier.sort(key=lambda answer: len(answer.result), reverse=True)
     for at, answer in enumerate(earlier):
         short = evolve(answer, result=b"", failure=_RESULT_NOT_KEPT)

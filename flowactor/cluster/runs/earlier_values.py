@@ -1,9 +1,9 @@
-"""Records a run's large values as deltas against similar values in its history. Since level 8.
+"""Records only what is new in a run's large values. Since level 8.
 
-This covers the values that a run tends to repeat: the arguments and results of steps, checkpoints,
-variables, the attributes of actors, and the run's own result or next input. Messages, answers,
-stream values and the entries of collections are also stored outside the history, where a delta
-would need a copy of its base. Any value in the history can be a base.
+This covers the values that a run tends to repeat (``machine.values.repeated_values``). Most become
+deltas. A value that outlives the history must not carry a base, so it only refers to those of its
+own parts that an earlier value has too. Messages, answers, stream values and the entries of
+collections are stored whole. Any value in the history can be a base.
 
 Only the owner does this, and its choices are not rules: whatever it picks, every node restores the
 same bytes (``machine.values.shared_values``). It keeps a few samples of each recent value, and
@@ -13,29 +13,46 @@ the history, so a new owner continues where the previous one stopped.
 
 from collections.abc import Callable, Sequence
 from functools import cache, partial
+from itertools import groupby
 from threading import get_ident
 from typing import Final, NamedTuple, TypeVar
+from zlib import crc32
 
 from attrs import evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.runs.large_sealing import RunBySize
 from flowactor.codec import records
-from flowactor.codec.sealing import HEAD, plain_size
+from flowactor.codec.sealing import HEAD, is_delta, key_id_of, plain_size
+from flowactor.codec.similar_values import (
+    CANDIDATES_MAX,
+    Candidate,
+    most_similar,
+    samples_of,
+    worth_keeping,
+)
 from flowactor.errors import Unavailable, UnsealError
-from flowactor.identity import RunId
+from flowactor.identity import ACTOR_VERSION, RunId
 from flowactor.limits import DELTA_BYTES_MIN, OPERATION_BYTES_MAX
 from flowactor.machine.interaction.heartbeats import ReportProgress
-from flowactor.machine.level import DELTAS
+from flowactor.machine.level import DELTAS, VALUES_IN_PARTS
 from flowactor.machine.operations import Advance
+from flowactor.machine.requests import ImportRun
 from flowactor.machine.values.record_values import Conversion, converted
-from flowactor.machine.values.sealed_records import plain_bytes, sealed, with_large_values
+from flowactor.machine.values.repeated_values import (
+    outlives_history,
+    with_large_values,
+    with_repeated_values,
+)
+from flowactor.machine.values.sealed_records import plain_bytes, sealed
 from flowactor.machine.values.shared_values import (
     SAME_ROW,
     Piece,
     SharedAdvance,
+    SharedRow,
     SharedValue,
     Stored,
+    block_start,
     is_shared,
     joined,
     locate,
@@ -46,80 +63,25 @@ from flowactor.machine.values.shared_values import (
 
 T = TypeVar("T")
 
-_CANDIDATES_MAX: Final = 32
-"""A value is compared with this many of the latest ones, and with the largest older one."""
 _SCAN_ROWS_MAX: Final = 256
 _SCAN_BYTES_MAX: Final = 8 * 1024 * 1024
-"""How far an owner looks back in the history for them."""
-_SAMPLES: Final = 8
-_SAMPLE_BYTES: Final = 24
-_NEAR_BYTES: Final = 256
-"""A sample is first looked for this close to its old offset, which is cheap."""
-_SEARCHES_MAX: Final = 2
-"""The whole value is searched for the newest candidate, and for this many of the closest size."""
+"""How far an owner looks back in the history for similar values."""
 _TIMES_FASTER: Final = 8
 """Making a delta is at least this much faster than compressing, so larger values count as small."""
-
-
-class _Candidate(NamedTuple):
-    """A stored value with ``length`` bytes at ``offset`` of the whole record in ``row``. ``size``
-    and ``samples`` describe its plain form.
-    """
-
-    row: int
-    offset: int
-    length: int
-    size: int
-    samples: bytes
-
-    def shared_bytes(self, value: bytes, *, anywhere: bool) -> int:
-        """Estimate how much of it is in ``value``: anywhere, or close to where it was."""
-        found = 0
-        for index, at in enumerate(_sample_offsets(self.size)):
-            sample = self.samples[index * _SAMPLE_BYTES : (index + 1) * _SAMPLE_BYTES]
-            is_near = value.find(sample, max(0, at - _NEAR_BYTES), at + _NEAR_BYTES) >= 0
-            found += is_near or (anywhere and sample in value)
-            if index - found >= _SAMPLES // 2 - 1:
-                break
-        return min(self.size, len(value)) * found // _SAMPLES
+_REFERENCES_MAX: Final = 64
+_REFERENCES_KEPT: Final = 16
+"""A value with more references keeps only the largest ones, so that it stays cheap to read."""
 
 
 class _Sealed(NamedTuple):
-    """A value of the row that is being made. It ends with the bytes ``base``. Since that row has
-    no number yet, the row ``~index`` stands for the bytes that its value ``index`` adds to it.
+    """A value of the row that is being made, which consists of the ``pieces``. Since that row has
+    no number yet, the row ``~index`` stands for ``own``, the bytes that its value ``index`` adds.
     """
 
     stored: bytes
-    base: tuple[Piece, ...]
-    candidate: _Candidate | None
-
-    @property
-    def own_length(self) -> int:
-        return len(self.stored) - sum(size for _, _, size in self.base)
-
-
-def _sample_offsets(size: int) -> range:
-    step = size // _SAMPLES
-    return range(step - 3 * _SAMPLE_BYTES, size, step)[:_SAMPLES]
-
-
-def _samples(value: bytes) -> bytes:
-    return b"".join(value[at : at + _SAMPLE_BYTES] for at in _sample_offsets(len(value)))
-
-
-def _most_similar(value: bytes, candidates: Sequence[_Candidate]) -> _Candidate | None:
-    """The candidates are in order, oldest first. An older one must be clearly better to win,
-    because two lines of versions would each store what is new.
-    """
-    fitting = [each for each in reversed(candidates) if each.size <= 2 * len(value)]
-    closest = sorted(fitting, key=lambda each: abs(each.size - len(value)))[:_SEARCHES_MAX]
-    best, wanted = None, 0
-    for each in fitting:
-        if min(each.size, len(value)) > wanted:
-            shared = each.shared_bytes(value, anywhere=each is fitting[0] or each in closest)
-            if shared > wanted:
-                best, wanted = each, shared + shared // (2 * _SAMPLES)
-    return best
+    own: bytes
+    pieces: tuple[Piece, ...]
+    candidate: Candidate | None
 
 
 class EarlierValues:
@@ -142,17 +104,24 @@ class EarlierValues:
         self._run_by_size: Final = run_by_size
         self._in_engine: Final = in_engine
         self._scanned = 1  # the newest row that was searched for candidates
-        self._candidates: Sequence[_Candidate] = ()
+        self._candidates: Sequence[Candidate] = ()
         self._sampled: dict[object, bytes] = {}  # of the latest values, to spare opening them
 
     def pack_advance(self, advance: Advance, done: Callable[[Advance, bytes], None]) -> None:
         """Pass the sealed activation, and the bytes that the history keeps of it, to ``done``."""
-        actor_type = self._group.machine.runs[self._run_id].workflow_type
-        self._run(advance, partial(self._advance, advance, actor_type), lambda both: done(*both))
+        run = self._group.machine.runs[self._run_id]
+        pack = partial(self._advance, advance, run.workflow_type, run.version == ACTOR_VERSION)
+        self._run(advance, pack, lambda both: done(*both))
 
     def pack_report(self, report: ReportProgress, done: Callable[[bytes], None]) -> None:
         """Pass the sealed and encoded report to ``done``."""
-        self._run(report, partial(self._report, report), done)
+        run = self._group.machine.runs[self._run_id]
+        block = block_start(run.history_length + 1) if run.version == ACTOR_VERSION else None
+        self._run(report, partial(self._report, report, block), done)
+
+    def import_packer(self, piece: ImportRun) -> Callable[[], ImportRun]:
+        """Return a function that adds the short forms of its rows to a sealed piece."""
+        return self._work(partial(self._import, piece), 2, piece.after)
 
     def _run(
         self, operation: object, pack: Callable[[Stored | None], object], done: Callable[..., None]
@@ -161,8 +130,13 @@ class EarlierValues:
         if machine.level < DELTAS or size > OPERATION_BYTES_MAX:
             self._run_by_size(size, partial(pack, None), done)
             return
-        read, engine = partial(machine.history.stored, self._run_id), get_ident()
         first = machine.history.first_visible(self._run_id)
+        work = self._work(pack, first, machine.runs[self._run_id].history_length)
+        self._run_by_size(size if self._group.sealer.is_on else size // _TIMES_FASTER, work, done)
+
+    def _work(self, pack: Callable[[Stored], T], first: int, last: int) -> Callable[[], T]:
+        """Prepare ``pack`` for any thread. It may refer to the rows from ``first`` to ``last``."""
+        read, engine = partial(self._group.machine.history.stored, self._run_id), get_ident()
 
         @cache
         def stored(row: int) -> bytes | None:
@@ -172,17 +146,16 @@ class EarlierValues:
             except Unavailable:  # the node is stopping
                 return None
 
-        rows = self._new_rows(stored, first)
+        rows = self._new_rows(stored, first, last)
 
-        def work() -> object:
+        def work() -> T:
             self._add_candidates(rows, first)
             return pack(stored)
 
-        self._run_by_size(size if self._group.sealer.is_on else size // _TIMES_FASTER, work, done)
+        return work
 
-    def _new_rows(self, stored: Stored, first: int) -> list[tuple[int, bytes]]:
+    def _new_rows(self, stored: Stored, first: int, last: int) -> list[tuple[int, bytes]]:
         """The numbers and the whole records of the large rows since the last call, oldest first."""
-        last = self._group.machine.runs[self._run_id].history_length
         numbers = range(last, max(self._scanned, first - 1, last - _SCAN_ROWS_MAX), -1)
         rows, size, self._scanned = list[tuple[int, bytes]](), 0, last
         for number in numbers:
@@ -196,83 +169,176 @@ class EarlierValues:
         return rows[::-1]
 
     def _add_candidates(self, rows: list[tuple[int, bytes]], first: int) -> None:
-        found, room = list[_Candidate](), _SCAN_BYTES_MAX
+        found, room = list[Candidate](), _SCAN_BYTES_MAX
         places = [(*row, value) for row in rows for value in _large_values(row[1])]
-        for number, whole, value in places[: -_CANDIDATES_MAX - 1 : -1]:
+        for number, whole, value in places[: -CANDIDATES_MAX - 1 : -1]:
             size = plain_size(value)
             try:
                 samples = self._sampled.get(_hint(value))
-                samples = samples or _samples(self._group.sealer.open(value))
+                samples = samples or samples_of(self._group.sealer.open(value))
             except UnsealError:
                 continue
-            found.append(_Candidate(number, locate(value, whole), len(value), size, samples))
+            at = locate(value, whole)
+            found.append(Candidate(number, at, len(value), size, samples, is_delta(value)))
             if (room := room - size) < 0:
                 break
         known = [each for each in self._candidates if each.row >= first] + found[::-1]
-        older = sorted(known[:-_CANDIDATES_MAX], key=lambda each: each.size)
-        self._candidates, self._sampled = older[-1:] + known[-_CANDIDATES_MAX:], {}
+        self._candidates, self._sampled = worth_keeping(known), {}
 
     def _advance(
-        self, advance: Advance, actor_type: str, stored: Stored | None
+        self,
+        advance: Advance,
+        actor_type: str,
+        is_actor: bool,
+        stored: Stored | None,
     ) -> tuple[Advance, bytes]:
         values: list[_Sealed] = []
 
-        def seal(value: bytes) -> bytes:
-            values.append(self._seal(value, stored, values))
+        def seal(value: bytes, holder: object) -> bytes:
+            outlives = is_actor or outlives_history(holder)
+            values.append(self._seal(value, stored, values, outlives=outlives))
             return values[-1].stored
 
         advance = with_large_values(advance, actor_type, seal)
         advance = self._with_rest_sealed(advance, values, actor_type)
-        encoded = records.encode(advance)
-        if not any(value.base for value in values):
-            return advance, encoded
-        shared, parts, starts = list[SharedValue](), list[bytes](), list[int]()
-        done = rest_size = 0
-        for value in values:
-            at = locate(value.stored, encoded, done)
-            starts.append(rest_size + at - done)
-            parts.append(encoded[done : at + value.own_length])
-            done, rest_size = at + len(value.stored), rest_size + len(parts[-1])
-            for row, start, size in value.base:
-                place = (row, start) if row > 0 else (SAME_ROW, starts[~row] + start)
-                shared.append(SharedValue(rest_size, *place, size))
+        shared, rest = _without_shared(records.encode(advance), values)
         head = (advance.run_id, advance.epoch, advance.position)
-        rest = b"".join([*parts, encoded[done:]])
-        return advance, records.encode(SharedAdvance(*head, tuple(shared), rest))
+        return advance, records.encode(SharedAdvance(*head, shared, rest)) if shared else rest
 
-    def _report(self, report: ReportProgress, stored: Stored | None) -> bytes:
+    def _report(self, report: ReportProgress, block: int | None, stored: Stored | None) -> bytes:
+        """``block`` is the first row of an actor's newest block. The bases of its checkpoints must
+        come from there, or each would pass on the data of the block before.
+        """
+        if block is not None and stored is not None:
+            self._candidates = [
+                each
+                for each in self._candidates
+                if each.row >= block and (not each.is_delta or is_shared(stored(each.row) or b""))
+            ]
         values = [self._seal(value, stored) for _, value in report.checkpoints]
-        own = [value.stored[: value.own_length] for value in values]
         keys = [key for key, _ in report.checkpoints]
-        bases = tuple(value.base for value in values)
+        bases = tuple(value.pieces[1:] for value in values)
         report = self._with_rest_sealed(evolve(report, checkpoints=()), ())
-        checkpoints = tuple(zip(keys, own, strict=True))
+        checkpoints = tuple(zip(keys, [value.own for value in values], strict=True))
         return records.encode(evolve(report, checkpoints=checkpoints, bases=any(bases) * bases))
+
+    def _import(self, piece: ImportRun, earlier: Stored) -> ImportRun:
+        sealer, values = self._group.sealer, list[_Sealed]()
+        rows, short = dict[int, bytes](), list[tuple[int, int, bytes]]()
+
+        def stored(number: int) -> bytes | None:
+            return rows.get(number) or earlier(number)
+
+        def seal(value: bytes) -> bytes:
+            if plain_size(value) < DELTA_BYTES_MIN or bool(key_id_of(value)) != sealer.encrypts:
+                return value
+            try:
+                values.append(self._seal(sealer.open(value), stored, values))
+            except UnsealError:
+                return value
+            return values[-1].stored
+
+        for number, row in enumerate(piece.rows, piece.after + 1):
+            values.clear()
+            whole = records.encode(with_repeated_values(row.fact, seal))
+            shared, rest = _without_shared(whole, values)
+            if shared:
+                rows[number] = records.encode(SharedRow(shared, rest))
+                short.append((number, crc32(whole), rows[number]))
+            else:
+                whole = rows[number] = records.encode(row.fact)
+            self._add_candidates([(number, whole)], 2)
+        shortened = evolve(piece, short=tuple(short))
+        return shortened if len(records.encode(shortened)) <= OPERATION_BYTES_MAX // 2 else piece
 
     def _with_rest_sealed(self, record: T, values: Sequence[_Sealed], actor_type: str = "") -> T:
         sealer, done = self._group.sealer, {id(value.stored) for value in values}
         return sealed(record, sealer, actor_type, done) if sealer.is_on else record
 
-    def _seal(self, value: bytes, stored: Stored | None, row: Sequence[_Sealed] = ()) -> _Sealed:
-        """Seal a value, as a delta if that pays. ``row`` has the earlier values of its row."""
-        sealer, base = self._group.sealer, tuple[Piece, ...]()
+    def _seal(
+        self,
+        value: bytes,
+        stored: Stored | None,
+        row: Sequence[_Sealed] = (),
+        *,
+        outlives: bool = False,
+    ) -> _Sealed:
+        """Seal a value, and share bytes with a similar one if that pays. ``row`` has the earlier
+        values of its row. A value that ``outlives`` the history does not become a delta.
+        """
+        sealer, own_row = self._group.sealer, ~len(row)
         if stored is None or len(value) < DELTA_BYTES_MIN:
-            return _Sealed(sealer.seal(value), base, None)
-        known = [*self._candidates, *(each.candidate for each in row[-_CANDIDATES_MAX:])]
-        best, made = _most_similar(value, list(filter(None, known))), None
-        pieces: list[Piece] = []
+            return _sealed_from([sealer.seal(value)], b"", [], own_row)
+        known = [*self._candidates, *(each.candidate for each in row[-CANDIDATES_MAX:])]
+        best = most_similar(value, [x for x in known if x and not (outlives and x.is_delta)])
+        similar, pieces = b"", list[Piece]()
         if best is not None and best.row < 0:
-            similar = row[~best.row]
-            pieces = [(best.row, 0, similar.own_length), *similar.base]
-            made = sealer.seal_as_delta(value, similar.stored)
+            similar, pieces = row[~best.row].stored, list(row[~best.row].pieces)
         elif best is not None and (data := stored(best.row)):
             pieces = list(part_of(pieces_of(data, best.row), best.offset, best.length))
-            made = sealer.seal_as_delta(value, joined(pieces, stored) or b"")
-        envelope, base_length = made or (sealer.seal(value), 0)
-        if best is not None and base_length:
-            base = tuple(part_of(pieces, best.length - base_length, base_length))
-        samples = self._sampled[_hint(envelope)] = _samples(value)
-        return _Sealed(envelope, base, _Candidate(~len(row), 0, len(envelope), len(value), samples))
+            similar = joined(pieces, stored) or b""
+        parts: list[bytes | range]
+        if similar and outlives:
+            in_parts = self._group.machine.level >= VALUES_IN_PARTS
+            parts = sealer.seal_sharing(value, similar, in_parts=in_parts)
+        elif made := sealer.seal_as_delta(value, similar):
+            parts = [made[0][: -made[1]], range(len(similar) - made[1], len(similar))]
+        else:
+            parts = [sealer.seal(value)]
+        new = _sealed_from(parts, similar, pieces, own_row, may_copy=outlives)
+        samples = self._sampled[_hint(new.stored)] = samples_of(value)
+        place = (own_row, 0, len(new.stored))
+        return new._replace(candidate=Candidate(*place, len(value), samples, is_delta(new.stored)))
+
+
+def _sealed_from(
+    parts: Sequence[bytes | range],
+    similar: bytes,
+    pieces: Sequence[Piece],
+    own_row: int,
+    *,
+    may_copy: bool = False,
+) -> _Sealed:
+    """Assemble a value from new bytes and ranges of ``similar``, which consists of the ``pieces``.
+    With ``may_copy``, some of these ranges may be stored again.
+    """
+    stored = b"".join(similar[x.start : x.stop] if isinstance(x, range) else x for x in parts)
+    wanted: list[Piece] = []
+    for part in parts:
+        is_known = isinstance(part, range)
+        wanted += part_of(pieces, part[0], len(part)) if is_known else [(own_row, 0, len(part))]
+    references = sorted((x for x in wanted if x[0] != own_row), key=lambda piece: -piece[2])
+    is_scattered = may_copy and len(references) > _REFERENCES_MAX
+    kept = set(references[:_REFERENCES_KEPT] if is_scattered else references)
+    own, layout, at = bytearray(), list[Piece](), 0
+    for is_kept, group in groupby(wanted, kept.__contains__):
+        run = list(group)
+        size = sum(piece[2] for piece in run)
+        layout += run if is_kept else [(own_row, len(own), size)]
+        own += b"" if is_kept else stored[at : at + size]
+        at += size
+    return _Sealed(stored, bytes(own) if kept else stored, tuple(layout), None)
+
+
+def _without_shared(
+    encoded: bytes, values: Sequence[_Sealed]
+) -> tuple[tuple[SharedValue, ...], bytes]:
+    """Split an encoded row that holds these values into its references and its other bytes."""
+    if all(value.own is value.stored for value in values):
+        return (), encoded
+    shared, rest, starts, done = list[SharedValue](), bytearray(), list[int](), 0
+    for index, value in enumerate(values):
+        at = locate(value.stored, encoded, done)
+        rest += encoded[done:at]
+        starts.append(len(rest))
+        done = at + len(value.stored)
+        for row, start, size in value.pieces:
+            if row == ~index:
+                rest += value.own[start : start + size]
+            else:
+                place = (row, start) if row > 0 else (SAME_ROW, starts[~row] + start)
+                shared.append(SharedValue(len(rest), *place, size))
+    return tuple(shared), bytes(rest) + encoded[done:]
 
 
 def _hint(stored: bytes) -> tuple[int, bytes, bytes]:

@@ -10,9 +10,11 @@ their constructor, and there is no original run to compare it with.
 from collections import Counter, OrderedDict, deque
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from itertools import chain
 from typing import Any, Final
 
 import attrs
+from attrs import evolve
 from cbor2 import CBORTag
 
 from flowactor.codec import records
@@ -29,7 +31,9 @@ from flowactor.codec.sealing import Sealer, key_id_of
 from flowactor.errors import InvalidInput, MalformedDataError, by_code
 from flowactor.identity import SessionId
 from flowactor.machine.forks.plan import ForkedFrom
+from flowactor.machine.forks.plan_values import listed_values
 from flowactor.machine.replies import Rejected
+from flowactor.machine.requests import ForkRun
 from flowactor.protocol.requests import ExportHistory, HistoryPart, Request
 from flowactor.protocol.validation import Serve
 
@@ -45,8 +49,11 @@ def refusals_in(record: object) -> dict[bytes, str]:
     """Return the payloads in a record that would run undeclared code or cost too much, each with
     the reason. This function may call code of declared classes.
     """
-    found = {}
-    for data in dict.fromkeys(_payloads_in(record)):
+    found, listed = {}, iter(tuple[bytes]())
+    if isinstance(record, ForkRun):
+        listed = listed_values(record.plan)
+        record = evolve(record, plan=evolve(record.plan, values=()))
+    for data in chain(dict.fromkeys(_payloads_in(record)), listed):
         try:
             check_collections(data, "a value")
             if _may_name_class(data):

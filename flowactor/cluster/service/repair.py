@@ -6,22 +6,27 @@ from typing import Final
 
 from attrs import evolve
 
+from flowactor.cluster.runs.earlier_values import EarlierValues
+from flowactor.cluster.runs.large_sealing import by_size, run_at_once
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.service.fork_values import check_imported, check_recorded, refusals_in
 from flowactor.cluster.service.listing import check_selection
 from flowactor.cluster.service.repeated_starts import with_digest
 from flowactor.codec import records
+from flowactor.codec.sealing import plain_size
 from flowactor.errors import DeterminismViolation, InvalidInput
 from flowactor.identity import NodeId, SessionId
-from flowactor.limits import BULK_KEPT_SECONDS, NANOSECONDS
+from flowactor.limits import BULK_KEPT_SECONDS, DELTA_BYTES_MIN, NANOSECONDS
 from flowactor.machine.commands import Send
-from flowactor.machine.level import QUEUE_APART
+from flowactor.machine.forks.plan_values import packed, plain_values
+from flowactor.machine.level import COPIED_DELTAS, QUEUE_APART
 from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import ForkRun, ImportRun, StartRun
 from flowactor.machine.retention.attributes import Filing, Keep
 from flowactor.machine.start_policy import StartPolicy
+from flowactor.machine.values.sealed_records import plain_bytes, sealed_copy
 from flowactor.protocol import validation
 from flowactor.protocol.bulk import BULK_SESSION, BULK_TYPE, StartBulk
 from flowactor.protocol.import_checks import check_piece
@@ -58,13 +63,16 @@ async def fork_run(context: RequestContext, request: Request, body: ForkRun) -> 
             Call.from_bytes(records.encode(send.message))
     refusals = await context.code.call(refusals_in, body)
     await check_recorded(refusals, body.plan.origin, context.serve, request.timeout_ms)
-    kept = (
-        Activated(one.now_ns, one.events, one.commands, one.last_turn) for one in body.plan.kept
-    )
+    whole = plain_values(body.plan).kept()
+    kept = (Activated(one.now_ns, one.events, one.commands, one.last_turn) for one in whole)
     key = (body.start.run_id, body.plan.origin.run_id, len(body.plan.kept))
     await context.code.replay(key, partial(_replay, definition, body), kept)
     start = evolve(body.start, origin=NodeId(0), policy=StartPolicy(place=body.start.place))
     start = await with_digest(context.group, context.code, evolve(start, fingerprint=b"", key=""))
+    if context.group.machine.level >= COPIED_DELTAS:
+        size = plain_bytes(body.plan) + sum(plain_size(each.own) for each in body.plan.values)
+        pack = partial(packed, body.plan, context.group.sealer)
+        body = evolve(body, plan=await by_size(context.code, size, pack))
     refusal = await _claim_elsewhere(context, request, body)
     return refusal or await context.change(request, evolve(body, start=start))
 
@@ -109,7 +117,12 @@ async def import_run(context: RequestContext, request: Request, body: ImportRun)
     await context.leases.announced()
     context.check_level(body)
     check_piece(body, context.group.machine.level)
-    await context.code.call(partial(check_imported, body, context.group.sealer))
+    group, code, body = context.group, context.code, evolve(body, short=())
+    await code.call(partial(check_imported, body, group.sealer))
+    if group.machine.level >= COPIED_DELTAS and (size := plain_bytes(body)) >= DELTA_BYTES_MIN:
+        earlier = EarlierValues(group, body.run_id, run_at_once, code.in_engine)
+        sealed = await by_size(code, size, partial(sealed_copy, body, group.sealer))
+        body = await by_size(code, size, earlier.import_packer(sealed))
     return await context.change(request, body)
 
 

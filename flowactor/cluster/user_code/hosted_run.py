@@ -54,7 +54,8 @@ from flowactor.machine.level import SEARCHABLE_CONTEXTS
 from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.values.record_values import Conversion, converted
-from flowactor.machine.values.sealed_records import has_large_values, opened, sealed
+from flowactor.machine.values.repeated_values import has_large_values
+from flowactor.machine.values.sealed_records import opened, sealed
 from flowactor.protocol.validation import query_error
 from flowactor.workflow import (
     Activated as ReplayedActivation,

@@ -15,7 +15,9 @@ lock, so two edited copies with different workflow ids could pass it at the same
 """
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
+from zlib import crc32
 
 from attrs import frozen
 
@@ -37,6 +39,7 @@ from flowactor.machine.rows.schema import declare_table
 from flowactor.machine.rows.tables import RUNS, WORKFLOWS, run_values
 from flowactor.machine.runs.variables import RUN_VARIABLES
 from flowactor.machine.state import RunState
+from flowactor.machine.values.shared_values import restored
 
 UNFINISHED_IMPORTS: Final = declare_table(
     "imports", (("imported_run_id", "TEXT"),), (("record", "BLOB"),), order=53
@@ -79,15 +82,27 @@ class Imports:
         """True if there are rows with this run id although the run does not exist."""
         return run_id in self.unfinished or run_id in self._deletion.unfinished
 
-    def append(self, run_id: RunId, source: bytes, batch: Sequence[ImportedRow]) -> None:
-        """Write the next history rows, and the effects of their commands that clients can read."""
-        number = self.rows_of(run_id)
+    def append(
+        self,
+        run_id: RunId,
+        source: bytes,
+        batch: Sequence[ImportedRow],
+        short: Sequence[tuple[int, int, bytes]],
+    ) -> None:
+        """Write the next history rows, and the effects of their commands that clients can read. A
+        ``short`` form is ignored if the rows that it refers to were imported again meanwhile.
+        """
+        number, forms = self.rows_of(run_id), {each[0]: each[1:] for each in short}
         queue = self.unfinished[run_id].queue if number else ""
         for row in batch:
             if isinstance(row.fact, Held) and row.fact.place and self._live.level >= QUEUE_APART:
                 queue = row.fact.place.queue
             number += 1
-            values = (row.stamp_ns, KINDS[type(row.fact)], row.node, records.encode(row.fact))
+            check, data = forms.get(number, (0, b""))
+            whole = restored(data, partial(self._live.history.stored, run_id))
+            if not whole or crc32(whole) != check:
+                data = records.encode(row.fact)
+            values = (row.stamp_ns, KINDS[type(row.fact)], row.node, data)
             self._rows.put(HISTORY.name, (run_id, number), (ELSEWHERE, 0, *values))
             for command in row.fact.commands if isinstance(row.fact, Advance) else ():
                 self._keep(run_id, command)

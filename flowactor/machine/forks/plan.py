@@ -6,12 +6,13 @@ from typing import Any, TypeVar, cast
 
 from attrs import evolve, frozen
 
+from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId, StepKey, TimerKey
 from flowactor.machine.commands import AnswerUpdate, Command, ScheduleStep, Send
 from flowactor.machine.events import EarlierCall, Forked, RunEvent, RunStarted
 from flowactor.machine.history import Checkpoint
-from flowactor.machine.level import REUSED_CALLS, STEP_CHECKPOINTS
+from flowactor.machine.level import COPIED_DELTAS, REUSED_CALLS, STEP_CHECKPOINTS
 
 T = TypeVar("T")
 
@@ -36,6 +37,22 @@ class KeptActivation:
     last_turn: int | None = None
 
 
+@record(2020)
+@frozen
+class PlanValue:
+    """A large value that a plan lists separately (``plan_values``). Since level 9.
+
+    Attributes:
+        place: how many events, commands and checkpoints precede the one that it belongs to.
+        own: its sealed form, without the base.
+        base: the index of the listed value that is its base, or -1.
+    """
+
+    place: int
+    own: NotPayload
+    base: int
+
+
 @record(742)
 @frozen
 class ForkPlan:
@@ -49,6 +66,7 @@ class ForkPlan:
         until_ns: when the origin's start delay ends, if the origin has not started yet.
         answers: answers to the updates that the origin received before it last continued as new.
         checkpoints: the checkpoints of unfinished steps that the fork inherits, oldest first.
+        values: the large values that are left empty in the other fields.
     """
 
     origin: ForkedFrom
@@ -59,10 +77,13 @@ class ForkPlan:
     until_ns: int = since(6, default=0)
     answers: tuple[AnswerUpdate, ...] = since(6, default=())
     checkpoints: tuple[Checkpoint, ...] = since(STEP_CHECKPOINTS, default=())
+    values: tuple[PlanValue, ...] = since(COPIED_DELTAS, default=())
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
+        if self.values:
+            return COPIED_DELTAS
         if self.earlier:
             return REUSED_CALLS
         starts = [event for event in self.events if isinstance(event, RunStarted)]

@@ -16,6 +16,8 @@ from flowactor.machine.commands import (
     Send,
 )
 from flowactor.machine.forks.plan import ForkedFrom, ForkPlan, ForkStart, KeptActivation
+from flowactor.machine.forks.plan_values import PlanValues
+from flowactor.machine.history import Arrived
 from flowactor.machine.interaction.updates import UPDATE_ANSWERS, PendingUpdate
 from flowactor.machine.level import CLAIMED_RETRIES, FAITHFUL_FORKS, RESUMED_STEPS
 from flowactor.machine.messages.kinds import Rerun, SendUpdate, StartChild, id_of_message
@@ -62,7 +64,7 @@ class ForkRun:
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
-        return CLAIMED_RETRIES if self.continues else self.plan.level
+        return max(CLAIMED_RETRIES if self.continues else 0, self.plan.level)
 
     @property
     def claim(self) -> ClaimRetry | None:
@@ -79,6 +81,8 @@ class ForkRun:
     @property
     def feature(self) -> str:
         """The feature that a refusal names if the level is too low."""
+        if self.plan.values:
+            return "a fork with so much history"
         if self.plan.earlier:
             return "a retry that reuses calls which finished after the failure"
         return "a fork that waits for the delay of its origin" if self.plan.until_ns else "fork"
@@ -130,15 +134,16 @@ class ForkRun:
         if live.level >= RESUMED_STEPS:
             _note_resumed(live, run, plan)
         run.position = plan.position
-        for kept in plan.kept:
-            _copy(live, run, kept)
-        for event in plan.inbox:
-            arrive(live, run, event)
+        values = PlanValues(plan)
+        for kept in values.kept():
+            _copy(live, run, kept, values)
+        for event in values.inbox():
+            arrive(live, run, event, values)
             if delay_ns and isinstance(event, events.RunStarted):
                 rules.holds.delay(live, run, plan.until_ns)
         for timer, _ in plan.deadlines:
             live.timers.disarm(run, timer)
-        _inherit_checkpoints(live, run, plan)
+        _inherit_checkpoints(live, run, values)
         again = dict(plan.again)
         sends = (
             _again(live, run, command, again.pop(command.key), kept.now_ns)
@@ -204,18 +209,18 @@ def _inherit_answers(live: "LiveState", run: RunState, plan: ForkPlan) -> None:
         live.old_answers.continued(run.run_id)
 
 
-def _inherit_checkpoints(live: "LiveState", run: RunState, plan: ForkPlan) -> None:
+def _inherit_checkpoints(live: "LiveState", run: RunState, values: PlanValues) -> None:
     rows: dict[StepKey, int] = {}
-    for checkpoint in plan.checkpoints:
-        previous = rows.get(checkpoint.step, 0)
-        live.record_checkpoint(run, evolve(checkpoint, attempt=0, previous=previous))
+    for checkpoint in values.checkpoints():
+        row = evolve(checkpoint, attempt=0, previous=rows.get(checkpoint.step, 0))
+        live.record_checkpoint(run, row, values.row(row, run.history_length + 1))
         rows[checkpoint.step] = run.history_length
 
 
-def _copy(live: "LiveState", run: RunState, kept: KeptActivation) -> None:
+def _copy(live: "LiveState", run: RunState, kept: KeptActivation, values: PlanValues) -> None:
     consumed = []
     for event in kept.events:
-        arrive(live, run, event)
+        arrive(live, run, event, values)
         live.inbox.take(run, run.inbox_last)
         consumed.append(InboxRef(run.inbox_last))
     place = (run.run_id, run.epoch, run.position)
@@ -224,7 +229,8 @@ def _copy(live: "LiveState", run: RunState, kept: KeptActivation) -> None:
         for each in kept.commands
     )
     advance = Advance(*place, kept.now_ns, tuple(consumed), commands, kept.last_turn)
-    live.record(run, advance, 1 + len(consumed) + len(kept.commands))
+    stored = values.row(advance, run.history_length + 1)
+    live.record(run, advance, 1 + len(consumed) + len(kept.commands), stored)
     run.position += 1
     for command in commands:
         if isinstance(command, ArmTimer):
@@ -235,7 +241,7 @@ def _copy(live: "LiveState", run: RunState, kept: KeptActivation) -> None:
             live.lineage.add_child(run.run_id, command)
 
 
-def arrive(live: "LiveState", run: RunState, event: events.RunEvent) -> None:
+def arrive(live: "LiveState", run: RunState, event: events.RunEvent, values: PlanValues) -> None:
     """Add an event to the inbox, and change the run as the rule that made the event did."""
     match event:
         case events.StepCompleted() | events.StepEnded():
@@ -250,7 +256,8 @@ def arrive(live: "LiveState", run: RunState, event: events.RunEvent) -> None:
             run.cancel_requested = True
         case _:
             pass
-    live.enqueue(run, event)
+    row = Arrived(live.inbox.add(run, event, 0), event)
+    live.record(run, row, kept=values.row(row, run.history_length + 1))
 
 
 def _again(live: "LiveState", run: RunState, send: Send, update_id: str, sent_ns: int) -> Send:

@@ -3,14 +3,14 @@
 from attrs import frozen
 
 from flowactor.codec.payloads.marks import NotPayload, Payload
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 from flowactor.codec.records import encode_plain
 from flowactor.identity import RunId
 from flowactor.limits import IMPORT_PATIENCE_SECONDS, IMPORTS_UNFINISHED_MAX
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.imported import ImportedRow, RunDetails
 from flowactor.machine.history import Closed
-from flowactor.machine.level import IMPORTS
+from flowactor.machine.level import COPIED_DELTAS, IMPORTS
 from flowactor.machine.replies import Received, Rejected, Reply, Started
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.state import RunState
@@ -27,10 +27,11 @@ class ImportRun:
         after: how many rows precede these. The piece is ignored unless the group has that many.
         rows: the last piece ends with ``Closed``.
         result, failure: only in the last piece.
+        short: added by the node for each row that can refer to earlier rows: its number, the CRC-32
+            of its whole form, and the bytes to store.
     """
 
     needs = Role.OPERATOR
-    level = IMPORTS
     command = "import"
 
     workflow_id: str
@@ -45,6 +46,12 @@ class ImportRun:
     rows: tuple[ImportedRow, ...] = ()
     result: Payload | None = None
     failure: Failure | None = None
+    short: tuple[tuple[int, int, NotPayload], ...] = since(COPIED_DELTAS, default=())
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a group whose log may contain it."""
+        return COPIED_DELTAS if self.short else IMPORTS
 
     @property
     def is_last(self) -> bool:
@@ -63,7 +70,7 @@ class ImportRun:
         if run_id in state.deletion.unfinished:
             state.deletion.discard(run_id)  # the client asks again until all are gone
         elif self.rows and self.after == imports.rows_of(run_id):
-            imports.append(run_id, self._source, self.rows)
+            imports.append(run_id, self._source, self.rows, self.short)
             if isinstance(closed := self.rows[-1].fact, Closed):
                 imports.finish(self._run(closed), self.details)
                 return Started(self.workflow_id, run_id, self.version, created=True)

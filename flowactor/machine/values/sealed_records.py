@@ -17,25 +17,16 @@ cannot read sealed histories, so operators who use such a client get plain expor
 
 from collections.abc import Callable, Collection
 from functools import lru_cache, partial
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from attrs import evolve
 
 from flowactor.codec import records
 from flowactor.codec.sealing import Sealer, is_sealed, key_id_of, plain_size
 from flowactor.errors import UnsealError
-from flowactor.identity import BUILT_IN_TYPES, QUEUE_TYPE, SCHEDULE_TYPE
-from flowactor.limits import DELTA_BYTES_MIN
+from flowactor.identity import QUEUE_TYPE, SCHEDULE_TYPE
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD
-from flowactor.machine.commands import (
-    CompleteRun,
-    ContinueAsNew,
-    EndMessage,
-    ScheduleStep,
-    SetVariable,
-)
 from flowactor.machine.entries import ClientOperation
-from flowactor.machine.events import StepCompleted
 from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.heartbeats import ReportProgress
 from flowactor.machine.operations import Advance, FailAttempt, KeepResult, ParkRun
@@ -52,13 +43,6 @@ _PLAIN_ROWS: Final = {
 """The prefixes of the rows that the state machine, the metrics and ``status`` read without a key.
 They hold ids, times and counters, but no values.
 """
-_REPEATED_FIELDS: Final[dict[type, str]] = {
-    StepCompleted: "result",
-    ScheduleStep: "arguments",
-    SetVariable: "value",
-    ContinueAsNew: "arguments",
-    CompleteRun: "result",
-}
 _CONVERSIONS_MAX: Final = 64
 """A node needs a few. Only tests and simulations have several nodes in one process."""
 
@@ -72,31 +56,6 @@ def sealed(record: T, sealer: Sealer, actor_type: str = "", done: Collection[int
     if done:
         sealing = evolve(sealing, payload=lambda x: x if id(x) in done else sealer.seal(x))
     return converted(record, sealing)
-
-
-def has_large_values(advance: Advance, actor_type: str) -> bool:
-    """True if ``with_large_values`` finds a value."""
-    return with_large_values(advance, actor_type, lambda _: b"") is not advance
-
-
-def with_large_values(advance: Advance, actor_type: str, new: Callable[[bytes], bytes]) -> Advance:
-    """Replace, in order, the plain values of an activation that may be stored as deltas."""
-    items: list[Any] = [*advance.consumed, *advance.commands]
-    is_changed = False
-    for index, item in enumerate(items):
-        name = _REPEATED_FIELDS.get(type(item))
-        if name and len(value := getattr(item, name)) >= DELTA_BYTES_MIN:
-            items[index], is_changed = evolve(item, **{name: new(value)}), True
-        elif type(item) is EndMessage and actor_type not in BUILT_IN_TYPES:
-            rows = list(item.writes)
-            for at, (key, value) in enumerate(item.writes):
-                if len(value) >= DELTA_BYTES_MIN and key.startswith(ATTRIBUTE):
-                    rows[at], is_changed = (key, new(value)), True
-            items[index] = evolve(item, writes=tuple(rows)) if is_changed else item
-    if not is_changed:
-        return advance
-    count = len(advance.consumed)
-    return evolve(advance, consumed=tuple(items[:count]), commands=tuple(items[count:]))
 
 
 def sealed_copy(record: T, sealer: Sealer) -> T:

@@ -4,6 +4,8 @@ A large value that resembles an earlier one is sealed as a delta, followed by it
 (``codec.sealing``). The base is in the history already, so the owner of the run leaves it out and
 notes where it is stored (``cluster.runs.earlier_values``). The log and the history contain only
 this short form. The state machine puts the bytes back without a key, and never decompresses them.
+A value that outlives the history has no base. It refers to those of its own bytes that an earlier
+value has too.
 
 Code that reads history rows must pass them through ``whole_row`` or ``restored``. A reference
 points at stored bytes, never at another reference, so reading a row needs only the rows it names.
@@ -62,8 +64,8 @@ class SharedAdvance:
 
 @record(_CHECKPOINT_TAG)
 @fast_frozen
-class SharedCheckpoint:
-    """The same for a ``Checkpoint``. Since level 8."""
+class SharedRow:
+    """The same for a ``Checkpoint`` since level 8, and for any row since level 9."""
 
     values: tuple[SharedValue, ...]
     rest: NotPayload
@@ -95,7 +97,7 @@ def pieces_of(data: bytes, row: int) -> list[Piece]:
     """The pieces that make up the encoded record of a row, given its stored bytes."""
     if not data.startswith(_HEADS):
         return [(row, 0, len(data))]
-    shared: SharedAdvance | SharedCheckpoint = records.decode(data)
+    shared: SharedAdvance | SharedRow = records.decode(data)
     rest, done = len(data) - len(shared.rest), 0
     pieces: list[Piece] = []
     for value in shared.values:
@@ -141,7 +143,7 @@ def shared_checkpoint(encoded: bytes, value: bytes, base: tuple[Piece, ...]) -> 
     end = locate(value, encoded) + len(value)
     offset = end - sum(size for _, _, size in base)
     values = tuple(SharedValue(offset, *piece) for piece in base)
-    return records.encode(SharedCheckpoint(values, encoded[:offset] + encoded[end:]))
+    return records.encode(SharedRow(values, encoded[:offset] + encoded[end:]))
 
 
 def block_start(row: int) -> int:

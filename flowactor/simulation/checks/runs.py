@@ -30,6 +30,7 @@ from flowactor.machine.commands import (
     ScheduleStep,
 )
 from flowactor.machine.events import Reminder, StepCompleted, StepEnded, TimerFired
+from flowactor.machine.forks.plan_values import unpacked
 from flowactor.machine.level import FAILED_MESSAGES
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import RunStatus
@@ -256,7 +257,7 @@ class RunsChecker:
             case notices.Advanced(run_id, position, advance, events, row):
                 return notices.Advanced(run_id, position, opened(advance), opened(events), row)
             case notices.RunForked():
-                return evolve(notice, plan=opened(notice.plan))
+                return evolve(notice, plan=opened(unpacked(notice.plan)))
             case notices.ProgressRecorded(run_id, values, checkpoints):
                 return notices.ProgressRecorded(run_id, values, opened(checkpoints))
             case _:

@@ -1,5 +1,7 @@
 """Pauses, forks and the policies of starts at core depth: what client and node do for them."""
 
+from attrs import evolve
+
 from flowactor.client.calls.start_policy import start_policy
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.planning import era_of, fork_request
@@ -7,7 +9,8 @@ from flowactor.codec import records
 from flowactor.errors import NotFound, Refused
 from flowactor.identity import RunId
 from flowactor.limits import PAGE_ITEMS_MAX
-from flowactor.machine.level import FAILED_MESSAGES, FAITHFUL_FORKS, REPAIR
+from flowactor.machine.forks.plan_values import packed
+from flowactor.machine.level import COPIED_DELTAS, FAILED_MESSAGES, FAITHFUL_FORKS, REPAIR
 from flowactor.machine.requests import (
     ClientRequest,
     DiscardMessages,
@@ -56,6 +59,8 @@ def request_of(
     answers = [life.keys.opened(answer) for answer in answers]
     fork = fork_request(origin, act.before or "", act.new_id or act.id, new_id, 0, None, answers)
     check_level(fork, machine.level, life.group.name)
+    if machine.level >= COPIED_DELTAS:
+        fork = evolve(fork, plan=packed(fork.plan, life.group.sealer))
     return fork
 
 

@@ -50,6 +50,16 @@ async def arguments(turns: int) -> int:
 
 
 @fa.workflow
+async def noted(turns: int) -> int:
+    chat: list[bytes] = []
+    variable = await fa.variable("chat", chat)
+    for turn in range(turns):
+        chat = [*chat, await answer([], turn)]
+        await variable.set(chat)
+    return len(chat)
+
+
+@fa.workflow
 async def copies(turns: int) -> int:
     chat: list[bytes] = []
     for turn in range(turns):
@@ -117,7 +127,7 @@ class Room:
         return self.chat
 
 
-APP = fa.App([arguments, copies, interleaved, checkpoints, continued, Chat, Room])
+APP = fa.App([arguments, noted, copies, interleaved, checkpoints, continued, Chat, Room])
 
 
 def stored(c, number=1):
@@ -132,7 +142,7 @@ def logged(c):
 
 @pytest.mark.long
 @RINGS
-@pytest.mark.parametrize("program", [arguments, copies, interleaved, checkpoints, continued])
+@pytest.mark.parametrize("program", [arguments, copies, interleaved, checkpoints, continued, noted])
 async def test_size_is_proportional_to_what_is_new(tmp_path, autojump_clock, program, ring):
     """The history and the log hold each line a few times. Whole values would hold it 10 to 80."""
     async with cluster(tmp_path, APP, 1, ring=ring) as c:
@@ -192,3 +202,27 @@ async def test_an_actor_keeps_the_bases_of_its_rows(tmp_path, autojump_clock, ri
         [(run_id, *_)] = group.state.scan("runs")
         rows = tuple(records.decode(row[-1]) for row in kept_rows(group.state, run_id))
         assert line(count - 1) in records.encode(opened(rows, group.sealer)[-1])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("program", "ring"), [(copies, None), (noted, None), (arguments, RING)])
+async def test_copies_are_as_small(tmp_path, autojump_clock, monkeypatch, program, ring):
+    """A history can be forked and imported even if its whole values exceed the limit on a fork."""
+    monkeypatch.setattr("flowactor.client.forks.planning.FORK_BYTES_MAX", 5 * 80 * LINE)
+    async with cluster(tmp_path, APP, 1, ring=ring) as c:
+        client = c.client(1)
+        await (run := await client.start(program.run, 80)).result()
+        steps = [each for each in await run.history() if each.kind == "step_scheduled"]
+        before = stored(c), logged(c)
+        fork = await run.fork(before=steps[-1].detail, id="fork")
+        assert await fork.result() == 80
+        assert max(stored(c) - before[0], logged(c) - before[1]) < 6 * 80 * LINE
+        for each in (fork, run):
+            export, values = await each.export(), [e.payload for e in await each.history()]
+            await each.delete()
+            await trio.sleep(1)
+            size = stored(c)
+            imported = await client.import_run(export)
+            assert stored(c) - size < 6 * 80 * LINE
+            assert [e.payload for e in await imported.history()] == values
+        assert await (await imported.fork(before=steps[-2].detail, id="again")).result() == 80

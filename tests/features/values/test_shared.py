@@ -110,10 +110,10 @@ async def test_standbys_new_owners_and_forks_see_whole_arguments(tmp_path, autoj
 
 
 @pytest.mark.long
-async def test_continue_as_new_keeps_the_base(tmp_path, autojump_clock):
-    """The new history begins with its own copy of the base, and refers to no obsolete row."""
+async def test_continue_as_new_keeps_no_base(tmp_path, autojump_clock):
+    """The new history has its own input, and nothing of the earlier ones."""
     async with cluster(tmp_path, APP, 1) as c:
         run = await c.client(1).start(rounds, text("a"), 2)
         assert await run.result() == text("d")
-        assert copies(c, run) == {"a": 1, "b": 0, "c": 0, "z": 0}
+        assert copies(c, run) == {"a": 0, "b": 0, "c": 1, "z": 0}
         replay_histories(APP, [await run.export()]).check()

@@ -1,10 +1,18 @@
-"""Checks that no history row has lost a row that it refers to (invariant I82)."""
+"""Checks that no history row has lost a row that it refers to, and that no value which outlives
+its history carries a base (invariant I82).
+"""
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec import records
+from flowactor.codec.sealing import HEAD, is_delta
 from flowactor.errors import UnsealError
-from flowactor.machine.history import HISTORY
+from flowactor.identity import ACTOR_VERSION
+from flowactor.machine.commands import CompleteRun
+from flowactor.machine.events import RunStarted
+from flowactor.machine.history import HISTORY, Arrived
+from flowactor.machine.operations import Advance
 from flowactor.machine.rows.history import history_start, whole_row
+from flowactor.machine.values.record_values import Conversion, converted
 from flowactor.machine.values.shared_values import is_shared, pieces_of
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.sealing import ClusterKeys
@@ -16,7 +24,7 @@ def check_bases(group: ExecutionGroup, keys: ClusterKeys) -> None:
     rows = group.state
     for row in rows.scan(HISTORY.name):
         run_id, number, *_, data = row
-        if not is_shared(data) or group.machine.find("", run_id) is None:
+        if (run := group.machine.find("", run_id)) is None:
             continue
         if number < (first := history_start(rows, run_id)):
             continue
@@ -24,6 +32,23 @@ def check_bases(group: ExecutionGroup, keys: ClusterKeys) -> None:
         if whole is None or any(piece[0] < first for piece in pieces_of(data, number)):
             raise CheckFailed("I82", f"{place} refers to a row that is deleted or obsolete")
         try:
-            keys.opened(records.decode(whole))
+            if is_shared(data):
+                keys.opened(records.decode(whole))
         except UnsealError as error:
             raise CheckFailed("I82", f"in {place}, {error}") from None
+        if HEAD in whole and _has_delta(_outliving(records.decode(whole), run.version)):
+            raise CheckFailed("I82", f"{place} has a delta that outlives the history")
+
+
+def _outliving(row: object, version: int) -> object:
+    if isinstance(row, Advance):
+        ends = tuple(each for each in row.commands if isinstance(each, CompleteRun))
+        return row if version == ACTOR_VERSION else ends
+    return row if isinstance(row, Arrived) and isinstance(row.event, RunStarted) else ()
+
+
+def _has_delta(record: object) -> bool:
+    def marked(value: bytes) -> bytes:
+        return b"" if is_delta(value) else value
+
+    return converted(record, Conversion(marked, marked, lambda failure: failure)) is not record

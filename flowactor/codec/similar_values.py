@@ -1,0 +1,100 @@
+"""Finds the earlier value that a new one resembles, and the parts that the two have in common.
+
+The results only guide how a value is stored. Whatever they are, it comes back unchanged.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+CANDIDATES_MAX: Final = 32
+"""A value is compared with this many of the latest ones, and with the largest older one."""
+_SAMPLES: Final = 8
+_SAMPLE_BYTES: Final = 24
+_NEAR_BYTES: Final = 256
+"""A sample is first looked for this close to its old offset, which is cheap."""
+_SEARCHES_MAX: Final = 2
+"""The whole value is searched for the newest candidate, and for this many of the closest size."""
+_NEAR_PART_BYTES: Final = 8 * 1024
+_PART_SEARCHES_MAX: Final = 16
+"""A part is looked for this close to the previous one. Only a few are looked for further on."""
+
+
+class Candidate(NamedTuple):
+    """A stored value with ``length`` bytes at ``offset`` of the whole record in ``row``. ``size``
+    and ``samples`` describe its plain form.
+    """
+
+    row: int
+    offset: int
+    length: int
+    size: int
+    samples: bytes
+    is_delta: bool
+
+    def shared_bytes(self, value: bytes, *, anywhere: bool) -> int:
+        """Estimate how much of it is in ``value``: anywhere, or close to where it was."""
+        found = 0
+        for index, at in enumerate(_sample_offsets(self.size)):
+            sample = self.samples[index * _SAMPLE_BYTES : (index + 1) * _SAMPLE_BYTES]
+            is_near = value.find(sample, max(0, at - _NEAR_BYTES), at + _NEAR_BYTES) >= 0
+            found += is_near or (anywhere and sample in value)
+            if index - found >= _SAMPLES // 2 - 1:
+                break
+        return min(self.size, len(value)) * found // _SAMPLES
+
+
+def _sample_offsets(size: int) -> range:
+    step = size // _SAMPLES
+    return range(step - 3 * _SAMPLE_BYTES, size, step)[:_SAMPLES]
+
+
+def samples_of(value: bytes) -> bytes:
+    """The ``samples`` of a candidate with this plain form."""
+    return b"".join(value[at : at + _SAMPLE_BYTES] for at in _sample_offsets(len(value)))
+
+
+def most_similar(value: bytes, candidates: Sequence[Candidate]) -> Candidate | None:
+    """The candidates are in order, oldest first. An older one must be clearly better to win,
+    because two lines of versions would each store what is new.
+    """
+    fitting = [each for each in reversed(candidates) if each.size <= 2 * len(value)]
+    closest = sorted(fitting, key=lambda each: abs(each.size - len(value)))[:_SEARCHES_MAX]
+    best, wanted = None, 0
+    for each in fitting:
+        if min(each.size, len(value)) > wanted:
+            shared = each.shared_bytes(value, anywhere=each is fitting[0] or each in closest)
+            if shared > wanted:
+                best, wanted = each, shared + shared // (2 * _SAMPLES)
+    return best
+
+
+def worth_keeping(candidates: list[Candidate]) -> list[Candidate]:
+    """The latest candidates, and the largest older one."""
+    older = sorted(candidates[:-CANDIDATES_MAX], key=lambda each: each.size)
+    return older[-1:] + candidates[-CANDIDATES_MAX:]
+
+
+def split_at_parts(value: bytes, parts: Sequence[tuple[range, bytes]]) -> Iterator[bytes | range]:
+    """Split a value into new bytes, and the places of known ``parts`` that it contains in order.
+    Each part is given with its place. Adjacent places are merged.
+    """
+    done, skipped, searches, place = 0, 0, _PART_SEARCHES_MAX, range(0)
+    for own, part in parts:
+        near = done + len(part) + _NEAR_PART_BYTES
+        at = (
+            done
+            if value.startswith(part, done)
+            else value.find(part, done + skipped, near + skipped)
+        )
+        if at < 0:
+            at = value.find(part, done, None if (searches := searches - 1) >= 0 else near)
+        if at < 0:
+            skipped += len(part)
+            continue
+        if at == done and own.start == place.stop:
+            place = range(place.start, own.stop)
+        else:
+            yield from filter(None, (place, value[done:at]))
+            place = own
+        done, skipped = at + len(part), 0
+    yield from filter(None, (place, value[done:]))

@@ -1,0 +1,180 @@
+"""Keeps the large values of a fork's plan as deltas. Since level 9.
+
+A history that repeats a growing conversation is small on a node, but its whole values would not fit
+into one operation. So a plan can leave them empty, and list them in ``ForkPlan.values`` instead.
+Each is a sealed value without its base, which is an earlier entry of the list. The state machine
+puts them back one at a time, and writes history rows that refer to the bases in earlier rows.
+
+Only values that end with the fork's history are listed, because a delta carries its base.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain, count
+from typing import Any, Final, TypeVar
+
+from attrs import evolve
+
+from flowactor.codec import records
+from flowactor.codec.sealing import Sealer
+from flowactor.codec.similar_values import Candidate, most_similar, samples_of, worth_keeping
+from flowactor.errors import InvalidInput, UnsealError
+from flowactor.limits import DELTA_BYTES_MIN, OPERATION_BYTES_MAX
+from flowactor.machine.commands import SetVariable
+from flowactor.machine.events import RunEvent
+from flowactor.machine.forks.plan import ForkPlan, KeptActivation, PlanValue
+from flowactor.machine.history import Checkpoint, HistoryRecord
+from flowactor.machine.values.repeated_values import with_repeated_value
+from flowactor.machine.values.shared_values import SharedRow, SharedValue, locate
+
+T = TypeVar("T")
+
+
+class PlanValues:
+    """Puts the listed values back into a plan. Read ``kept``, ``inbox`` and ``checkpoints`` once
+    each, in that order.
+
+    Args:
+        convert: is applied to each stored value.
+    """
+
+    def __init__(self, plan: ForkPlan, convert: Callable[[bytes], bytes] = bytes) -> None:
+        self._plan: Final = plan
+        self._convert: Final = convert
+        self._indexes: Final = {value.place: index for index, value in enumerate(plan.values)}
+        self._places: Final = count()
+        self._unwritten: Final[list[int]] = []
+        self._written: Final[dict[int, tuple[int, int]]] = {}  # the row and the start of an entry
+
+    def kept(self) -> Iterator[KeptActivation]:
+        for one in self._plan.kept:
+            events = tuple(map(self.whole, one.events))
+            yield evolve(one, events=events, commands=tuple(map(self.whole, one.commands)))
+
+    def inbox(self) -> Iterator[RunEvent]:
+        return map(self.whole, self._plan.inbox)
+
+    def checkpoints(self) -> Iterator[Checkpoint]:
+        return map(self.whole, self._plan.checkpoints)
+
+    def whole(self, part: T) -> T:
+        """Return the plan's next event, command or checkpoint with its value."""
+        if (index := self._indexes.get(next(self._places))) is None:
+            return part
+        self._unwritten.append(index)
+        return with_repeated_value(part, lambda _: self._convert(_stored(self._plan.values, index)))
+
+    def row(self, fact: HistoryRecord, number: int) -> bytes | None:
+        """Return the stored bytes of the history row ``number``, which holds parts that were just
+        read. None if it has no listed value.
+        """
+        if not self._unwritten:
+            return None
+        encoded, values = records.encode(fact), self._plan.values
+        shared, rest, starts, done = list[SharedValue](), bytearray(), dict[int, int](), 0
+        while self._unwritten:
+            if (at := _find(_stored(values, self._unwritten[0]), encoded, done)) < 0:
+                break
+            rest += encoded[done:at]
+            done = at
+            for index in _chain(values, self._unwritten.pop(0)):
+                own = values[index].own
+                if index in self._written:
+                    shared.append(SharedValue(len(rest), *self._written[index], len(own)))
+                else:
+                    starts[index] = len(rest)
+                    rest += own
+                done += len(own)
+        rest += encoded[done:]
+        data = records.encode(SharedRow(tuple(shared), bytes(rest))) if shared else encoded
+        self._written.update({i: (number, len(data) - len(rest) + at) for i, at in starts.items()})
+        return data
+
+
+def _find(value: bytes, data: bytes, start: int) -> int:
+    try:
+        return locate(value, data, start)
+    except ValueError:  # it belongs to a later row
+        return -1
+
+
+def _chain(values: Sequence[PlanValue], index: int) -> Iterator[int]:
+    """Yield an entry and its bases."""
+    yield index
+    while 0 <= (base := values[index].base) < index:
+        yield (index := base)
+
+
+def _stored(values: Sequence[PlanValue], index: int) -> bytes:
+    return b"".join(values[each].own for each in _chain(values, index))
+
+
+def _with_parts(plan: ForkPlan, new: Callable[[Any], Any]) -> ForkPlan:
+    """Replace each event, command and checkpoint, in the order in which places are counted."""
+
+    def each(parts: tuple[object, ...]) -> tuple[Any, ...]:
+        return tuple(map(new, parts))
+
+    kept = tuple(evolve(k, events=each(k.events), commands=each(k.commands)) for k in plan.kept)
+    return evolve(plan, kept=kept, inbox=each(plan.inbox), checkpoints=each(plan.checkpoints))
+
+
+def unpacked(plan: ForkPlan) -> ForkPlan:
+    """Return a plan with all its stored values in place. It can be very large."""
+    return evolve(_with_parts(plan, PlanValues(plan).whole), values=())
+
+
+def plain_values(plan: ForkPlan) -> PlanValues:
+    """Read the plan of a client, whose values are not encrypted."""
+    return PlanValues(plan, Sealer().open)
+
+
+def listed_values(plan: ForkPlan) -> Iterator[bytes]:
+    """Yield the plain form of each listed value of a client's plan.
+
+    Raises:
+        InvalidInput: one is damaged, or an activation is larger than any that a node can record.
+    """
+    sealer, sizes = Sealer(), dict[int, int]()
+    for index, value in enumerate(plan.values):
+        try:
+            plain = sealer.open(_stored(plan.values, index))
+        except UnsealError:
+            raise InvalidInput(f"value {index} of the fork is damaged") from None
+        sizes[value.place] = len(plain)
+        yield plain
+    places = count()
+    for one in plan.kept:
+        listed = [sizes.get(next(places), 0) for _ in chain(one.events, one.commands)]
+        if sum(listed[len(one.events) :]) > OPERATION_BYTES_MAX:
+            raise InvalidInput(f"an activation of the fork exceeds {OPERATION_BYTES_MAX} bytes")
+
+
+def packed(plan: ForkPlan, sealer: Sealer) -> ForkPlan:
+    """Return a client's plan with its large values listed and sealed. The others stay plain."""
+    given, places = plain_values(plan), count()
+    values, candidates = list[PlanValue](), list[Candidate]()
+    variables = {each.name: each for each in plan.commands if isinstance(each, SetVariable)}
+
+    def list_value(place: int, value: bytes) -> bytes:
+        if len(value) < DELTA_BYTES_MIN:
+            return value
+        best = most_similar(value, candidates)
+        made = best and sealer.seal_as_delta(value, _stored(values, best.row))
+        stored, base_length = made or (sealer.seal(value), 0)
+        base = -1
+        if best and made:
+            lengths = ((each, len(_stored(values, each))) for each in _chain(values, best.row))
+            base = next(each for each, length in lengths if length == base_length)
+        new = Candidate(len(values), 0, len(stored), len(value), samples_of(value), bool(made))
+        candidates[:] = worth_keeping([*candidates, new])
+        values.append(PlanValue(place, stored[: len(stored) - base_length], base))
+        return b""
+
+    def pack(part: T) -> T:
+        place, whole = next(places), given.whole(part)
+        if isinstance(part, SetVariable) and variables[part.name] is part:
+            return whole  # a variable's last value outlives the history
+        return with_repeated_value(whole, lambda value: list_value(place, value))
+
+    short = _with_parts(plan, pack)
+    return evolve(short, values=tuple(values))

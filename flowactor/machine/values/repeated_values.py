@@ -1,0 +1,90 @@
+"""The values that a run tends to repeat, and that it therefore stores only as far as they are new.
+
+A delta carries its base, including data that the new value no longer has. So a value that outlives
+its history must not be a delta: a run's result, its next input, its variables, and everything that
+a keyed actor stores, because an actor deletes its oldest rows while it continues.
+"""
+
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+from attrs import evolve
+
+from flowactor.identity import BUILT_IN_TYPES
+from flowactor.limits import DELTA_BYTES_MIN
+from flowactor.machine.actors.rows import ATTRIBUTE
+from flowactor.machine.commands import (
+    CompleteRun,
+    ContinueAsNew,
+    EndMessage,
+    ScheduleStep,
+    SetVariable,
+)
+from flowactor.machine.events import StepCompleted
+from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
+from flowactor.machine.operations import Advance
+
+T = TypeVar("T")
+
+_IN_HISTORY: Final[dict[type, str]] = {
+    StepCompleted: "result",
+    ScheduleStep: "arguments",
+    Checkpoint: "value",
+}
+_COPIED: Final = _IN_HISTORY | {SetVariable: "value"}
+"""A fork or an import stores only the last value of a variable outside the history."""
+_REPEATED: Final = _COPIED | {ContinueAsNew: "arguments", CompleteRun: "result"}
+
+
+def outlives_history(holder: object) -> bool:
+    """True if the value of this event or command is also stored outside the history."""
+    return type(holder) not in _IN_HISTORY
+
+
+def with_repeated_value(part: T, new: Callable[[bytes], bytes]) -> T:
+    """Replace the value of an event, command or checkpoint that is copied to another history."""
+    given: Any = part
+    if (name := _COPIED.get(type(part))) is None:
+        return part
+    value = new(old := getattr(part, name))
+    return part if value is old else evolve(given, **{name: value})
+
+
+def with_repeated_values(row: HistoryRecord, new: Callable[[bytes], bytes]) -> HistoryRecord:
+    """Apply ``with_repeated_value`` to all parts of a history row, in order."""
+    if isinstance(row, Advance):
+        consumed = tuple(with_repeated_value(each, new) for each in row.consumed)
+        commands = tuple(with_repeated_value(each, new) for each in row.commands)
+        return evolve(row, consumed=consumed, commands=commands)
+    if isinstance(row, Arrived):
+        return evolve(row, event=with_repeated_value(row.event, new))
+    return with_repeated_value(row, new)
+
+
+def has_large_values(advance: Advance, actor_type: str) -> bool:
+    """True if ``with_large_values`` finds a value."""
+    return with_large_values(advance, actor_type, lambda *_: b"") is not advance
+
+
+def with_large_values(
+    advance: Advance, actor_type: str, new: Callable[[bytes, object], bytes]
+) -> Advance:
+    """Replace, in order, the large plain values of an activation that a run tends to repeat.
+    ``new`` gets each value, and the event or command that holds it.
+    """
+    items: list[Any] = [*advance.consumed, *advance.commands]
+    is_changed = False
+    for index, item in enumerate(items):
+        name = _REPEATED.get(type(item))
+        if name and len(value := getattr(item, name)) >= DELTA_BYTES_MIN:
+            items[index], is_changed = evolve(item, **{name: new(value, item)}), True
+        elif type(item) is EndMessage and actor_type not in BUILT_IN_TYPES:
+            rows = list(item.writes)
+            for at, (key, value) in enumerate(item.writes):
+                if len(value) >= DELTA_BYTES_MIN and key.startswith(ATTRIBUTE):
+                    rows[at], is_changed = (key, new(value, item)), True
+            items[index] = evolve(item, writes=tuple(rows)) if is_changed else item
+    if not is_changed:
+        return advance
+    count = len(advance.consumed)
+    return evolve(advance, consumed=tuple(items[:count]), commands=tuple(items[count:]))
