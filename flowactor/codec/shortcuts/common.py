@@ -170,9 +170,7 @@ _STRINGS: Final = frozenset({str})
 
 
 def _are_referents_complete() -> bool:
-    """False for an interpreter that ``tree_parts`` cannot rely on. Some releases of Python 3.13
-    hide the values of the dict that ``vars`` returns.
-    """
+    """False for Python 3.13.5 and 3.14.0, which hide the values of a dict from ``vars``."""
 
     class Probe:
         def __init__(self) -> None:
@@ -182,7 +180,12 @@ def _are_referents_complete() -> bool:
     return {0.5, 1, 2, 3} <= {*gc.get_referents(vars(probe), {1: 2}, [3])}
 
 
-CAN_FIND_TREES: Final = _are_referents_complete()
+def _referents_of_copies(*parts: Any) -> list[Any]:
+    """A copy of a dict has its own values, so it hides nothing."""
+    return gc.get_referents(*[part.copy() if type(part) is dict else part for part in parts])
+
+
+referents: Final = gc.get_referents if _are_referents_complete() else _referents_of_copies
 
 
 def tree_parts(value: Any) -> list[Any] | None:
@@ -207,7 +210,7 @@ def tree_parts(value: Any) -> list[Any] | None:
         budget -= sum(map(len, items))  # a list may contain itself many times
         if budget < 0:
             return None
-        items = gc.get_referents(*items)
+        items = referents(*items)
     return None
 
 
@@ -215,8 +218,6 @@ def tree_test(hint: Any) -> Callable[[Any], list[Any] | None] | None:
     """Like ``tree_parts``, for values that also match the bare ``hint``. None if the hint demands
     more than a look at the top of the tree can confirm.
     """
-    if not CAN_FIND_TREES:
-        return None
     if is_any(hint):
         return tree_parts
     if are_dicts := _dicts_test(hint):

@@ -6,7 +6,6 @@ plain tree. Other values are copied, and share their leaves.
 """
 
 import enum
-import gc
 import marshal
 from collections.abc import Callable
 from itertools import chain
@@ -20,11 +19,11 @@ from flowactor.codec.payloads.types import TEXTS
 from flowactor.codec.payloads.value_classes import announce
 from flowactor.codec.shortcuts.common import (
     ATOMS,
-    CAN_FIND_TREES,
     Functions,
     Shape,
     Unusual,
     model_hints,
+    referents,
     shape_of,
     slot_of,
     tree_parts,
@@ -62,7 +61,7 @@ def snapshot_of(value: Any, tree: list[Any] | None, *, for_reader: bool) -> Snap
     """
     if type(value) is list and (rows := _flat_rows([*value])):
         return _Rows(rows)
-    if for_reader and tree is None and CAN_FIND_TREES:
+    if for_reader and tree is None:
         tree = tree_parts(value)
     # marshal keeps shared parts shared, and cannot tell bytes from other buffers.
     if tree and len({*map(id, tree)}) == len(tree) and bytes not in map(type, tree):
@@ -167,12 +166,10 @@ class _Parts:
                 self.collections.extend(sets)
             models.clear()
 
-    def watch(self) -> Test | None:
+    def watch(self) -> Test:
         """Return a function that tells whether the parts are still unchanged. It compares their
         contents by identity, because equality confuses 1, 1.0 and True.
         """
-        if not CAN_FIND_TREES:
-            return None
         sized = self.dicts + self.collections
         parts = sized + self.objects
 
@@ -180,10 +177,10 @@ class _Parts:
             return [*map(len, sized), *chain.from_iterable(self.dicts)]
 
         def is_unchanged() -> bool:
-            now = gc.get_referents(*parts)
+            now = referents(*parts)
             return len(now) == len(before) and all(map(is_, now, before)) and layout() == keys
 
-        keys, before = layout(), gc.get_referents(*parts)
+        keys, before = layout(), referents(*parts)
         return is_unchanged
 
 

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from flowactor.codec.cbor import ARRAY, head
 from flowactor.codec.payloads.context import ACTIVE, CALL
-from flowactor.codec.shortcuts.common import CAN_FIND_TREES, Function, tree_parts
+from flowactor.codec.shortcuts.common import Function, tree_parts
 from flowactor.codec.shortcuts.copies import Snapshot, Test, snapshot_of
 from flowactor.limits import RECENT_VALUES_BYTES_MAX
 
@@ -229,7 +229,7 @@ def checked(
     payload: bytes, values: list[Any], parameters: object, where: str, *, is_wire: bool
 ) -> None:
     """Note the arguments that a node has decoded to check them."""
-    tree = tree_parts(values) if CAN_FIND_TREES and where in _READ_HERE else None
+    tree = tree_parts(values) if where in _READ_HERE else None
     snapshot = where in _READ_HERE and snapshot_of(values, tree, for_reader=True)
     written(
         payload, _Checked(parameters, snapshot, is_wire and bool(tree)) if snapshot else (), where

@@ -20,7 +20,6 @@ from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import ACTIVE
 from flowactor.codec.payloads.forms import first_form
 from flowactor.codec.shortcuts import recent_values
-from flowactor.codec.shortcuts.common import CAN_FIND_TREES
 from flowactor.limits import LEVEL, RECENT_VALUES_BYTES_MAX
 from flowactor.workflow import Signature
 from tests.codec.random_classes import same
@@ -33,8 +32,6 @@ from tests.codec.shortcuts.test_generated_code import (
     random_hint,
     random_value,
 )
-
-NEEDS_TREES = pytest.mark.skipif(not CAN_FIND_TREES, reason="this Python cannot watch values")
 
 
 class Key(StrEnum):
@@ -218,7 +215,6 @@ def test_an_equal_key_is_noticed():
         check(passed, kept, list[dict])
 
 
-@NEEDS_TREES
 @pytest.mark.parametrize(
     ("make", "hint"), [(query, list[dict]), (items, list[Item]), (lambda: {"a": query()}, Any)]
 )
@@ -310,7 +306,6 @@ def report(name: str, data: dict[str, Any]) -> None: ...
 def price(name: str, data: list[Item]) -> None: ...
 
 
-@NEEDS_TREES
 @pytest.mark.parametrize(
     ("function", "value"), [(report, {"b": [0.5, 0.1], "a": query()}), (price, items())]
 )
