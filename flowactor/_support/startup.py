@@ -1,6 +1,7 @@
 """Setup that must happen before all other modules are imported.
 
 - Windows lacks modules that flowactor imports, so their absence is explained.
+- So is the absence of an optional module of Python.
 - The first process of a container ignores signals without a handler. If that is the command line,
   it gets one for SIGTERM, because the other imports take a second.
 """
@@ -8,6 +9,7 @@
 import os
 import signal
 import sys
+from importlib.util import find_spec
 from pathlib import PurePath
 from types import FrameType
 
@@ -16,6 +18,20 @@ def check_system(name: str) -> None:
     """Refuse systems other than Unix, by ``os.name``."""
     if name != "posix":
         raise ImportError("flowactor needs Linux, or macOS for development. On Windows, use WSL")
+
+
+def check_python() -> None:
+    """Refuse a Python that was built without a library that flowactor needs."""
+    packages = {"_ctypes": "libffi-dev", "_ssl": "libssl-dev", "zlib": "zlib1g-dev"}
+    if sys.version_info >= (3, 14):
+        packages["_zstd"] = "libzstd-dev"
+    for module, package in packages.items():
+        if sys.modules.get(module) is None and find_spec(module) is None:
+            raise ImportError(
+                f"flowactor needs the standard module {module}, but this Python was built without"
+                f" it. Install {package} (or your system's equivalent) and build Python again, or"
+                " use a prebuilt Python, such as one from uv"
+            )
 
 
 def end_on_sigterm() -> None:
@@ -35,5 +51,6 @@ def _is_command_line() -> bool:
 
 
 check_system(os.name)
+check_python()
 if os.getpid() == 1 and _is_command_line():
     end_on_sigterm()
