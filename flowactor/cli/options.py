@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
-import trio
 
 from flowactor.cli.exit_codes import Exit, exit_of
 from flowactor.cli.output import Output
 from flowactor.client import connect
 from flowactor.client.connection.options import parse_addresses
 from flowactor.codec.text import decode_text
+from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import ConfigurationError, FlowactorError, MalformedDataError
 
 Security = dict[str, Any]
@@ -249,7 +249,7 @@ def client_command(function: Callable[..., Awaitable[Exit | None]]) -> Callable[
 
 def run_to_exit(body: Callable[[], Awaitable[Exit]], output: Output) -> None:
     """Run ``body`` under Trio and exit with its exit code, or with its error's exit code."""
-    call_to_exit(lambda: trio.run(body), output)
+    call_to_exit(lambda: run_trio(body), output)
 
 
 def call_to_exit(body: Callable[[], Exit], output: Output) -> None:

@@ -8,6 +8,7 @@ For the tasks of one Trio event loop:
 - ``window.Window``: limits the total size of work in progress, and queues the rest.
 - ``supervise``: restarts a task that crashes, up to a limit.
 - ``single_error``: raises a single error without the exception groups of nurseries.
+- ``trio_runs``: starts an event loop.
 
 Between threads:
 

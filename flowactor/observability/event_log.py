@@ -10,8 +10,8 @@ import select
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
-from typing import Final
+from functools import cache, partial
+from typing import Any, Final
 
 from flowactor.codec.escaping import escaped_message
 from flowactor.limits import OUTPUT_FLUSH_SECONDS
@@ -230,8 +230,30 @@ def _print(text: str) -> None:
 def _record(
     logger: logging.Logger, level: int, text: str, event: ObservedEvent | None = None
 ) -> logging.LogRecord:
-    extra = {"event": event}
-    return logger.makeRecord(logger.name, level, "flowactor", 0, text, (), None, extra=extra)
+    record = logger.makeRecord(logger.name, level, "flowactor", 0, text, (), None)
+    return _with_event(type(record), vars(record), event)
+
+
+def _with_event(
+    cls: type, fields: dict[str, Any], event: ObservedEvent | None
+) -> logging.LogRecord:
+    """Return a record whose attribute ``event`` is not in its ``__dict__``. Handlers such as
+    OpenTelemetry's export everything in there, and expect only plain values.
+    """
+    record: logging.LogRecord = object.__new__(_event_record_class(cls))
+    vars(record).update(fields)
+    record.event = event
+    return record
+
+
+@cache
+def _event_record_class(cls: type) -> type:
+    """A subclass of the program's class of records, which can still be copied and pickled."""
+
+    def reduce(record: Any) -> tuple[Any, ...]:
+        return _with_event, (cls, vars(record), record.event)
+
+    return type(cls.__name__, (cls,), {"__slots__": ("event",), "__reduce__": reduce})
 
 
 def _logger_of(event: ObservedEvent | None) -> logging.Logger:

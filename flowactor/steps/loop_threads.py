@@ -16,6 +16,7 @@ from flowactor._support.thread_errors import log_thread_error
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge.crossing import Crossing, PassEnd
 from flowactor.concurrency.system_clock import SteadyClock, SteadyLoop
+from flowactor.concurrency.trio_runs import run_trio
 from flowactor.concurrency.wakeups import waker
 from flowactor.errors import Unavailable
 from flowactor.steps.block_watch import BlockWatch, WatchedAsyncio, WatchedLoop, WatchedTrio
@@ -154,7 +155,7 @@ class TrioThread(LoopThread):
     _bodies: trio.Nursery
 
     def _serve(self) -> None:
-        trio.run(self._main, clock=SteadyClock())
+        run_trio(self._main, clock=SteadyClock())
 
     async def _main(self) -> None:
         trio.lowlevel.add_instrument(PassEnd([self._back]))

@@ -16,9 +16,9 @@ from pathlib import Path
 from threading import Event
 from typing import Any, Final, NoReturn, Self
 
-import trio
 from attrs import evolve, frozen
 
+from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import ConfigurationError
 from flowactor.steps.django_connections import invoke_like_a_request
 from flowactor.steps.forked_bodies import exit_if_forked
@@ -276,7 +276,7 @@ def call_body(
             if loop is None:
                 result = invoke_like_a_request(call)
             else:
-                result = trio.run(call.invoke) if loop == "trio" else asyncio.run(call.invoke())
+                result = run_trio(call.invoke) if loop == "trio" else asyncio.run(call.invoke())
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
         return failure_of(error, info, ())
     exit_if_forked(info)

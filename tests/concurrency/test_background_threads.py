@@ -261,6 +261,24 @@ def test_the_thread_of_a_node_or_client_passes_its_error_on():
         thread.check()
 
 
+@pytest.mark.long
+def test_callers_are_released_if_trio_itself_crashes(tmp_path):
+    """Trio then runs no cleanup. Its tasks stay behind, so this needs a process of its own."""
+    program = f"""
+import os, flowactor as fa
+from flowactor.concurrency.system_clock import SteadyClock
+config = fa.NodeConfig(data={str(tmp_path)!r}, listen="127.0.0.1:0", bootstrap=True)
+node = fa.sync.Node(fa.App([]), config).start()
+SteadyClock.deadline_to_sleep_time = None
+try:
+    for _ in range(1000):
+        node.client.status()
+except fa.CallerError:
+    os._exit(7)
+"""
+    assert exit_code_of(program) == 7
+
+
 @covers("observability/background.py")
 def test_the_thread_of_logs_and_spans_recovers(fail_once):
     """No item is lost."""

@@ -50,10 +50,12 @@ from flowactor.cli.options import (
     keys_option,
 )
 from flowactor.cli.output import Output, to_json
+from flowactor.cli.wrapping_tools import wrapping_tool
 from flowactor.client.connection.options import parse_addresses
 from flowactor.codec.escaping import escaped
 from flowactor.concurrency.bridge import refuse_green_threads
 from flowactor.concurrency.cpu_limit import usable_cpus
+from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import ConfigurationError, Refused, Unavailable
 from flowactor.limits import CORES_MAX, IDLE_RUNS_MAX, STEPS_RUNNING_MAX, STOP_SECONDS
 from flowactor.node import Node
@@ -370,7 +372,7 @@ def run_node(
         keep_logging(handler, level)
         forced_end = ForcedEnd(as_json=output.as_json)
         try:
-            code = trio.run(partial(serve, app, config, on_ready, output, forced_end, supervised))
+            code = run_trio(partial(serve, app, config, on_ready, output, forced_end, supervised))
         except BaseException:
             forced_end.at_exit(Exit.NODE_FAILED)
             raise
@@ -497,7 +499,16 @@ def fix_hash_seed(
     replace_process: Callable[[str, list[str], dict[str, str]], object],
 ) -> None:
     """Restart this command line with a fixed hash seed, unless it has one."""
-    if environment.get("PYTHONHASHSEED", "random") == "random":
+    if environment.get("PYTHONHASHSEED", "random") != "random":
+        return
+    if tool := wrapping_tool():
+        logging.getLogger("flowactor").warning(
+            "under %s, flowactor cannot restart itself with a fixed hash seed: set"
+            " PYTHONHASHSEED=%s, so that sets have the same order in every process",
+            tool,
+            HASH_SEED,
+        )
+    else:
         fixed = {**environment, "PYTHONHASHSEED": HASH_SEED}
         replace_process(sys.executable, [sys.executable, *sys.orig_argv[1:]], fixed)
 

@@ -32,6 +32,7 @@ from flowactor.cli.options import (
 from flowactor.cli.output import Output
 from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import refuse_green_threads
+from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import FlowactorError, Unavailable
 from flowactor.limits import (
     STOP_SECONDS,
@@ -138,7 +139,7 @@ def worker(
         keep_logging(handler, level)
         forced_end, code = ForcedEnd(as_json=as_json), Exit.NODE_FAILED
         try:
-            code = trio.run(partial(_serve, running, drain, output, forced_end))
+            code = run_trio(partial(_serve, running, drain, output, forced_end))
         except FlowactorError as error:
             code = exit_of(error)
             raise

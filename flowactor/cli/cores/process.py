@@ -16,6 +16,7 @@ from attrs import evolve
 from flowactor._support.thread_errors import keep_running
 from flowactor.cli.cores import supervisor
 from flowactor.cli.early_signals import hold_signals
+from flowactor.cli.wrapping_tools import wrapping_tool
 from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.errors import ConfigurationError
 from flowactor.limits import LOOK_SECONDS
@@ -63,6 +64,11 @@ def supervise_if_needed(config: NodeConfig, cores: int, *, as_json: bool) -> Non
 
 def _check(config: NodeConfig, cores: int, earlier: dict[int, Path]) -> None:
     config.check()
+    if tool := wrapping_tool():
+        raise ConfigurationError(
+            f"a node with several processes cannot run under {tool}, because each process would"
+            " start it again: use a node that has never had more than --cores 1"
+        )
     if config.processes is not None and config.processes < cores:
         raise ConfigurationError(
             f"--processes {config.processes} cannot be divided among {cores} cores: raise it, or"

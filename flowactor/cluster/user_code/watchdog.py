@@ -22,6 +22,7 @@ import trio
 from attrs import define, frozen
 
 from flowactor._support.stack_frames import current_frames, user_line
+from flowactor.codec.payloads.converter_registry import is_in_converter
 from flowactor.codec.payloads.value_classes import is_announcing
 from flowactor.concurrency.system_clock import cpu_ns_of
 from flowactor.identity import RunId
@@ -53,7 +54,6 @@ _REQUEST_NS: Final = round(CODE_REQUEST_SECONDS * NANOSECONDS)
 _BLOCKED_NS: Final = round(BLOCKED_REPORT_SECONDS * NANOSECONDS)
 _CLEAN_UP_NS: Final = NANOSECONDS // 10
 """CPU time for interrupted code to end. Another exception would hit its clean-up."""
-_CURE: Final = "Do such work in a step."
 
 
 @frozen
@@ -274,7 +274,9 @@ class CodeWatch:
             return False
         if not self._abandon(thread, stay, task):
             return False
-        reason = f"{place} did not await anything, while other code kept the node busy. {_CURE}"
+        reason = (
+            f"{place} did not await anything, while other code kept the node busy. {_cure(thread)}"
+        )
         if (retry := task.postpone(item, reason)) is not None:
             self._postponed.append((task, retry))
         _interrupt(thread.thread)
@@ -320,7 +322,7 @@ class CodeWatch:
                 self._places.add(place)
                 self._observer(WorkflowBlocked(RunId(task.run_id), place, seconds))
         if is_over and self._abandon(thread, stay, task):
-            task.give_up(item, f"{place} did not await anything for {seconds:g} s. {_CURE}")
+            task.give_up(item, f"{place} did not await anything for {seconds:g} s. {_cure(thread)}")
             _interrupt(thread.thread)
 
 
@@ -328,6 +330,13 @@ def _place_of(thread: Watched) -> str | None:
     """File and line of the user's code in a thread, or None if the thread has ended."""
     frame = current_frames().get(thread.thread.ident or 0)
     return None if frame is None else user_line(frame)
+
+
+def _cure(thread: Watched) -> str:
+    frame = current_frames().get(thread.thread.ident or 0)
+    if frame is not None and is_in_converter(frame):
+        return "This is a converter: make it faster, or pass the value as a blob."
+    return "Do such work in a step."
 
 
 def _interrupt(thread: Thread) -> None:

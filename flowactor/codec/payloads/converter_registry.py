@@ -15,11 +15,13 @@ import inspect
 import pathlib
 import typing
 from collections.abc import Callable, Mapping
+from types import FrameType
 from typing import Any, Final
 
 from attrs import frozen
 from cbor2 import CBORTag
 
+from flowactor._support.stack_frames import frames_from
 from flowactor.codec.json.untyped import VALUE_KEY
 from flowactor.codec.payloads.forms import NO_FIRST_FORM, annotated
 from flowactor.codec.payloads.kinds import KINDS, base_of
@@ -38,6 +40,7 @@ from flowactor.codec.payloads.types import (
 from flowactor.errors import ConfigurationError
 
 _BUILT_IN: Final[tuple[Any, ...]] = (*BUILTIN, *TEXTS, *KINDS, pathlib.PurePath)
+CONVERTER_ADVICE: Final = "Make sure that this converter's result depends only on its argument."
 
 
 @frozen(slots=False)
@@ -70,6 +73,16 @@ class Converter:
     def wrap(self, stored: Any) -> CBORTag:
         """The wire form of an object, given the wire form of what ``encode`` returned."""
         return annotated(self.name, NO_FIRST_FORM, {VALUE_KEY: stored})
+
+
+def call_converter(function: Callable[[Any], Any], value: Any) -> Any:
+    """Call a converter's ``encode`` or ``decode``, so that ``is_in_converter`` can tell."""
+    return function(value)
+
+
+def is_in_converter(frame: FrameType) -> bool:
+    """True if the frame runs a converter, or code that a converter has called."""
+    return any(each.f_code is call_converter.__code__ for each in frames_from(frame))
 
 
 CONVERTERS: Final[dict[type, Converter]] = {}

@@ -33,6 +33,7 @@ from flowactor.codec.payloads.context import CALL, NAMED_VALUES, level_in_effect
 from flowactor.codec.payloads.converter_registry import (
     CONVERTERS,
     Converter,
+    call_converter,
     converter_named,
     converter_of,
     has_converter,
@@ -382,7 +383,7 @@ class Reader:
             declare(converter.stored_type)
         stored = check_expansion(self.decoder_of(converter.stored_type)(plain))
         try:
-            made = converter.decode(stored)
+            made = call_converter(converter.decode, stored)
         except Exception as error:  # runs users' code
             raise TypeMismatch(
                 f"the converter of {converter.name} cannot decode {shown(stored)}:"

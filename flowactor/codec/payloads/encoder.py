@@ -36,6 +36,7 @@ from flowactor.codec.payloads.context import (
 from flowactor.codec.payloads.converter_registry import (
     CONVERTERS,
     Converter,
+    call_converter,
     converter_of,
     has_converter,
 )
@@ -866,8 +867,8 @@ def _convert(value: Any, converter: Converter) -> CBORTag:
     """The wire form of an object whose class has a converter, or inherits one."""
     kind = type(value)
     try:
-        stored = converter.encode(value)
-        returned = kind if kind is converter.cls else type(converter.decode(stored))
+        stored = call_converter(converter.encode, value)
+        returned = kind if kind is converter.cls else type(call_converter(converter.decode, stored))
     except Exception as error:  # runs users' code
         raise _converter_failed(converter, f"raised {type(error).__name__}: {error}") from error
     if returned is not kind:

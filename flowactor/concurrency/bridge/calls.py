@@ -2,6 +2,7 @@
 
 from _queue import SimpleQueue  # gevent replaces the class in ``queue``
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from threading import get_ident
 from typing import Any, Final, Generic, TypeVar, TypeVarTuple
@@ -121,6 +122,18 @@ class _OpenCalls:
         self.end: Final = end_of_thread()
         self.open: Final[dict[Call, None]] = {}
         self.is_closed = False
+        if not self.end.is_set:
+            self.end.then(self._close_after_crash)
+
+    def _close_after_crash(self) -> None:
+        """After an internal error, Trio abandons its tasks, including ``close_at_end``."""
+        if not self.is_closed:
+            self.is_closed = True
+            for call in list(self.open):
+                call.refuse(has_begun=True)
+            for function, arguments in self.loop.inbox.take_all():
+                with suppress(Exception):  # only ``begin`` matters, and others may need the loop
+                    function(*arguments)
 
     def begin(self, call: "Call", begin: "Callable[[Call, T], None]", argument: T) -> None:
         if self.is_closed:

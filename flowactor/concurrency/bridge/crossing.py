@@ -6,7 +6,7 @@ wait and release the GIL.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 import trio
@@ -49,6 +49,11 @@ class Crossing:
             except BaseException:  # this thread was interrupted: the next flush wakes the loop
                 self._signalled = False
                 raise
+
+    def take_all(self) -> Iterator[tuple[Callable[..., object], tuple[Any, ...]]]:
+        """Remove and yield the queued calls, after the target event loop has crashed."""
+        while self._calls:
+            yield self._calls.popleft()
 
     def deliver(self) -> None:
         """Run the queued calls. The target event loop does this by itself after a ``flush``."""

@@ -20,6 +20,7 @@ from flowactor.concurrency.bridge.green_threads import (
 )
 from flowactor.concurrency.bridge.latch import Latch
 from flowactor.concurrency.system_clock import SteadyClock
+from flowactor.concurrency.trio_runs import run_trio
 from flowactor.limits import EXIT_SECONDS
 
 T = TypeVar("T")
@@ -95,7 +96,7 @@ class OwnThread(Generic[T]):
 
     def _run(self) -> None:
         try:
-            trio.run(self._main, clock=SteadyClock())
+            run_trio(self._main, clock=SteadyClock())
         except BaseException as error:  # noqa: BLE001  # ``check`` raises it
             self._error = error
         self.ended.set()

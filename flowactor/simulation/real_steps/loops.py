@@ -18,6 +18,7 @@ import trio
 
 from flowactor._support.thread_errors import keep_running, log_thread_error
 from flowactor.concurrency.bridge.event_loops import EventLoop, current_loop
+from flowactor.concurrency.trio_runs import run_trio
 from flowactor.workflow import LoopKind
 
 T = TypeVar("T")
@@ -63,7 +64,7 @@ class RealLoop(trio.abc.Instrument):
                 self._open(opened)
                 await trio.sleep_forever()
 
-        trio.run(main, instruments=[self])
+        run_trio(main, self)
 
     def _run_asyncio(self, opened: Future[EventLoop]) -> None:
         async def main() -> None:

@@ -39,11 +39,17 @@ from flowactor.simulation.runtime.sandbox import (
     WAIT,
     Cure,
     escape,
+    is_allowed,
 )
-from flowactor.simulation.runtime.stack_frames import is_harmless, user_behind
+from flowactor.simulation.runtime.stack_frames import user_behind
 from flowactor.steps import InlineSteps
 from flowactor.workflow import Interpreter, Lifespan, StepCall, WorkflowDefinition
-from flowactor.workflow.guards.nondeterminism import C_EVENTS, may_raise
+from flowactor.workflow.guards.nondeterminism import (
+    C_EVENTS,
+    may_raise,
+    replace_profiler,
+    restore_profiler,
+)
 
 _SHARED: Final = getattr(random.random, "__self__", None)
 _NAMES: Final = {
@@ -197,7 +203,7 @@ class _Watch(trio.abc.Instrument):
     def watch(self) -> None:
         """User code runs from now on: turn on both hooks."""
         EARS.told = self._refuse
-        sys.setprofile(self.look)
+        replace_profiler(self._usual, self.look)
 
     def listen(self) -> None:
         """Like ``watch``, with the audit hook alone."""
@@ -205,7 +211,7 @@ class _Watch(trio.abc.Instrument):
 
     def rest(self) -> None:
         """User code has stopped running: turn off both hooks."""
-        sys.setprofile(self._usual)
+        restore_profiler(self._usual)
         EARS.told = None
 
     def look(self, frame: FrameType, event: str, called: Any) -> None:
@@ -265,7 +271,7 @@ class _Watch(trio.abc.Instrument):
             self._refuse_anybody(user, name, cure)
 
     def _refuse_anybody(self, frame: FrameType, name: str, cure: Cure) -> None:
-        if not is_harmless(frame):
+        if not is_allowed(frame, cure, name):
             error = escape(name, frame, cure)
             self._on_escape(error)
             raise error

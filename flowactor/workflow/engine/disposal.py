@@ -25,6 +25,14 @@ def close_permanently(body: Coroutine[Any, Any, Any]) -> None:
         KeyboardInterrupt: it is meant for the process.
     """
     try:
+        _close(body)
+    finally:
+        if isinstance(hook := sys.unraisablehook, _Reports):
+            sys.unraisablehook = hook.usual
+
+
+def _close(body: Coroutine[Any, Any, Any]) -> None:
+    try:
         body.close()
     except KeyboardInterrupt:
         raise
@@ -52,6 +60,6 @@ class _Reports:
 
 
 def silence_ignored_exits() -> None:
-    """Stop reporting coroutines that ignore ``GeneratorExit``. They are finalized anyway."""
+    """Until ``close_permanently`` returns, do not report code that ignores ``GeneratorExit``."""
     if not isinstance(sys.unraisablehook, _Reports):
         sys.unraisablehook = _Reports()

@@ -711,11 +711,11 @@ class ActiveRun:
             sys.set_asyncgen_hooks(None, None)
         if self._strict:
             self._profile = sys.getprofile()
-            sys.setprofile(nondeterminism.watch)
+            nondeterminism.replace_profiler(self._profile, nondeterminism.watch)
 
     def __exit__(self, *_: object) -> None:
         if self._strict:
-            sys.setprofile(self._profile)
+            nondeterminism.restore_profiler(self._profile)
         if self._hooks != _NO_HOOKS:
             sys.set_asyncgen_hooks(*self._hooks)
         ACTIVE.scheduler = self._before

@@ -10,6 +10,7 @@ see ``warn_of_calls``. The hook is slow, so production installs it only for the 
 each workflow class.
 """
 
+import logging
 import random
 import sys
 from collections.abc import Callable
@@ -19,6 +20,7 @@ from types import FrameType
 from typing import Any, Final
 
 from flowactor._support.stack_frames import is_library, is_user
+from flowactor.codec.payloads.converter_registry import CONVERTER_ADVICE, is_in_converter
 from flowactor.errors import DeterminismViolation
 from flowactor.limits import NOTICED_ACTIVATIONS, NOTICED_CALLS
 from flowactor.workflow.engine.tracebacks import place_of
@@ -72,10 +74,25 @@ def watch(frame: FrameType, event: str, called: Any) -> None:
     caller = _caller(frame)
     if caller is None:
         return
+    if is_in_converter(caller):
+        _warn(frame, name)  # the codec would catch an error, and try again without this hook
+        return
     raise DeterminismViolation(
         f"{caller.f_code.co_filename}:{caller.f_lineno} calls {name}, which differs from node to "
         f"node and on replay. Write instead: {fix}."
     )
+
+
+def _affects_result(name: str) -> bool:
+    """True for the clock and randomness. A converter cannot await a step, and its threads and
+    temporary files are its own business.
+    """
+    return _REPLACEMENTS.get(name, "").startswith("fa.") and not is_for_timeouts(name)
+
+
+def is_for_timeouts(name: str) -> bool:
+    """True for a clock that only measures durations, as the queues of threads do."""
+    return "monotonic" in name or "perf_counter" in name
 
 
 def is_nondeterministic(function: Callable[[], object]) -> bool:
@@ -87,12 +104,39 @@ def is_nondeterministic(function: Callable[[], object]) -> bool:
             names.add(name_of(called))
 
     before = sys.getprofile()
-    sys.setprofile(look)
+    replace_profiler(before, look)
     try:
         function()
     finally:
-        sys.setprofile(before)
+        restore_profiler(before)
     return not names.isdisjoint(_REPLACEMENTS)
+
+
+def replace_profiler(profiler: object, hook: Callable[[FrameType, str, Any], object]) -> None:
+    """Set the thread's profile function in place of ``profiler``, which ``sys.getprofile`` has
+    returned. A profiler that could not be restored stays in place, with a warning.
+    """
+    if profiler is None or callable(profiler) or _is_cprofile(profiler):
+        sys.setprofile(hook)
+    elif (key := (type(profiler).__name__, 0)) not in _REPORTED:
+        _REPORTED.add(key)
+        logging.getLogger("flowactor").warning(
+            "a profiler (%s) is active, so calls of the clock, randomness and files are not"
+            " detected. Run the tests without it, too",
+            key[0],
+        )
+
+
+def restore_profiler(profiler: Any) -> None:
+    """Undo ``replace_profiler``."""
+    if profiler is None or callable(profiler):
+        sys.setprofile(profiler)
+    elif _is_cprofile(profiler):  # on Python 3.11; later versions use ``sys.monitoring``
+        profiler.enable()
+
+
+def _is_cprofile(profiler: object) -> bool:
+    return isinstance(profiler, getattr(sys.modules.get("_lsprof"), "Profiler", ()))
 
 
 def may_raise(frame: FrameType, event: str) -> bool:
@@ -201,7 +245,15 @@ def _warn(frame: FrameType, name: str) -> None:
         return
     user, shown = found
     key = (user.f_code.co_filename, user.f_lineno)
-    if key not in _REPORTED:
+    if key in _REPORTED:
+        return
+    if is_in_converter(user):
+        if _affects_result(name):
+            _REPORTED.add(key)
+            logger.warning(
+                "%s calls %s. %s", place_of(user, user.f_lineno), shown, CONVERTER_ADVICE
+            )
+    else:
         _REPORTED.add(key)
         logger.warning(
             "%s calls %s in workflow code, which runs on several nodes and again in replays. Write"
