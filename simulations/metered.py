@@ -7,6 +7,7 @@ from contextlib import suppress
 from random import Random
 from typing import Final
 
+import trio
 from attrs import evolve
 
 import flowactor as fa
@@ -60,11 +61,24 @@ async def list_rows() -> list[int]:
     return list(range(ROWS))
 
 
+@fa.step
+async def upload() -> list[int]:
+    await trio.sleep(2)
+    return list(range(ROWS))
+
+
+@fa.workflow
+async def upload_rows() -> list[int]:
+    """Is paused during its slow step, which a fault may then cut off."""
+    return await upload.options(queue="crm", key="c")()
+
+
 def crm(rate: int, shards: int) -> fa.App:
     """The app of the swarm with this workload. ``rate`` is per half second; 0 is no limit."""
     limit = evolve(RATE, count=rate) if rate else None
+    own = (push_rows, upgrade_plan, list_rows, upload_rows)
     return fa.App(
-        [*(known.cls for known in workflows.app.definitions), push_rows, upgrade_plan, list_rows],
+        [*(known.cls for known in workflows.app.definitions), *own],
         name=f"crm({rate}, {shards})",
         queues=[fa.Queue("crm", per_key=1, rate=limit, rate_per_key=RATE, shards=shards)],
     )
@@ -94,6 +108,8 @@ def with_metered(scenario: Scenario, depth: Depth) -> Scenario:
                 Pause(at + 0.3, start.id, client=client),
                 Resume(at + 1, start.id, client=client),
             ]
+    slow = Start(begin, "upload_rows", f"{PREFIX}upload")
+    acts += [slow, Pause(round(begin + chance.random(), 3), slow.id), Resume(begin + 3, slow.id)]
     scenario = evolve(
         scenario,
         app=crm(rate, shards),

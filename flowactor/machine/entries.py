@@ -38,6 +38,7 @@ from flowactor.machine.operations import (
     ParkRun,
     ReassignRuns,
     RecoverRun,
+    ReturnSlot,
 )
 from flowactor.machine.queues.declarations import Declare, DeclareApp
 from flowactor.machine.requests import ClientRequest
@@ -64,6 +65,7 @@ OtherOperation = (
     | FailAttempt
     | ReportProgress
     | KeepResult
+    | ReturnSlot
     | ParkRun
     | RecoverRun
     | AnnounceNode

@@ -378,6 +378,16 @@ VALUES_IN_PARTS: Final = 9
 Below it, a sealed value that outlives its history is stored whole.
 """
 
+IDLE_STEPS_LEAVE_QUEUES: Final = 9
+"""From this level on, a step of a parked or paused run gives its queue slot back unless its body is
+executing.
+"""
+
+WRAPPED_ERRORS: Final = 9
+"""In runs that start at this level or a later one, an error keeps its message even if that includes
+an argument or attribute that could not be stored, such as another error.
+"""
+
 COPIED_DELTAS: Final = 9
 """From this level on, forks and imports store the large values that they copy as deltas."""
 

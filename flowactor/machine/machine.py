@@ -62,6 +62,7 @@ from flowactor.machine.operations import (
     ParkRun,
     ReassignRuns,
     RecoverRun,
+    ReturnSlot,
 )
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.queues.declarations import Declarations, Declare, DeclareApp
@@ -81,7 +82,7 @@ from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.tables import LEVEL_ROW, META, META_KEY
 from flowactor.machine.sessions import Sessions, SessionState
 from flowactor.machine.state import RegisteredNode, RunState, RunSummary, StepState, VariableState
-from flowactor.machine.steps import fail_attempt, join_queue, report_progress, retry
+from flowactor.machine.steps import fail_attempt, join_queue, report_progress, retry, return_slot
 from flowactor.machine.timers import Deadlines, DueItem, DueKind, earliest
 from flowactor.machine.values.shared_values import SharedAdvance
 from flowactor.ports import RowReader, RowWrite
@@ -313,6 +314,8 @@ class Machine:
                 fail_attempt(self._live, operation)
             case KeepResult():
                 keep_result(self._live, operation)
+            case ReturnSlot():
+                return_slot(self._live, operation)
             case OpenSession(session):
                 reply = self._sessions.open(operation, self._clock_ns)
                 self._replies.append((session, 0, reply))

@@ -73,6 +73,19 @@ class KeepResult:
     result: StepCompleted
 
 
+@record(2021)
+@frozen
+class ReturnSlot:
+    """The owner will not begin an attempt that a queue has admitted, because the run was paused
+    while the attempt waited for a step slot or a worker. Since level 9.
+    """
+
+    run_id: RunId
+    epoch: int
+    step: StepKey
+    attempt: int
+
+
 @record(53)
 @frozen
 class FailAttempt:

@@ -59,7 +59,7 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.run_records import StoredTable
 from flowactor.machine.rows.schema import declare_table
 from flowactor.machine.state import Parking, RegisteredNode, RunState, StepState
-from flowactor.machine.steps import restart_steps
+from flowactor.machine.steps import release_slots, restart_steps
 from flowactor.ports import RowReader, RowWrite
 
 VOTERS: Final = declare_table("voters", (("node", "INTEGER"),), order=4)
@@ -303,8 +303,11 @@ class Ownership:
         return has_recovered
 
     def level_raised(self) -> None:
-        """Resume the runs that have waited for the new level."""
+        """Resume the runs that have waited for the new level, and free the slots of idle steps."""
         for run in self._in_order():
+            hold = self._live.hold_of(run.run_id)
+            if run.status is RunStatus.PARKED or (hold and hold.has_new_owner):
+                release_slots(self._live, run)
             self._resume_at_its_level(run)
 
     def _resume_at_its_level(self, run: RunState) -> None:
@@ -381,6 +384,7 @@ class Ownership:
     def _park(self, run: RunState, parking: Parking, reason: str) -> None:
         self._live.nodes.set_owner(run, NodeId(0))
         self._live.steps.unschedule_retries(run)
+        release_slots(self._live, run)
         run.status = RunStatus.PARKED
         self._live.parked[run.run_id] = run
         run.parking = parking

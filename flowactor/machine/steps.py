@@ -41,10 +41,11 @@ from flowactor.machine.events import StepEnded
 from flowactor.machine.failures import CLEANED_UP, CLEANUP_LOST, CLEANUP_TIMED_OUT, Failure
 from flowactor.machine.history import AttemptFailed, AttemptStarted, Checkpoint
 from flowactor.machine.interaction.heartbeats import ReportProgress
+from flowactor.machine.level import IDLE_STEPS_LEAVE_QUEUES
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Admit
 from flowactor.machine.notices import ProgressRecorded
-from flowactor.machine.operations import FailAttempt
+from flowactor.machine.operations import FailAttempt, ReturnSlot
 from flowactor.machine.queues.queued_steps import QueuedStep, name_in_queue
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import PendingStep, RunState, StepState
@@ -185,9 +186,13 @@ def restart_steps(live: LiveState, run: RunState) -> None:
     """
     if hold := live.hold_of(run.run_id):
         live.set_hold(run, evolve(hold, has_new_owner=True))
+        release_slots(live, run)
         return
     for key, step in sorted(run.steps.items()):
-        if step.state is not StepState.RUNNING or live.steps.starts_in_this_entry(run, key):
+        if step.state is not StepState.RUNNING:
+            continue
+        lacks_slot = step.command.place is not None and not live.queued_steps.has_slot(run, key)
+        if live.steps.starts_in_this_entry(run, key) and not lacks_slot:
             continue
         if step.is_cancelled:
             _give_up(live, run, step, CLEANUP_LOST)
@@ -198,6 +203,32 @@ def restart_steps(live: LiveState, run: RunState) -> None:
         elif live.progress.has_started(run.run_id, key):
             failure = outcome_unknown(key, "its node stopped or lost the run")
             _end(live, run, step, failure)
+        elif lacks_slot:
+            send_to_queue(live, run, step)
+
+
+def release_slots(live: LiveState, run: RunState) -> None:
+    """Free the queue slots of a run whose attempts were cut off and cannot start again yet. They
+    join their queues again in ``restart_steps``.
+    """
+    if live.level >= IDLE_STEPS_LEAVE_QUEUES:
+        for key, step in sorted(run.steps.items()):
+            if step.command.place is not None and step.state is StepState.RUNNING:
+                live.queued_steps.leave(run, key)
+
+
+def return_slot(live: LiveState, operation: ReturnSlot) -> None:
+    """Let an attempt that has not begun join its queue again when the run continues."""
+    run = live.open.get(operation.run_id)
+    step = run.steps.get(operation.step) if run and run.epoch == operation.epoch else None
+    if not run or not step or (step.state, step.attempt) != (StepState.RUNNING, operation.attempt):
+        live.refuse(operation.run_id, "ReturnSlot", "the attempt is over")
+    elif step.is_cancelled:
+        _give_up(live, run, step, CLEANED_UP)
+    else:
+        live.queued_steps.leave(run, operation.step)
+        _leave_uncounted(step)
+        send_to_queue(live, run, step)
 
 
 def send_to_queue(live: LiveState, run: RunState, step: PendingStep) -> None:

@@ -7,7 +7,8 @@ from attrs import evolve
 from flowactor.library import QueueActor
 from flowactor.machine import steps
 from flowactor.machine.queues.queued_steps import QueuedSteps, name_in_queue
-from flowactor.simulation.scenario import Depth
+from flowactor.simulation.faults import Crash
+from flowactor.simulation.scenario import Depth, Pause, Scenario
 from simulations import swarm
 from simulations.metered import with_metered
 from simulations.mutants.mutant import Original, mutant
@@ -45,3 +46,28 @@ def retry_skips_the_queue(original: Original, live: Any, run: Any, step: Any) ->
 def ended_step_keeps_its_slot(original: Original, queued: QueuedSteps, run: Any, step: Any) -> None:
     """A queue does not hear that a step has completed or was cancelled."""
     queued._steps.delete(run.run_id, name_in_queue(step))
+
+
+def _restarted_in_a_pause(seed: int) -> Scenario:
+    scenario = with_metered(
+        evolve(swarm.draw(seed), acts=(), old=(), invariants=(), changes=()), Depth.CORE
+    )
+    at = next(act.at for act in scenario.acts if isinstance(act, Pause) and "upload" in act.id)
+    crashes = (Crash(node, at + 0.3, at + 0.6) for node in range(1, scenario.nodes + 1))
+    return evolve(scenario, faults=tuple(crashes))
+
+
+@mutant(
+    steps.release_slots, rule="every_attempt_is_admitted", workload=Workload(_restarted_in_a_pause)
+)
+def parked_run_keeps_its_slots(original: Original, live: Any, run: Any) -> None:
+    """The steps of a parked or paused run keep their slots although their node has lost them."""
+
+
+@mutant(
+    steps.return_slot,
+    rule="every_attempt_is_admitted",
+    test="tests/features/queues/test_idle_steps.py::test_an_attempt_that_has_not_begun",
+)
+def paused_attempt_keeps_its_slot(original: Original, live: Any, operation: Any) -> None:
+    """An attempt that cannot begin, because its run is paused, blocks its queue."""

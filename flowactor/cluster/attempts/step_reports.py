@@ -32,7 +32,7 @@ from flowactor.identity import RunId, StepKey
 from flowactor.limits import DELTA_BYTES_MIN, NANOSECONDS
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.interaction.heartbeats import ReportProgress, StepProgress
-from flowactor.machine.operations import FailAttempt, KeepResult
+from flowactor.machine.operations import FailAttempt, KeepResult, ReturnSlot
 from flowactor.machine.state import RunState, StepState
 from flowactor.machine.values.sealed_records import plain_bytes, sealed
 from flowactor.steps import Outcome
@@ -61,6 +61,7 @@ class StepReports:
         "_active",
         "_awaited",
         "_earlier",
+        "_executing",
         "_proposals",
         "_side",
         "_starts",
@@ -74,6 +75,7 @@ class StepReports:
         self._proposals: Final = proposals
         self._active: Final[dict[AttemptReports, _Reporting]] = {}
         self._awaited: Final[dict[StepKey, AttemptReports]] = {}  # see ``wait_for_cleanup``
+        self._executing: Final[dict[tuple[StepKey, int], AttemptReports]] = {}
         self._starts: StartRecords | None = None  # few runs need them
         self._earlier: EarlierValues | None = None
         self.unreadable: UnsealError | None = None
@@ -100,20 +102,29 @@ class StepReports:
         ``wake`` makes the actor call ``propose``. A body that has timed out gets ``cleanup_ns`` to
         end before its failure is returned.
         """
-        reports = self.open(call, attempt, wake)
+        reports = self._executing[attempt] = self.open(call, attempt, wake)
         if cleanup_ns:
             self._awaited[attempt[0]] = reports
         try:
-            outcome = await self.runner.execute(call, due, reports, self._start_records)
-            if recorded := self.end(reports, attempt, outcome):
-                wake()
-                await recorded.wait()
+            try:
+                outcome = await self.runner.execute(call, due, reports, self._start_records)
+                if recorded := self.end(reports, attempt, outcome):
+                    wake()
+                    await recorded.wait()
+            finally:
+                self.close(reports)
+            if cleanup_ns:
+                with trio.move_on_after(cleanup_ns / NANOSECONDS):
+                    await self.wait_for_cleanup(attempt[0])
         finally:
-            self.close(reports)
-        if cleanup_ns:
-            with trio.move_on_after(cleanup_ns / NANOSECONDS):
-                await self.wait_for_cleanup(attempt[0])
+            if self._executing.get(attempt) is reports:
+                del self._executing[attempt]
         return outcome
+
+    def is_waiting(self, attempt: tuple[StepKey, int]) -> bool:
+        """False if ``execute`` has begun the attempt's body, or its outcome is being recorded."""
+        has_begun = hasattr(self._executing.get(attempt), "recorded")
+        return not has_begun and attempt not in self._proposals
 
     async def wait_for_cleanup(self, step: StepKey) -> None:
         """Return when no body of this step is running here any more."""
@@ -189,7 +200,9 @@ class StepReports:
             elif reports.is_over and not sent.recorded.done:
                 sent.recorded.set(None)
 
-    def record(self, key: Hashable, operation: ReportProgress | FailAttempt | KeepResult) -> None:
+    def record(
+        self, key: Hashable, operation: ReportProgress | FailAttempt | KeepResult | ReturnSlot
+    ) -> None:
         """Seal and propose what a step has produced outside an activation."""
         sealer = self.runner.sealer
         if self.runner.level < DESCRIBED_VALUES:

@@ -73,9 +73,9 @@ from flowactor.machine.commands import CancelStep, ContinueAsNew, EndMessage, Sc
 from flowactor.machine.entries import kept_bytes
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.failures import CLEANED_UP
-from flowactor.machine.level import PARKED_RUNS_RECOVER
+from flowactor.machine.level import IDLE_STEPS_LEAVE_QUEUES, PARKED_RUNS_RECOVER
 from flowactor.machine.notices import Advanced, OperationRefused, OwnerChanged, StepsDue
-from flowactor.machine.operations import Advance, FailAttempt, ParkRun, RecoverRun
+from flowactor.machine.operations import Advance, FailAttempt, ParkRun, RecoverRun, ReturnSlot
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import Parking, RunState, StepState
 from flowactor.observability.events import Observer, RunDiverged
@@ -437,6 +437,7 @@ class RunActor:
         if self._is_held:
             self._stop_dropped(run, tasks)
             self._steps.keep_results(run, self._results)
+            self._return_slots(run)
             return
         if not self._code.is_open:
             self._give_up(run)
@@ -616,6 +617,22 @@ class RunActor:
                     self._bodies[step] = (_CLEANING_UP, waiting := trio.CancelScope())
                     ended = FailAttempt(self.run_id, run.epoch, step, pending.attempt, CLEANED_UP)
                     tasks.start_soon(self._await_cleanup, ended, waiting, name=self.name)
+
+    def _return_slots(self, run: RunState) -> None:
+        """Give up the attempts of a paused run that have a queue's slot, but have not begun."""
+        machine = self._group.machine
+        for step, pending in run.steps.items() if machine.level >= IDLE_STEPS_LEAVE_QUEUES else ():
+            if pending.command.place is None or not machine.queued_steps.has_slot(run, step):
+                continue
+            key, (attempt, body) = (step, pending.attempt), self._bodies.get(step, (0, None))
+            is_direct = attempt == pending.attempt and isinstance(body, DirectAttempt)
+            if is_direct or pending.is_cancelled or step in self._results:
+                continue
+            if self._steps.is_waiting(key):
+                if body is not None and attempt == pending.attempt:
+                    body.cancel()
+                self._bodies[step] = (pending.attempt, trio.CancelScope())  # so it never begins
+                self._steps.record(key, ReturnSlot(self.run_id, run.epoch, *key))
 
     async def _await_cleanup(self, ended: FailAttempt, scope: trio.CancelScope) -> None:
         with scope:

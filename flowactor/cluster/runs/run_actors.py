@@ -333,8 +333,10 @@ class RunActors:
         its code.
         """
         run = self._group.machine.runs.get(run_id)
-        if run is None or run.owner != self._node or self._group.machine.hold_of(run_id):
+        if run is None or run.owner != self._node:
             return False
+        if self._group.machine.hold_of(run_id):  # it may have to give a slot back
+            return any(self._group.machine.queued_steps.has_slot(run, step) for step in run.steps)
         if (keyed := self._group.machine.actors.active.get(run_id)) and keyed.current:
             return True
         return bool(run.inbox) or any(s.state is StepState.RUNNING for s in run.steps.values())

@@ -1,8 +1,8 @@
 """Steps whose attempts wait in a queue, and the events that they send to it. Since level 8.
 
 Each attempt joins the queue like a queued run, under the id ``RUN_ID NAME``, and holds a slot until
-its outcome is recorded. The events travel in the lane of the step's run. The rules that decide when
-an attempt joins and begins are in ``machine.steps``.
+its outcome is recorded or it is cut off. The events travel in the lane of the step's run. The rules
+that decide when an attempt joins and begins are in ``machine.steps``.
 
 **Why.** A step could be started as a child, but then its retries would not pass the queue. Asking
 for admission in the owner would make a waiting step occupy a task, and lose its place in a crash.
@@ -74,6 +74,11 @@ class QueuedSteps:
 
     def admitted(self, run: RunState, queued: QueuedStep, *, reports: bool) -> None:
         self._put(run, evolve(queued, status="running", reports=reports))
+
+    def has_slot(self, run: RunState, step: StepKey) -> bool:
+        """True if the queue counts the step as running."""
+        queued = self.of(run, step)
+        return queued is not None and queued.status == "running"
 
     def must_report(self, run: RunState, step: StepKey) -> bool:
         """True if the queue waits to hear that the body of the step has begun."""

@@ -48,6 +48,7 @@ from flowactor.simulation.checks.features.actors import (
 from flowactor.simulation.checks.features.admissions import AdmissionsChecker
 from flowactor.simulation.checks.features.balance import check_balance, check_move
 from flowactor.simulation.checks.features.messages import MessagesChecker
+from flowactor.simulation.checks.features.queues import check_idle_slots
 from flowactor.simulation.checks.features.repairs import RepairsChecker, check_succession, fires_all
 from flowactor.simulation.checks.features.schedules import SchedulesChecker
 from flowactor.simulation.checks.steps import UNKNOWN, StepsChecker
@@ -247,6 +248,7 @@ class RunsChecker:
         self._check_owners(outcome, machine)
         check_balance(entry, outcome, machine)
         touched = {getattr(notice, "run_id", RunId("")) for notice in outcome.notices}
+        check_idle_slots(machine, sorted(touched))
         for run_id in sorted(touched & self.runs.keys()):
             if (actor := self.runs[run_id].actor) and run_id in machine.runs:
                 check_state(actor, machine, self.books.keys)

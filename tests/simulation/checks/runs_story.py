@@ -61,6 +61,7 @@ def asks(*, attempts_max=3, non_retryable=(), step=PAY):
 class Pending:
     """A step of a run in the state machine."""
 
+    command = SimpleNamespace(place=None)
     last_failure: Failure | None
 
 

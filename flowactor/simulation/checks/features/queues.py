@@ -1,14 +1,29 @@
 """I95: when the cluster is idle, each queue counts exactly the runs and steps that wait in it and
-that hold a slot of it.
+that hold a slot of it. No step of a parked run, or of a paused run with a new owner, holds a slot.
 """
 
 from collections import Counter
 from collections.abc import Iterable
 
+from flowactor.identity import RunId
 from flowactor.machine import Machine
+from flowactor.machine.level import IDLE_STEPS_LEAVE_QUEUES
 from flowactor.machine.queues.counts import queue_sizes
 from flowactor.machine.queues.queued_runs import QUEUED_RUNS
+from flowactor.machine.replies import RunStatus
 from flowactor.simulation.failure import CheckFailed
+
+
+def check_idle_slots(machine: Machine, run_ids: Iterable[RunId]) -> None:
+    """An entry has changed these runs."""
+    for run in filter(None, map(machine.runs.get, run_ids)):
+        queued = (key for key, step in run.steps.items() if step.command.place)
+        if not any(machine.queued_steps.has_slot(run, key) for key in queued):
+            continue
+        hold = machine.hold_of(run.run_id)
+        is_idle = run.status is RunStatus.PARKED or (hold and hold.has_new_owner)
+        if is_idle and machine.level >= IDLE_STEPS_LEAVE_QUEUES:
+            raise CheckFailed("I95", f"run {run.run_id} holds a slot, but executes no step")
 
 
 def check_queues(machines: Iterable[Machine]) -> None:
