@@ -63,6 +63,7 @@ from flowactor.protocol.variable_names import ListVariables, VariableNames
 from flowactor.protocol.views import ClusterView, ReplicasView
 from flowactor.protocol.worker_views import WorkersView
 from flowactor.security import Role
+from flowactor.workflow.steps.checkpoint_positions import without_note
 
 T = TypeVar("T")
 
@@ -527,7 +528,7 @@ class EventView(_Decodable):
         restores such types. An object whose class this process lacks is returned as JSON.
         """
         decode = getattr(self, "_decoder", payloads.decode_untyped)
-        return decode(self.payload) if self.payload else None
+        return decode(without_note(self.payload)) if self.payload else None
 
     def value_as(self, type: type[T]) -> T:  # noqa: A002  # as in ``handle.variable``
         """Decode the payload as this type, such as ``Receipt``, or ``tuple[Order, int]`` for
@@ -539,7 +540,8 @@ class EventView(_Decodable):
         event = f"the event {self.kind} {self.detail}".rstrip()
         if not self.payload:
             raise InvalidInput(f"{event} has no value")
-        value: T = payloads.decode_payload(without_context(self.payload), type, f"value of {event}")
+        payload = without_note(without_context(self.payload))
+        value: T = payloads.decode_payload(payload, type, f"value of {event}")
         return value
 
 

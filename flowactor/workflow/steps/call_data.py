@@ -1,8 +1,8 @@
 """Computes a digest of the data that a call of ``fa.compute`` receives.
 
-An object is data if it is compared by value, if it is a row of an ORM, or if all its attributes are
-public and hold data. Other objects, such as clients, locks and iterators, are ignored. Equal data
-has the same digest in every process, whatever the order of its dicts and sets.
+An object is data if it is compared by value, or if it is a row of an ORM. Of any other object, the
+public attributes count, unless it is a client, a lock or an iterator. Equal data has the same
+digest in every process, whatever the order of its dicts and sets.
 
 **Why not the codec.** Arguments are never stored, so they may have types that it refuses, and a
 client may be anywhere inside them.
@@ -15,6 +15,7 @@ import dataclasses
 import inspect
 import math
 import pickle
+import sys
 from collections import deque
 from collections.abc import ItemsView, Iterable, KeysView, Mapping, ValuesView
 from contextlib import suppress
@@ -25,7 +26,7 @@ from functools import partial
 from hashlib import blake2b
 from itertools import islice
 from pathlib import PurePath
-from types import FunctionType, MethodType
+from types import FunctionType, MethodType, SimpleNamespace
 from typing import Any, Final
 from uuid import UUID
 
@@ -40,6 +41,16 @@ _RECORD_DEPTH_MAX: Final = 4
 """How deep objects without ``__eq__`` may be nested. This also ends the search in a cycle."""
 _FLAT: Final = frozenset({str, int, float, bool, type(None)})
 _SCALARS: Final = (float, complex, Decimal, UUID, PurePath, date, time, timedelta, type(None))
+_OF_CLIENTS: Final = (
+    "close",
+    "aclose",
+    "connect",
+    "__enter__",
+    "__aenter__",
+    "__next__",
+    "__anext__",
+)
+"""An object with one of these methods manages a resource, so its state is not data."""
 
 _Seen = dict[int, tuple[object, bytes]]
 """Objects and their digests, by id."""
@@ -68,6 +79,12 @@ def data_digest(function: object, args: tuple[Any, ...]) -> bytes:
     return _joined([walk.digest(args, 0), walk.digest(function, 0)])
 
 
+def has_old_digest(function: object, args: tuple[Any, ...], digest: bytes) -> bool:
+    """Check a digest from version 0.5, which ignored any object with a private attribute."""
+    walk = _Walk(math.inf, {}, {}, nesting=0)
+    return digest == _joined([walk.digest(args, 0), walk.digest(function, 0)])
+
+
 def _joined(digests: Iterable[bytes]) -> bytes:
     """Ignored objects have an empty digest, so they leave no trace."""
     return _hashed(b"".join(digests), b"parts")
@@ -78,10 +95,14 @@ def _hashed(data: bytes, kind: bytes) -> bytes:
 
 
 class _Walk:
-    """Visits the parts of a value, until it has no room for more."""
+    """Visits the parts of a value, until it has no room for more. ``nesting`` is how deep it
+    follows objects that are only partly data.
+    """
 
-    def __init__(self, room: float, seen: _Seen, seen_captured: _Seen) -> None:
-        self._room = room
+    def __init__(
+        self, room: float, seen: _Seen, seen_captured: _Seen, nesting: int = _RECORD_DEPTH_MAX
+    ) -> None:
+        self._room, self._nesting = room, nesting
         self._seen: Final = seen
         self._seen_captured: Final = seen_captured  # these digests may be incomplete
 
@@ -117,7 +138,17 @@ class _Walk:
             with suppress(Exception):
                 return _Pickled(self._room * _PART_BYTES).digest(value)
             fields = value if issubclass(cls, Mapping) else _public(_attributes_of(value))
-        return b"" if fields is None else _joined(sorted(self._each(fields.items(), depth)))
+        if fields is None:
+            return self._of_public_data(value, depth) if self._nesting else b""
+        return _joined(sorted(self._each(fields.items(), depth)))
+
+    def _of_public_data(self, value: Any, depth: int) -> bytes:
+        self._nesting -= 1
+        try:
+            digests = self._each(_public_data(value).items(), depth)
+        finally:
+            self._nesting += 1
+        return _joined(sorted(digests)) if digests else b""
 
     def _each(self, values: Iterable[Any], depth: int) -> list[bytes]:
         digests = []
@@ -133,7 +164,8 @@ class _Walk:
             return _joined(self.digest(part, depth) for part in parts)
         captured = [*inputs_of(function, ())[1], *(function.__kwdefaults__ or {}).values()]
         seen = self._seen_captured
-        return _joined(_Walk(CAPTURED_PARTS_MAX, seen, seen).digest(x, depth) for x in captured)
+        walk = partial(_Walk, CAPTURED_PARTS_MAX, seen, seen, self._nesting)
+        return _joined(walk().digest(each, depth) for each in captured)
 
 
 def _flat_digest(value: list[Any] | dict[Any, Any]) -> bytes:
@@ -198,6 +230,23 @@ def _is_record(value: object, depth: int) -> bool:
         _has_equality(type(each)) or _scalar_digest(each) or _is_record(each, depth - 1)
         for each in attributes.values()
     )
+
+
+def _public_data(value: object) -> dict[str, Any]:
+    """The public attributes of an object, and the private ones behind properties of their name. A
+    client has none. It manages a resource, exposes a lock, or belongs to the standard library.
+    """
+    cls = type(value)
+    is_standard = cls.__module__.partition(".")[0] in sys.stdlib_module_names
+    if (is_standard and cls is not SimpleNamespace) or any(hasattr(cls, x) for x in _OF_CLIENTS):
+        return {}
+    attributes = _attributes_of(value)
+    public = _public(attributes)
+    if any(hasattr(type(each), "acquire") for each in public.values()):
+        return {}
+    names = {name: name.rpartition("__")[2].lstrip("_") for name in attributes.keys() - public}
+    behind = (x for x, shown in names.items() if isinstance(getattr(cls, shown, None), property))
+    return public | {name: attributes[name] for name in behind}
 
 
 def _public(attributes: dict[str, Any]) -> dict[str, Any]:

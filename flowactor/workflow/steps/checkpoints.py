@@ -35,7 +35,7 @@ from flowactor.machine.level import CHECKPOINT_DATA, CHECKPOINT_POSITIONS
 from flowactor.workflow.engine.signatures import signature_of
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.steps import checkpoint_positions as positions
-from flowactor.workflow.steps.call_data import data_digest, inputs_of
+from flowactor.workflow.steps.call_data import data_digest, has_old_digest, inputs_of
 from flowactor.workflow.steps.calls import StepInfo, current_step, described_by, outside_a_step
 from flowactor.workflow.steps.graph_tasks import graph_task
 
@@ -279,8 +279,10 @@ class Checkpoints:
                         value = await value
                 payload = payloads.encode_payload(value, returns, where)
                 results.add(key, attempt.with_origin(payload, digest, data))
-            elif data and positions.origin_in(results.values[key]).data not in (b"", data):
-                attempt.report_other_data(info, name, key)
+            elif data:
+                stored = positions.origin_in(results.values[key]).data
+                if stored not in (b"", data) and not has_old_digest(function, args, stored):
+                    attempt.report_other_data(info, name, key)
             if key in results.uncommitted:
                 await results.commit(key)
             calls.count, calls.failed = calls.count + 1, None

@@ -9,6 +9,7 @@ import pytest
 import flowactor as fa
 from flowactor.testing import assert_replays
 from tests.cli.conftest import Commands
+from tests.cluster.harness import cluster
 from tests.codec.money import Money
 from tests.features.values.bank import Receipt, TippedPayment, Wallet, app
 
@@ -78,3 +79,22 @@ def test_a_real_node_and_its_tools(tmp_path):
         assert command.json("result", "p")["result"] == shown
         page = httpx.get(f"http://{node.web_address}/run?id=p", timeout=30).text
         assert "tests.codec.money.Money" in page
+
+
+def quote(item: str) -> Receipt:
+    return Receipt(euros(len(item)), dt.date(2027, 1, 2))
+
+
+@fa.step
+async def quoted(item: str) -> list[int]:
+    await fa.compute("receipt", quote, item)
+    return await fa.compute("numbers", list, (1, 2))
+
+
+async def test_checkpoints_can_be_read_from_the_history(tmp_path, autojump_clock):
+    """The notes that are stored with them are not part of their values."""
+    async with cluster(tmp_path, fa.App([quoted]), 1) as c:
+        await (run := await c.client(1).start(quoted.run, "tea")).result()
+        receipt, numbers = [each for each in await run.history() if each.kind == "checkpoint"]
+    assert receipt.value_as(Receipt) == quote("tea")
+    assert numbers.value_as(list[int]) == numbers.value == [1, 2]

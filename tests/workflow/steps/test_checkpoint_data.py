@@ -23,6 +23,7 @@ import trio
 
 import flowactor as fa
 from flowactor.testing import step_attempt
+from flowactor.workflow.steps import call_data
 from flowactor.workflow.steps import checkpoint_positions as positions
 from flowactor.workflow.steps.call_data import data_digest
 
@@ -38,6 +39,26 @@ class Customer:
 
     def greet(self):
         return self.name
+
+
+class User:
+    def __init__(self, name, **others):
+        self.name, self._cache = name, os.urandom(8)
+        vars(self).update(others)
+
+
+class Account:
+    def __init__(self, number):
+        self.__number = number
+
+    @property
+    def number(self):
+        return self.__number
+
+
+class Session(User):
+    def close(self):
+        pass
 
 
 @dataclass
@@ -81,6 +102,10 @@ VALUES = {
     "extra": lambda n: Order(more=n),
     "plain object": lambda n: Customer(Customer(n)),
     "namespace": lambda n: SimpleNamespace(size=n, client=Client()),
+    "private attribute": User,
+    "nested private attribute": lambda n: Customer([User(User(n))]),
+    "object with a client": lambda n: User(n, session=Session(os.urandom(8))),
+    "property": Account,
     "array": lambda n: np.array([*range(5000), n, *range(5000)]),
     "cycle": cyclic,
     "callback": lambda n: lambda: n,
@@ -142,6 +167,17 @@ async def test_clients_are_not_data(caplog):
             (work, Client(2), two, Job(1, trace=2), {"b": Client(2), "a": 1}, *locks(2)),
         )
     assert not caplog.records
+
+
+async def test_digests_of_earlier_versions_cause_no_warning(caplog, monkeypatch):
+    """They left out objects with private attributes."""
+    with monkeypatch.context() as earlier, step_attempt() as first:
+        earlier.setattr(call_data, "_public_data", lambda _: {})
+        await fa.compute("work", work, 1, User("ann"))
+    for number in (1, 2):
+        with step_attempt(checkpoints=first.checkpoints):
+            await fa.compute("work", work, number, User("ann"))
+        assert len(caplog.records) == number - 1
 
 
 async def test_a_resumed_loop_over_time_windows_is_reported(caplog):
