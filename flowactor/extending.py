@@ -13,6 +13,7 @@ from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.errors import InvalidInput
 from flowactor.identity import UNIQUE_ID_PREFIX
+from flowactor.machine.failure_members import members_of
 from flowactor.machine.level import CHECKPOINT_POSITIONS, DELTAS
 from flowactor.protocol import outboxes
 from flowactor.protocol.run_views import RunView
@@ -40,6 +41,7 @@ __all__ = [
     "lineage",
     "make_delta",
     "may_store_deltas",
+    "members_of",
     "on_change",
     "repeatable",
     "repeatable_run_id",

@@ -14,6 +14,7 @@ if django.VERSION < (6,):
     )
 
 import re
+import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, ParamSpec, TypeVar, cast
@@ -34,6 +35,7 @@ from flowactor.ext.django import conf
 from flowactor.ext.django.jobs import Job, Progress, find_task, result_of, run_task
 from flowactor.ext.django.starts import start_row
 from flowactor.ext.django.tables import Tables
+from flowactor.extending import members_of
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -166,3 +168,6 @@ def _traceback_lines(failure: Any) -> Iterator[str]:
         yield f'  File "{frame.file}", line {frame.line}, in {frame.function}\n    {frame.text}\n'
     yield f"{failure.error_type.removeprefix('builtins.')}: {failure.message}\n"
     yield from (f"{note}\n" for note in failure.notes)
+    for number, member in enumerate(members_of(failure), 1):
+        yield f"+---------------- {number} ----------------\n"
+        yield textwrap.indent("".join(_traceback_lines(member)), "| ")

@@ -14,6 +14,7 @@ from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
 
 import flowactor as fa
+from flowactor.extending import encode_value
 
 
 @dataclass(frozen=True)
@@ -92,13 +93,18 @@ def run_task(job: Job) -> Any:
 
     def finish(status: TaskResultStatus) -> None:
         """A receiver that fails is logged, and does not change the outcome of the task."""
+        if getattr(info.reporter, "is_over", False):
+            return  # the task was terminated or will be repeated, so this outcome is not stored
         progress.status, progress.finished_at = status, timezone.now()
         task_finished.send_robust(sender, task_result=result_of(job, info.workflow_id, progress))
 
     try:
         task_started.send(sender, task_result=running)
         context = [TaskContext(task_result=running)] if task.takes_context else []
-        progress.value = normalize_json(task.call(*context, *job.args, **job.kwargs))
+        value = normalize_json(task.call(*context, *job.args, **job.kwargs))
+        # The signal must not report a value that the node then refuses.
+        encode_value(value, Any, f"result of task {job.task}")
+        progress.value = value
     except BaseException as error:
         path = f"{type(error).__module__}.{type(error).__qualname__}"
         text = "".join(traceback.format_exception(error))

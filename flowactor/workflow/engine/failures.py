@@ -42,9 +42,10 @@ from flowactor.limits import (
 )
 from flowactor.machine.failure_members import MEMBERS, members_of
 from flowactor.machine.failures import Failure, Frame
-from flowactor.machine.level import LIBRARY_ERRORS, TRACEBACKS
+from flowactor.machine.level import LIBRARY_ERRORS, TRACEBACKS, WRAPPED_ERRORS
 from flowactor.workflow.engine import failure_fields, library_errors, tracebacks
 from flowactor.workflow.engine.run_level import has_level
+from flowactor.workflow.engine.shown_parts import restore_shown, shown_parts
 
 _CAUSES_MAX: Final = 16
 """A longer chain is a loop, or of no use to the reader."""
@@ -311,6 +312,8 @@ class _Encoder:
         if self._restores and (lost := _not_stored(given, fields)):
             restore["lost"] = lost
             self._left -= sum(len(name) + len(text) for name, text in lost.items())
+        if given is not fields and level_in_effect(self._level) >= WRAPPED_ERRORS:
+            restore |= self._shown(_message(error), given, fields)
         if restore:
             fields = {**fields, _RESTORE: restore}
         if isinstance(error, BaseExceptionGroup):
@@ -318,6 +321,17 @@ class _Encoder:
         if not fields:
             return b""
         return payloads.encode_exact(fields, None, "fields", level=self._level)
+
+    def _shown(self, message: str, given: dict[str, Any], stored: dict[str, Any]) -> dict[str, Any]:
+        def in_message(text: str) -> str | None:
+            text = _ADDRESS.sub("", text)
+            return shortened(text, TEXT_BYTES_MAX) if text in message else None
+
+        parts = list(shown_parts(given, stored, in_message))
+        if not parts or (size := failure_fields.size_of(parts, self._level)) > self._left:
+            return {}
+        self._left -= int(size)
+        return {"shown": parts}
 
     def _library_parts(self, error: BaseException, fields: dict[str, Any]) -> dict[str, Any]:
         """The parts that ``library_errors`` can store. They get half of the space at most."""
@@ -388,6 +402,8 @@ def _validation_error(restore: dict[str, Any]) -> Exception:
 def _restore_fields(cls: type, fields: dict[str, Any], restore: dict[str, Any]) -> None:
     for name, description in restore.get("lost", {}).items():
         fields[name] = library_errors.NotStored(f"{cls.__name__}.{name}", description)
+    if has_level(WRAPPED_ERRORS):
+        restore_shown(fields, restore.get("shown", []))
     for name, data in restore.get("http", {}).items():
         with suppress(Exception):  # another version of the library may refuse the data
             if (rebuilt := library_errors.http_object(data)) is not None:

@@ -22,14 +22,18 @@ class NotStored:
     except for printing it.
     """
 
-    __slots__ = ("__description", "__where")
+    __slots__ = ("__description", "__where", "_texts")
 
     def __init__(self, where: str, description: str) -> None:
         self.__where = where
         self.__description = description
+        self._texts: tuple[str | None, str | None] = (None, None)
+
+    def __str__(self) -> str:
+        return repr(self) if self._texts[0] is None else self._texts[0]
 
     def __repr__(self) -> str:
-        return f"{self.__description.removesuffix('>')}, not stored>"
+        return self._texts[1] or f"{self.__description.removesuffix('>')}, not stored>"
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):  # libraries probe for protocols, and copy makes an empty object
@@ -45,6 +49,11 @@ class NotStored:
 
     __bool__ = __len__ = __iter__ = __contains__ = __getitem__ = __call__ = __refuse
     __int__ = __float__ = __bytes__ = __lt__ = __le__ = __gt__ = __ge__ = __refuse
+
+
+def print_as(placeholder: NotStored, text: str | None, shown: str | None) -> None:
+    """Set the ``str`` and the ``repr`` of a placeholder. None keeps the default."""
+    placeholder._texts = (text, shown)  # noqa: SLF001  # any public name must raise
 
 
 # -- HTTP -----------------------------------------------------------------------------------------

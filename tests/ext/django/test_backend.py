@@ -70,6 +70,28 @@ def test_a_failed_task_is_a_failed_run(client):
     assert tasks.fail.get_result(failed.id).finished_at > failed.finished_at
 
 
+def test_the_signal_agrees_with_the_result(client):
+    """Also if the value cannot be stored, or if the task was terminated while it ran."""
+    heard = {}
+
+    def listen(task_result, **_):
+        heard[task_result.id] = task_result.status
+
+    signals.task_finished.connect(listen)
+    tasks.GO.clear()
+    blocker = tasks.block.enqueue()
+    until(lambda: blocker.refresh() or blocker.status == Status.RUNNING)
+    client.get_handle(blocker.id).terminate("by hand")
+    results = [finished(tasks.export.enqueue("small"))]
+    tasks.GO.set()
+    results += [finished(tasks.export.enqueue(kind)) for kind in ("large", "name", "group")]
+    tasks.GO.clear()
+    assert heard == {each.id: each.status for each in results}
+    assert [each.status for each in results] == [Status.SUCCESSFUL, *[Status.FAILED] * 3]
+    assert "| ValueError: row 1" in results[-1].errors[0].traceback
+    assert "| | KeyError: 2" in results[-1].errors[0].traceback
+
+
 def test_a_queue_keeps_its_limit_and_its_priorities(client):
     """A task that an operator terminates has failed."""
     blocker = tasks.block.enqueue()

@@ -27,6 +27,13 @@ def fail():
         raise ValueError("no such customer") from error
 
 
+@task
+def export(kind):
+    if kind == "group":
+        raise ExceptionGroup("rows", [ValueError("row 1"), ExceptionGroup("more", [KeyError(2)])])
+    return {"small": "x", "large": "x" * 5_000_000, "name": "caf\udce9.txt"}[kind]
+
+
 @task(queue_name="single")
 def block():
     GO.wait(60)
