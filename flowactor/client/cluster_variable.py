@@ -1,6 +1,7 @@
 """Replicated variables of the cluster, which do not belong to a run."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 from flowactor.client.connection.request_sender import RequestSender, expect
@@ -66,7 +67,8 @@ class ClusterVariable(Generic[T]):
         ``function`` takes more than half a second while other updates are waiting.
 
         Raises:
-            InvalidInput: the stored value has a field that its class lacks, which would be erased.
+            InvalidInput: the stored value has a field that its class lacks, and ``function``
+                returns a copy, which would erase that field.
         """
         while True:
             ticket = self._sender.entropy.token_hex(8)
@@ -76,13 +78,10 @@ class ClusterVariable(Generic[T]):
                 with noting_differences() as found:
                     held = versioned(view, self._type)
                 value = function(held.value)
-                data = payloads.replacement_of(
-                    view.value or b"",
-                    self._encode(value),
-                    self._type,
-                    f"variable {self.name!r}",
-                    found.losses,
-                )
+                where, encode = f"variable {self.name!r}", partial(self._encode, value)
+                stored = view.value or b""
+                data = payloads.replacement_of(stored, encode, self._type, where, found.kept)
+                found.kept.check(where)
                 if await self._store_if(held.version, data):
                     return value
             except BaseException:

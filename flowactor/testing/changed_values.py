@@ -62,11 +62,12 @@ def loss_at_continuation(definition: WorkflowDefinition, found: Differences) -> 
     parameter of the class in question. Otherwise empty.
     """
     tail = description_of((*definition.run.hints.values(),)).tail
-    names = [name for name in found.losses if tail and name in stored_types(tail).by_name]
+    losses = found.kept.losses(frozen=True)
+    names = [name for name in losses if tail and name in stored_types(tail).by_name]
     members = (inspect.unwrap(each) for _, each in inspect.getmembers(definition.cls, callable))
     codes = (each.__code__ for each in members if inspect.isfunction(each))
     if names and any("continue_as_new" in _names_in(code) for code in codes):
-        return f"continue_as_new: {found.losses[names[0]]}"
+        return f"continue_as_new: {losses[names[0]]}"
     return ""
 
 

@@ -189,7 +189,7 @@ class _Notes:
         replayed: the fields that runs lack. Each replay fills them in again.
         filled: the fields that actors and schedules lack. They are filled in until they are
             written, or once for each run of the schedule.
-        losses: the fields that runs drop.
+        losses: the fields that classes lack.
         unnamed: by function, the warning about arguments that were stored without their names.
     """
 
@@ -215,6 +215,11 @@ class _Notes:
                 " parameters, in their original order",
             )
 
+    def note_losses(self, found: Differences, where: str) -> None:
+        """The run or actor ``where`` has read fields that their classes lack."""
+        for kept in found.kept.by_class.values():
+            self.losses.setdefault(kept.loss, where)
+
     def judged(self) -> tuple[list[str], list[str]]:
         """The unstable defaults that would make replays differ, and all warnings."""
         unstable, warnings = list[str](), list[str]()
@@ -223,7 +228,7 @@ class _Notes:
                 text = f"{where}: {unstable_default(cls, name, is_certain=bool(verdict))}"
                 (unstable if verdict and (cls, name) in self.replayed else warnings).append(text)
         for text, where in self.losses.items():
-            warnings.append(f"{where} would be parked if it continued as new with it: {text}")
+            warnings.append(f"{where} would be parked if it stored a copy: {text}")
         return unstable, [*warnings, *self.unnamed.values()]
 
 
@@ -234,8 +239,11 @@ async def _check(
     if run.version == ACTOR_VERSION:
         rows = await rows_of(client, run)
         waiting = () if run.reason == IDLE else await _inbox_of(client, run)
-        with notes.reading(run.workflow_id, is_replayed=False):
-            return check_actor(app, run, rows, waiting)
+        with notes.reading(run.workflow_id, is_replayed=False) as found:
+            checked = check_actor(app, run, rows, waiting)
+        if checked.verdict is Verdict.OK:
+            notes.note_losses(found, run.workflow_id)
+        return checked
     try:
         history = await client.get_handle(run.workflow_id, run.run_id).export()
     except NotFound:  # it was deleted, too
@@ -250,10 +258,10 @@ async def _check(
         return Replayed("", Verdict.UNREADABLE, history.info, problem=str(error))
     with notes.reading(run.workflow_id) as found:
         result = replay_histories(app, [history], strict=strict).results[0]
-    if found.losses and result.verdict is Verdict.OK:
+    if found.kept.by_class and result.verdict is Verdict.OK:
         if problem := loss_at_continuation(app.get(run.workflow_type, run.version), found):
             return evolve(result, verdict=Verdict.MISMATCH, problem=problem)
-        notes.losses = dict.fromkeys(found.losses.values(), run.workflow_id) | notes.losses
+        notes.note_losses(found, run.workflow_id)
     return result
 
 
@@ -319,7 +327,7 @@ def check_actor(
                     handler.signature.decode(arguments)
     except InvalidInput as error:
         return Replayed("", Verdict.MISMATCH, info, problem=str(error))
-    problem = next(iter(found.losses.values()), "")
+    problem = next(iter(found.kept.losses(frozen=True).values()), "")
     return Replayed("", Verdict.MISMATCH if problem else Verdict.OK, info, problem=problem)
 
 

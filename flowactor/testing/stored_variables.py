@@ -80,8 +80,8 @@ def _check(name: str, data: bytes, found: VariableFindings) -> None:
                 text = f"variables {what} were not checked: import their classes in the app"
                 found.warnings[text] = None
     found.warnings |= {
-        f"update() of a variable would be refused: {text}": None
-        for text in differences.losses.values()
+        f"update() of a variable would be refused if it returned a copy: {kept.loss}": None
+        for kept in differences.kept.by_class.values()
     }
     for text in doubts:
         found.doubts.setdefault(text, f"variable {name}")

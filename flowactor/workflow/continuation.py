@@ -1,9 +1,10 @@
 """``continue_as_new``: the same run continues with a new history."""
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final, Never, Protocol, TypeVar, TypeVarTuple, overload
 
-from flowactor.codec.changes.differences import loss_in
+from flowactor.codec.changes.kept_fields import FieldWouldBeLost
 from flowactor.codec.payloads.context import NAMED_VALUES
 from flowactor.errors import WorkflowMisuse
 from flowactor.machine.commands import ContinueAsNew
@@ -73,13 +74,26 @@ def continue_as_new(run: Callable[..., Awaitable[object]], /, *args: object) -> 
     moves = definition.version != info.version
     if moves:
         _check_move(scheduler, definition.version)
-    arguments = attach_context(definition.run.encode(args, {}, level=_PAYLOAD_LEVEL))
-    is_new = scheduler.level >= NAMED_VALUES and scheduler.recorded is None
-    if is_new and (loss := loss_in(arguments, scheduler.losses)):
-        scheduler.unreadable = f"continue_as_new: {loss}"  # only the history still has the field
+    encode = partial(definition.run.encode, args, {}, level=_PAYLOAD_LEVEL)
+    arguments = attach_context(_with_kept_fields(scheduler, encode))
     site, version = call_sites.here(task.site), definition.version if moves else 0
     scheduler.continuation = ContinueAsNew(arguments, site=site, version=version)
     raise ContinuedAsNew
+
+
+def _with_kept_fields(scheduler: Scheduler, encode: Callable[[], bytes]) -> bytes:
+    """Encode the next input. Park the run if it would erase a field that only the history has."""
+    if (kept := scheduler.kept) is None or scheduler.level < NAMED_VALUES:
+        return encode()
+    try:
+        kept.begin()
+        arguments = kept.encoded(encode, "continue_as_new")
+        kept.check("continue_as_new")
+    except FieldWouldBeLost as error:
+        if scheduler.recorded is None:
+            scheduler.unreadable = str(error)
+        return encode()
+    return arguments
 
 
 def _check_move(scheduler: Scheduler, version: int) -> None:

@@ -8,8 +8,8 @@ from attrs import evolve
 from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.user_code import untyped_calls
-from flowactor.codec.changes import differences
 from flowactor.codec.changes.descriptions import _Describer
+from flowactor.codec.changes.kept_fields import KeptFields
 from flowactor.machine import continuation
 from flowactor.machine.ownership import Ownership
 from flowactor.simulation.scenario import Scenario
@@ -70,13 +70,22 @@ _KEPT_NAMES: Final = "tests/features/values/test_kept_names.py"
 
 
 @mutant(
-    differences.loss_in,
+    KeptFields.check,
     rule="stored_field_is_not_erased",
     test=f"{_KEPT_NAMES}::test_a_rollback_does_not_erase_a_field",
 )
-def rollback_erases_a_field(original: Original, data: bytes, losses: Any) -> str:
-    """Older code writes a value back without the field that newer code has stored."""
-    return ""
+def rollback_erases_a_field(original: Original, kept: KeptFields, where: str) -> None:
+    """Older code stores a copy of an object without the field that newer code has stored."""
+
+
+@mutant(
+    KeptFields.concerns,
+    rule="stored_field_is_not_erased",
+    test="tests/features/values/test_kept_fields.py::test_fields_stay_with_their_objects",
+)
+def kept_field_is_not_written(original: Original, kept: KeptFields, data: bytes) -> bool:
+    """An object is written back without the fields that its class lacks."""
+    return False
 
 
 @mutant(

@@ -25,7 +25,7 @@ the members with integers and those that the value contains. Large descriptions 
 Level 8 adds three things, in forms that level 7 ignores. A class with a converter has the kind
 ``"converter"``, and one field with the type that ``encode`` returns. The last class of arguments
 may have the kind ``"call"``, and lists their parameters. And if any class has fields, the third
-array ends with the number 8, which protects those fields (see ``differences``).
+array ends with the number 8, which protects those fields (see ``kept_fields``).
 
 A description also lists *risks*, such as a field that is a descriptor. The writer reads such a
 value back once, and refuses it unless writing it again gives the same bytes.
@@ -47,7 +47,7 @@ import pathlib
 import sys
 import typing
 import zlib
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final
 
 import attrs
@@ -177,6 +177,78 @@ def tail_with_parameters(tail: bytes, names: Names) -> bytes:
     root, classes, named = _loaded(tail) if tail else (None, [], [])
     call = _entry(_CALL, _CALL_NAME, dict.fromkeys(names.current), names)
     return _tail(root, [*classes, call], named)
+
+
+def tail_with_fields(
+    tail: bytes, name: str, added: Iterable[str], old: "StoredClass", types: "StoredTypes"
+) -> bytes:
+    """Add fields of a stored class to the class ``name``, and list them as removed. ``types`` is
+    the description that ``old`` is from. The classes of these fields are copied from it.
+
+    Raises:
+        TypeMismatch: the class already has other added fields, or other types for them.
+    """
+    root, classes, named = _loaded(tail)
+    own = stored_types(tail).by_name
+    entries = _loaded(types.types_tail)[1]
+    unhinted = [x for x in types.named if x not in own and x in types.by_name]
+    roots = [index for index, entry in enumerate(entries) if entry[1] in unhinted]
+    fields, copied = _extracted({x: old.fields.get(x) for x in added}, entries, roots)
+    targets = [entry for entry in classes if entry[1] == name]
+    if known := {x: found for x, found in targets[-1][2].items() if x in fields}:
+        is_in_order = targets[-1][0] != NAMED_TUPLE or [*targets[-1][2]][-len(fields) :] == [
+            *fields
+        ]
+        if not is_in_order or _extracted(known, classes, []) != _extracted(
+            {x: fields[x] for x in known}, copied, []
+        ):
+            raise TypeMismatch("its fields have different types")
+        if len(known) == len(fields):
+            return tail
+    elif (
+        targets[-1][0] == NAMED_TUPLE
+        and targets[-1][3:]
+        and own[name].fields.keys() & targets[-1][4]
+    ):
+        raise TypeMismatch("its fields have different positions")
+    # The copies come first, because a reader finds the last class with a name.
+    root = _renumbered(root, shifted := lambda index: index + len(copied))
+    classes = [_renumbered_class(entry, shifted) for entry in classes]
+    for entry in (entry for entry in classes if entry[1] == name):
+        declared: list[Any] = entry[3:] or [{}, []]
+        other, removed = declared
+        other = {**{x: old.names.other[x] for x in fields if x in old.names.other}, **other}
+        entry[2:] = [{**entry[2], **fields}, other, [*removed, *fields]]
+    return _tail(root, [*copied, *classes], [*unhinted, *named])
+
+
+def _extracted(
+    fields: Mapping[str, Any], entries: list[Any], roots: list[int]
+) -> tuple[dict[str, Any], list[Any]]:
+    """These fields, and the classes that they or the ``roots`` need, numbered from 0."""
+    needed = list[int]()
+
+    def number(index: int) -> int:
+        if index not in needed:
+            needed.append(index)
+        return needed.index(index)
+
+    found = {name: _renumbered(stored, number) for name, stored in fields.items()}
+    _renumbered(roots, number)
+    return found, [_renumbered_class(entries[index], number) for index in needed]  # it grows
+
+
+def _renumbered(stored: Any, number: Callable[[int], int]) -> Any:
+    if type(stored) is list:
+        return [_renumbered(part, number) for part in stored]
+    return number(stored) if type(stored) is int else stored
+
+
+def _renumbered_class(entry: list[Any], number: Callable[[int], int]) -> list[Any]:
+    kind, name, fields, *declared = entry
+    if kind != ENUM:  # the fields of an enum are its members
+        fields = {field: _renumbered(stored, number) for field, stored in fields.items()}
+    return [kind, name, fields, *declared]
 
 
 use_new_converters: Final = _cached.cache_clear
@@ -380,7 +452,7 @@ class StoredTypes:
 
     Attributes:
         named: the names of the classes that no hint named.
-        is_protected: its fields must not be erased; see ``differences``.
+        is_protected: its fields must not be erased; see ``kept_fields``.
         parameters: those of the function, if it describes arguments that keep their names.
         types_tail: the same description without the parameters.
     """

@@ -1,24 +1,20 @@
 """Reports the fields that a reader has dropped or filled in, to the code that needs to know.
 
-Dropping a field is harmless while the stored value stays as it is. It is a loss once the value is
-written back, because the field may belong to newer code that has been rolled back. A
-value can be copied or moved before that, so a reader that has dropped a field may not store any
-changed value with an object of that class.
+A field that its class lacks may belong to newer code that has been rolled back, so it must survive
+when the value is written back. The reader therefore keeps it with its object (``kept_fields``).
 """
 
 import dataclasses
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
 import attrs
 from attrs import define, field
 
-from flowactor.codec.changes.descriptions import stored_types
-from flowactor.codec.changes.envelope import split_description
+from flowactor.codec.changes.kept_fields import Kept, KeptFields
 from flowactor.codec.payloads.context import ACTIVE, CALL
-from flowactor.codec.payloads.context_envelope import without_context
-from flowactor.codec.payloads.types import is_model, type_name
+from flowactor.codec.payloads.types import is_model
 
 
 @define
@@ -27,15 +23,15 @@ class Differences:
 
     Attributes:
         has_dropped: a field was dropped that its class does not declare as removed.
-        losses: by class name, why such a value must not be written back. Values from before level 8
-            are not listed: their classes may have lost a field long ago.
+        kept: the dropped fields. Those of values from before level 8 are not kept: their classes
+            may have lost a field long ago.
         filled: the classes and fields for which nothing was stored, in order.
         may_have_filled: Pydantic has validated a dict, and may have called default factories.
         unnamed: by function, the parameters that have received arguments by position only.
     """
 
     has_dropped: bool = False
-    losses: dict[str, str] = field(factory=dict)
+    kept: KeptFields = field(factory=KeptFields)
     filled: dict[tuple[type, str], None] = field(factory=dict)
     may_have_filled: bool = False
     unnamed: dict[str, Sequence[str]] = field(factory=dict)
@@ -52,7 +48,7 @@ def noting_differences() -> Iterator[Differences]:
         CALL.differences = before
         if before is not None:
             before.has_dropped |= found.has_dropped
-            before.losses |= found.losses
+            before.kept.update(found.kept)
             before.filled |= found.filled
             before.may_have_filled |= found.may_have_filled
             before.unnamed |= found.unnamed
@@ -83,29 +79,16 @@ def note_unnamed(where: str, names: Sequence[str]) -> None:
         found.unnamed[where] = names
 
 
-def note_dropped(cls: type, names: Sequence[str], *, is_protected: bool) -> None:
-    """An object was stored with these fields, which its class lacks. The run or message that reads
-    it keeps the losses too.
-    """
-    losses = {type_name(cls): _loss(cls, names)} if is_protected else {}
+def note_dropped() -> None:
+    """An object was stored with a field that its class lacks."""
     if (found := CALL.differences) is not None:
         found.has_dropped = True
-        found.losses |= losses
-    if losses and (scheduler := ACTIVE.scheduler) is not None:
-        scheduler.losses = {**scheduler.losses, **losses}
 
 
-def loss_in(data: bytes, losses: Mapping[str, str]) -> str:
-    """The first of the ``losses`` whose class this payload may contain; empty if there is none."""
-    tail = split_description(without_context(data))[1]
-    classes = stored_types(tail).by_name if tail else {}
-    return next((text for name, text in losses.items() if name in classes), "")
-
-
-def _loss(cls: type, names: Sequence[str]) -> str:
-    listed = ", ".join(f'"{name}"' for name in names)
-    return (
-        f"{cls.__qualname__} was stored with the field {names[0]!r}, which the class does not have,"
-        " so writing the value again would erase that field. Deploy code that has the field. To"
-        f" drop it, decorate the class with @fa.changed(removed=[{listed}])"
-    )
+def note_kept(value: object, fields: Kept) -> None:
+    """Keep the fields that an object's class lacks, for the run or message that has read it."""
+    if (found := CALL.differences) is not None:
+        found.kept.add(value, fields)
+    if (scheduler := ACTIVE.scheduler) is not None:
+        scheduler.kept = scheduler.kept or KeptFields()
+        scheduler.kept.add(value, fields)

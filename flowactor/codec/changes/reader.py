@@ -38,7 +38,8 @@ from flowactor.codec.changes.descriptions import (
     outline,
     outline_of,
 )
-from flowactor.codec.changes.differences import note_dropped, note_filled
+from flowactor.codec.changes.differences import note_dropped, note_filled, note_kept
+from flowactor.codec.changes.kept_fields import Kept
 from flowactor.codec.changes.members import Token, is_left_to_enum, member_for, token_of
 from flowactor.codec.json.untyped import VALUE_KEY
 from flowactor.codec.payloads.context import CALL, DESCRIBED_VALUES, level_in_effect
@@ -199,7 +200,10 @@ class _ChangedReader(Reader):
         plain = part.rewritten(target)
         if is_enum(type(plain)):
             return plain
-        return super().hook(target)(plain, target)
+        value = super().hook(target)(plain, target)
+        if part.kept is not None:
+            note_kept(value, part.kept)
+        return value
 
 
 class _Part:
@@ -213,6 +217,7 @@ class _Part:
         rest: the last part of its annotation, if it has one.
         token: if it is a member of an enum that the description lists, the token of its value.
         old: the type that it was written with, as in ``descriptions``, or a ``StoredClass``.
+        kept: the fields that its class lacks, after ``rewritten``.
     """
 
     def __init__(self, stored: Stored) -> None:
@@ -237,6 +242,7 @@ class _Part:
                 self._tag, self.body = object_in(self.body)
         self.name = self.name or self._tag
         self.token: Token | None = None
+        self.kept: Kept | None = None
         types = self._reading.types
         if types is not None:
             self.old = self._resolved(self.old)
@@ -528,13 +534,18 @@ class _Part:
         """
         cls, old = origin_of(hint), self.old
         match = match or self._match(given, hint)
+        lacks_fields, is_view = bool(match.gone) and not keeps_gone, self._is_view(cls)
         match = match.only(given.__contains__, bool)  # an optional key of a TypedDict may be absent
-        is_view = self._is_view(cls)
-        if match.is_ambiguous and not is_view:
-            self._reading.refuse(match.question(cls.__qualname__))
+        stored = old if type(old) is StoredClass else None
+        # A field that the writer has only kept was removed earlier, so it was not renamed.
+        unknown = match.only(lambda name: not stored or name not in stored.names.removed, bool)
+        if unknown.is_ambiguous and not is_view:
+            self._reading.refuse(unknown.question(cls.__qualname__))
         if match.gone and not keeps_gone:
-            is_protected = self._reading.types is not None and self._reading.types.is_protected
-            note_dropped(cls, match.gone, is_protected=is_protected and not is_view)
+            note_dropped()
+        described = self._reading.types
+        if lacks_fields and described is not None and described.is_protected and not is_view:
+            self.kept = Kept(cls, {x: given[x] for x in match.gone}, (), stored, described)
         note_filled(cls, match.new)
         types = old.fields if type(old) is StoredClass else {}
         item_type = old[2] if self._kind(old) == "dict" else None
@@ -591,6 +602,7 @@ class _Part:
         allows_extras = is_model(cls) and cls.model_config.get("extra") == "allow"
         keeps_gone = allows_extras and not had_extras
         fields = self._fields(stored, hint, match=match, keeps_gone=keeps_gone)
+        self.kept = self.kept and evolve(self.kept, given=given)
         extra = {name: self._part(item) for name, item in extra.items()}
         if keeps_gone:
             extra = {

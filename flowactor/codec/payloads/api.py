@@ -24,13 +24,14 @@ from flowactor.codec.changes.descriptions import (
     is_unchanged,
     stored_types,
 )
-from flowactor.codec.changes.differences import loss_in, note_unnamed
+from flowactor.codec.changes.differences import note_unnamed
 from flowactor.codec.changes.envelope import (
     HEAD,
     only_value,
     split_description,
     without_descriptions,
 )
+from flowactor.codec.changes.kept_fields import KeptFields
 from flowactor.codec.changes.parameters import Parameters
 from flowactor.codec.changes.reader import (
     Reading,
@@ -50,6 +51,7 @@ from flowactor.codec.payloads.context import (
     COMPACT_VALUES,
     DESCRIBED_VALUES,
     FAITHFUL_VALUES,
+    KEPT_FIELDS,
     NAMED_VALUES,
     NUMPY_VALUES,
     STEP_INFO,
@@ -97,10 +99,6 @@ _TOO_DEEP: Final = f"it is nested more than {DEPTH_MAX} levels deep, which canno
 _REFUSED_DESCRIPTION: Final = "the description of its types is refused"
 _NO_CLASSES: Final[frozenset[Any]] = frozenset()
 _FLAT: Final = frozenset({str, int, bool, bytes, type(None)})
-
-
-class FieldWouldBeLost(InvalidInput):
-    """Writing a value would erase a stored field that its class lacks."""
 
 
 def encode_payload(
@@ -165,8 +163,8 @@ def _with_tail(data: bytes, tail: bytes) -> bytes:
 
 def _check_comes_back(value: Any, hint: Any, where: str, risk: str) -> None:
     """Refuse a value unless reading and writing it again gives the same bytes."""
-    outer = CALL.named, CALL.is_request
-    CALL.is_request = False
+    outer = CALL.named, CALL.is_request, CALL.kept
+    CALL.is_request, CALL.kept = False, None
     try:
         data = cbor2.dumps(to_wire(hint)(value), canonical=True)
         copy = from_wire(load_one(data, depth_max=DEPTH_MAX), hint)
@@ -175,7 +173,7 @@ def _check_comes_back(value: Any, hint: Any, where: str, risk: str) -> None:
     except Exception:  # noqa: BLE001, S110  # runs users' code; the risk explains it better
         pass
     finally:
-        CALL.named, CALL.is_request = outer
+        CALL.named, CALL.is_request, CALL.kept = outer
     raise UnencodableValue(f"{where}: the value cannot be stored: {risk}")
 
 
@@ -259,22 +257,28 @@ def decode_payload(
 
 
 def replacement_of(
-    stored: bytes, data: bytes, hint: Any, where: str, losses: Mapping[str, str]
+    stored: bytes, encode: Callable[[], bytes], hint: Any, where: str, kept: KeptFields
 ) -> bytes:
-    """Return the payload to write in place of ``stored``, which may be empty. That is ``data``,
-    unless its writer has read values with ``losses`` (see ``changes.differences``). Then an
-    unchanged value stays as it is, with all its fields.
+    """Return the payload to write in place of ``stored``, which may be empty. It has the ``kept``
+    fields of its objects. An unchanged copy of the stored value leaves that value as it is.
 
     Raises:
-        FieldWouldBeLost: the value has changed, and has a class with such a loss.
+        FieldWouldBeLost: see ``KeptFields.encoded``.
     """
-    if not losses or not (loss := loss_in(data, losses)):
-        return data
-    if stored:
-        before = encode_exact(decode_payload(stored, hint, where, keeps_type=True), hint, where)
-        if comparable(before) == comparable(data):
+    before, kept.new = kept.new, set()
+    try:
+        data = kept.encoded(encode, where)
+    finally:
+        new, kept.new = kept.new, before
+    may_be_copy = not new.isdisjoint(kept.by_class) or level_in_effect(LEVEL) < KEPT_FIELDS
+    if stored and may_be_copy and stored != data:
+        with kept.ignoring():
+            value = decode_payload(stored, hint, where, keeps_type=True)
+        is_same = comparable(encode_exact(value, hint, where)) == comparable(encode())
+        if is_same and kept.concerns(stored):
             return stored
-    raise FieldWouldBeLost(f"{where}: {loss}")
+    kept.new |= new
+    return data
 
 
 def _changed_types(tail: bytes, hint: Any, where: str) -> StoredTypes | None:
@@ -807,7 +811,7 @@ def _write_quickly(
     """Encode values with their hints by generated code. None if the reference has to do it.
     Copies of large values are added to ``copies``.
     """
-    if level < EXACT_VALUES:
+    if level < EXACT_VALUES or CALL.kept:
         return None
     out, depth, outer = bytearray(before), 1 if before else 0, CALL.level
     compact = compact and level >= COMPACT_VALUES and not CALL.is_request

@@ -50,6 +50,11 @@ such a description is not written back without a field that the current class la
 read these descriptions, so they need not be removed for older nodes.
 """
 
+KEPT_FIELDS: Final = 9
+"""In messages that begin at this level or a later one, an unchanged value with a field that its
+class lacks is written again, with a note that the field was removed.
+"""
+
 
 class _Active(threading.local):
     scheduler: Any = None
@@ -77,6 +82,7 @@ class _Call(threading.local):
             It also has the class and name of each member of a large enum that was written.
         doubts: see ``changes.classes.collecting_doubts``.
         differences: see ``changes.differences``.
+        kept: the ``KeptFields`` that the encoder adds to their objects, else None.
         in_attributes: the encoder is inside an attribute that is not a field.
         is_unusual: the generated writers have met a part that may not come back exactly as it is.
     """
@@ -90,6 +96,7 @@ class _Call(threading.local):
     named: frozenset[Any] = frozenset()
     doubts: list[str] | None = None
     differences: Any = None
+    kept: Any = None
     in_attributes = False
     is_unusual = False
 

@@ -433,6 +433,8 @@ def _with_class(value: Any, declared: type | None, first: Any, **rest: Any) -> A
         rest["attributes"] = {name: _encode_any(item) for name, item in attributes.items()}
     if is_named_tuple(kind):
         _noted(kind)
+        if CALL.kept and kind is not declared:  # it may have been written without its kept fields
+            CALL.kept.new.add(type_name(kind))
     elif CALL.is_request:
         note_sent(kind)
     return annotated(type_name(kind), first, rest or None)
@@ -558,17 +560,26 @@ def _fielded_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
             raise unstorable(value) or expected(type_name(cls), value)
         if (has_content and value) or (is_deque and value and _is_faithful()):
             raise _has_fields_and_content(cls)
+        kept = CALL.kept and _kept_fields(value, cls)
         if layout.is_plain and not (has_code and is_undeclared_in_request(cls)):
             try:
-                return write(value)
+                return write(value) | kept if kept else write(value)
             except TypeMismatch:
                 if is_strict:
                     raise
         if not fields:
             fields.update(_field_encoders(hint, layout))
-        return _all_fields(value, layout, fields, write)
+        plain = _all_fields(value, layout, fields, write)
+        plain.value[2][0].update(kept or {})
+        return plain
 
     return encode
+
+
+def _kept_fields(value: Any, cls: type) -> dict[str, Any]:
+    """The wire forms of the fields that an object was stored with, but that its class lacks."""
+    kept = CALL.kept and CALL.kept.of(value, cls)
+    return dict(kept.fields) if kept else {}
 
 
 def _fields_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
@@ -773,7 +784,8 @@ def _typed_dict_encoder(hint: Any, _: Any) -> Encode:
             raise TypeMismatch(f"{type_name(cls)} has no field {min(unknown, key=repr)!r}")
         if missing := required_keys(cls) - value.keys():
             raise TypeMismatch(f"the field {min(missing)!r} is missing")
-        return _with_class(value, dict, {k: hooks[k](x) for k, x in _content(value).items()})
+        plain = {key: hooks[key](item) for key, item in _content(value).items()}
+        return _with_class(value, dict, plain | _kept_fields(value, cls))
 
     return encode
 
@@ -788,7 +800,8 @@ def _named_tuple_encoder(hint: Any, _: Any) -> Encode:
         if not hooks:
             hooks[:] = [to_wire(hints.get(name, Any)) for name in cls._fields]
         items = value if type(value).__iter__ is tuple.__iter__ else _content(value)
-        return _with_class(value, cls, [hook(x) for hook, x in zip(hooks, items, strict=True)])
+        plain = [hook(item) for hook, item in zip(hooks, items, strict=True)]
+        return _with_class(value, cls, [*plain, *_kept_fields(value, cls).values()])
 
     return encode
 
@@ -802,7 +815,11 @@ def _model_encoder(cls: Any, _: Any) -> Encode:
             if kind in CONVERTERS:
                 return _convert(value, CONVERTERS[kind])
             findable(kind)
-        return annotated(type_name(kind), NO_FIRST_FORM, model_parts(value, to_wire))
+        parts = model_parts(value, to_wire)
+        if kept := CALL.kept and CALL.kept.of(value, kind):
+            parts[0] |= kept.fields
+            parts[1] = sorted({*parts[1], *(name for name in kept.given if name in kept.fields)})
+        return annotated(type_name(kind), NO_FIRST_FORM, parts)
 
     return encode
 

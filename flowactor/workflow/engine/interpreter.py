@@ -86,7 +86,6 @@ from flowactor.workflow.engine.read_only import read_only_view
 from flowactor.workflow.engine.run_tasks import RunTasks
 from flowactor.workflow.engine.run_updates import Refusals, RunUpdates, refusals_in
 from flowactor.workflow.engine.scheduler import RunInfo, Scheduler, StopReason
-from flowactor.workflow.engine.stand_ins import StandIns, calls_type
 from flowactor.workflow.failed_runs import failed_run
 from flowactor.workflow.guards import awaits, nondeterminism
 from flowactor.workflow.guards.endless_loops import turns_allowed
@@ -329,18 +328,16 @@ class Interpreter:
                 run = (self.definition, self._scheduler, self._instance)
                 return self._call_user_code(precheck, *run, arguments)
         handler = self.definition.query_named(name)
-        decoded = [handler.signature.decode(arguments)]
+        args, kwargs = handler.signature.decode(arguments)
         if self._instance is None:
             raise NotFound("the run has not started yet")
         caller = f"query {name}"
-        stand_ins = StandIns(is_allowed=not calls_type(handler.function, self.definition.cls))
-
-        def attempt() -> bytes:
-            args, kwargs = decoded.pop() if decoded else handler.signature.decode(arguments)
+        self._scheduler.live = False
+        try:
             with (
                 ActiveRun(self._scheduler),
                 receiving(self._scheduler, arguments),
-                read_only_view(self._instance, caller, stand_ins) as view,
+                read_only_view(self._instance, caller) as view,
             ):
                 answer = self._call_user_code(
                     self._scheduler.read_only,
@@ -348,10 +345,6 @@ class Interpreter:
                     lambda: handler.function(view, *args, **kwargs),
                 )
             return payloads.encode_exact(answer, handler.signature.returns, f"answer of {caller}")
-
-        self._scheduler.live = False
-        try:
-            return stand_ins.call(attempt)
         except Exception as error:
             explained = awaits.translated(error, self._scheduler.level)
             if explained is error:

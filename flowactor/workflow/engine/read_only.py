@@ -1,32 +1,43 @@
-"""Read-only views of workflow objects, for queries."""
+"""Read-only views of workflow objects, for queries and validators.
+
+Their code only ever gets real copies, so it behaves as in plain Python. To keep the usual reads
+cheap, an expression such as ``len(self.orders)`` or ``self.by_id[key].total`` is evaluated on the
+run's own objects, and only its result is copied (``next_uses``).
+"""
 
 import copy
+import inspect
+import sys
 import weakref
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache, partial
+from types import FrameType, MemberDescriptorType, SimpleNamespace
 from typing import Any, Final
 
 from flowactor.codec.old_wording import worded
 from flowactor.errors import ReadOnlyViolation
-from flowactor.workflow.engine.stand_ins import StandIns, fields_of
+from flowactor.workflow.engine.next_uses import CONTAINS, GET, ITEM, SIZE, next_uses
 
+_MAPPINGS: Final = frozenset({dict, defaultdict, OrderedDict, Counter})
+_COLLECTIONS: Final = _MAPPINGS | {list, tuple, deque, set, frozenset}
 _ATOMS: Final = frozenset({str, int, float, bool, bytes, type(None)})
 _COPIES: Final[dict[int, "_Copies"]] = {}
 """The copies of each live view, by its id. The view itself has only the user's attributes."""
 
 
 @contextmanager
-def read_only_view(instance: Any, caller: str, stand_ins: StandIns) -> Iterator[Any]:
+def read_only_view(instance: Any, caller: str) -> Iterator[Any]:
     """A read-only view of the workflow object. An attribute is copied when it is first read, and
     setting one raises an error. Changes made in place are detected afterwards. The run never sees
-    any of them. Use the view inside ``stand_ins.call``.
+    any of them.
 
     Raises:
         ReadOnlyViolation: on leaving the block, if an attribute was changed in place.
     """
     view: Any = object.__new__(_view_class(instance.__class__, _kind_of(caller)))
-    copies = _COPIES[id(view)] = _Copies(instance, stand_ins)
+    copies = _COPIES[id(view)] = _Copies(instance)
     weakref.finalize(view, _COPIES.pop, id(view))
     try:
         yield view
@@ -35,9 +46,6 @@ def read_only_view(instance: Any, caller: str, stand_ins: StandIns) -> Iterator[
                 raise ReadOnlyViolation(
                     f"{caller} changed {name!r}; {_kind_of(caller)} {worded('must be read-only')}"
                 )
-    except TypeError:  # which a stand-in may have caused
-        stand_ins.give_up()
-        raise
     finally:
         copies.forget()
 
@@ -45,10 +53,11 @@ def read_only_view(instance: Any, caller: str, stand_ins: StandIns) -> Iterator[
 class _Copies:
     """Copies attributes into one view on demand."""
 
-    def __init__(self, instance: Any, stand_ins: StandIns) -> None:
-        self._stand_ins: Final = stand_ins
+    def __init__(self, instance: Any) -> None:
+        self._instance: Final = instance
         self._unread: Final = fields_of(instance)
         self._memo: Final[dict[int, Any]] = {}
+        self._given: Final[set[int]] = set()  # the parts that were copied and compared already
         self.comparable: Final[list[tuple[str, Any, Any]]] = []
 
     def provide(self, view: Any, name: str) -> None:
@@ -58,19 +67,41 @@ class _Copies:
             for each in list(self._unread):
                 self.provide(view, each)
 
+    def for_reader(self, name: str, reader: FrameType) -> tuple[Any, ...]:
+        """Return a value that serves only the next uses in this frame, or nothing if the attribute
+        has to be copied.
+        """
+        if type(value := self._unread.get(name)) not in _ATOMS:
+            uses = next_uses(reader, name)
+            if uses and _has_plain_attribute(self._instance, name):
+                return (self.part(name, value, uses),)
+        return ()
+
+    def part(self, name: str, value: Any, uses: tuple[str, ...]) -> Any:
+        """The object that the reader gets for a part of an attribute, given its next uses."""
+        use, kind = uses[0] if uses and id(value) not in self._memo else "", type(value)
+        if use == SIZE and kind in _COLLECTIONS:
+            return value
+        if (use in (ITEM, CONTAINS) and kind in _COLLECTIONS) or (use == GET and kind in _MAPPINGS):
+            return _Lookup(value, partial(self.part, name), uses[1:])
+        if use.isidentifier() and use != CONTAINS and _has_plain_attribute(value, use):
+            return SimpleNamespace(**{use: self.part(name, getattr(value, use), uses[1:])})
+        return self._copied(name, value)
+
     def _copied(self, name: str, value: Any) -> Any:
         """A copy of an attribute, or of a part of it."""
         if type(value) in _ATOMS:
             return value
         memo = self._memo
+        if id(value) in self._given:
+            return memo.get(id(value), value)
         try:
-            self._stand_ins.add(value, memo, partial(self._copied, name))
             if id(value) not in memo and _is_flat(value):
                 memo[id(value)] = value.copy()
             copied = copy.deepcopy(value, memo)
         except Exception:  # noqa: BLE001  # scopes, nurseries and the like are shared
-            self._stand_ins.check_failed_copy(value)
             return value
+        self._given.add(id(value))
         if copied is not value and _equal(copied, value):
             self.comparable.append((name, copied, value))
         return copied
@@ -78,7 +109,62 @@ class _Copies:
     def forget(self) -> None:
         """Drop the copies, because a copy that refers to the view would keep it alive forever."""
         self._memo.clear()
+        self._given.clear()
         self.comparable.clear()
+
+
+class _Lookup:
+    """Performs one lookup in a collection of the run. ``uses`` are those of the item."""
+
+    def __init__(self, real: Any, part: Any, uses: tuple[str, ...]) -> None:
+        self._real, self._part, self._uses = real, part, uses
+
+    def _for_key(self, key: Any) -> Any:
+        """An object that is compared by identity is found only among the copies."""
+        with suppress(Exception):  # users' code
+            if type(key) in _ATOMS or [key] == [copy.deepcopy(key)]:
+                return self._real
+        return self._part(self._real, ())
+
+    def __contains__(self, key: Any) -> bool:
+        return key in self._for_key(key)
+
+    def __getitem__(self, key: Any) -> Any:
+        source = self._for_key(key)
+        if type(source) is defaultdict and key not in source:  # it would add the key
+            source = self._part(self._real, ())
+        if source is not self._real:
+            return source[key]
+        if type(key) is slice and type(source) not in _MAPPINGS:
+            return type(source)(self._part(each, ()) for each in source[key])
+        return self._part(source[key], self._uses)
+
+    def get(self, *args: Any, **options: Any) -> Any:
+        source = self._for_key(args[0] if args else None)
+        found = source.get(*args, **options)
+        return self._part(found, ()) if source is self._real and args[0] in source else found
+
+
+def _has_plain_attribute(value: Any, name: str) -> bool:
+    """True if reading this attribute runs no code."""
+    cls: Any = type(value)
+    if cls.__getattribute__ is not object.__getattribute__ and cls is not SimpleNamespace:
+        return False
+    declared = inspect.getattr_static(cls, name, None)
+    if type(declared) is MemberDescriptorType:
+        return hasattr(value, name)
+    return not hasattr(type(declared), "__get__") and name in getattr(value, "__dict__", ())
+
+
+def fields_of(instance: Any) -> dict[str, Any]:
+    """The attributes of an object, by name."""
+    slots = [name for cls in type(instance).__mro__ for name in getattr(cls, "__slots__", ())]
+    values = {
+        name: getattr(instance, name)
+        for name in slots
+        if hasattr(instance, name) and name[:2] != "__"
+    }
+    return values | dict(getattr(instance, "__dict__", {}))
 
 
 def _kind_of(caller: str) -> str:
@@ -105,6 +191,8 @@ def _view_class(cls: type, kind: str) -> type:
 
     def read(view: Any, name: str) -> Any:
         if copies := _COPIES.get(id(view)):
+            if found := copies.for_reader(name, sys._getframe(1)):  # noqa: SLF001
+                return found[0]
             copies.provide(view, name)
         return inherited(view, name)
 

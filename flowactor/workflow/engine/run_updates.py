@@ -13,9 +13,8 @@ Handlers that are still waiting when ``run`` returns are cancelled, because they
 open forever.
 """
 
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
-from functools import partial
+from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from typing import Any, Final
 
 from flowactor._support.lazy_annotations import read_signature
@@ -41,7 +40,6 @@ from flowactor.workflow.engine.failures import encode_failure, without_traceback
 from flowactor.workflow.engine.read_only import read_only_view
 from flowactor.workflow.engine.run_tasks import RunTasks
 from flowactor.workflow.engine.scheduler import Scheduler
-from flowactor.workflow.engine.stand_ins import StandIns, calls_type
 from flowactor.workflow.engine.tasks import CancelStatus, Task
 from flowactor.workflow.guards import awaits
 
@@ -70,22 +68,6 @@ def refusal_of(
     """
     if not handler.validators:
         return None
-    stand_ins = StandIns(is_allowed=not calls_type(handler.validators[0], instance.__class__))
-    view_of = partial(read_only_view, stand_ins=stand_ins) if copies else _itself
-    return stand_ins.call(lambda: _validate(scheduler, instance, handler, arguments, view_of))
-
-
-def _itself(instance: Any, _caller: str) -> AbstractContextManager[Any]:
-    return nullcontext(instance)
-
-
-def _validate(
-    scheduler: Scheduler,
-    instance: Any,
-    handler: HandlerDefinition,
-    arguments: bytes,
-    view_of: Callable[[Any, str], AbstractContextManager[Any]],
-) -> Failure | None:
     (validator,) = handler.validators
     caller = f"the validator of {handler.name}"
     try:
@@ -94,7 +76,8 @@ def _validate(
             bound = read_signature(handler.function).bind(None, *args, **kwargs)
             bound.apply_defaults()
             args, kwargs = bound.args[1:], bound.kwargs
-        with receiving(scheduler, arguments), view_of(instance, caller) as view:
+        seen = read_only_view(instance, caller) if copies else nullcontext(instance)
+        with receiving(scheduler, arguments), seen as view:
             verdict = scheduler.read_only(caller, lambda: validator(view, *args, **kwargs))
     except BaseException as error:
         if is_ctrl_c(error):

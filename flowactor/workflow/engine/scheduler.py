@@ -10,13 +10,13 @@ import contextvars
 import enum
 import random
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from functools import partial
-from types import MappingProxyType
 from typing import Any, Final
 
 from attrs import frozen
 
+from flowactor.codec.changes.kept_fields import KeptFields
 from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads.context_envelope import NO_CONTEXT, Context
 from flowactor.errors import ReadOnlyViolation, WorkflowMisuse
@@ -58,7 +58,6 @@ from flowactor.workflow.guards.awaits import ForgottenAwaits
 from flowactor.workflow.guards.skipped_cleanup import inherit_cleanup, warn_if_cleanup
 from flowactor.workflow.steps.hooks import Hook
 
-_NO_LOSSES: Final[Mapping[str, str]] = MappingProxyType({})
 _COMMAND_BYTES: Final = 64
 """Estimated size of a command without its payload. The exact value does not matter, but all nodes
 must use the same one.
@@ -170,9 +169,9 @@ class Scheduler:
         "identity",
         "info",
         "issued",
+        "kept",
         "level",
         "live",
-        "losses",
         "marks",
         "now_ns",
         "patches",
@@ -200,7 +199,7 @@ class Scheduler:
         self.scheduled = ""
         self.level = 1
         self.unreadable = ""  # why a recorded value does not fit its class; set by the codec
-        self.losses: Mapping[str, str] = _NO_LOSSES  # see ``codec.changes.differences``
+        self.kept: KeptFields | None = None
         self.era = self.generation = 0
         self.identity = b""
         self.earlier: EarlierCalls | None = None

@@ -1,6 +1,7 @@
 """``Map`` and ``Log``: collections of an actor with a row for each entry."""
 
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
+from functools import partial
 from heapq import merge
 from itertools import groupby, islice
 from typing import Any, Final, Generic, TypeVar, overload
@@ -45,10 +46,10 @@ def read_value(rows: StateRows, key: bytes, hint: Any, where: str) -> Any:
 
 def write_value(rows: StateRows, key: bytes, value: Any, hint: Any, where: str) -> bytes:
     """Encode the value that replaces a row. Raises like ``payloads.replacement_of``."""
-    data = payloads.encode_exact(value, hint, where)
-    if (scheduler := ACTIVE.scheduler) is None or not scheduler.losses:
-        return data
-    return payloads.replacement_of(rows.get(key), data, hint, where, scheduler.losses)
+    if (scheduler := ACTIVE.scheduler) is None or scheduler.kept is None:
+        return payloads.encode_exact(value, hint, where)
+    encode = partial(payloads.encode_exact, value, hint, where)
+    return payloads.replacement_of(rows.get(key), encode, hint, where, scheduler.kept)
 
 
 def lose(rows: StateRows, why: object) -> UnreadableState:

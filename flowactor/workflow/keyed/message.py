@@ -6,6 +6,7 @@ from typing import Any, get_args
 from attrs import evolve
 
 from flowactor.codec import records
+from flowactor.codec.changes.kept_fields import FieldWouldBeLost
 from flowactor.codec.old_wording import worded
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context_envelope import context_of
@@ -170,7 +171,7 @@ class MessageInterpreter(Interpreter):
         else:
             try:
                 self._writes, self._cleared = actor.changes()
-            except payloads.FieldWouldBeLost as error:  # the message is not at fault
+            except FieldWouldBeLost as error:  # the message is not at fault
                 raise lose(self._rows, error) from None
             self._writes |= handling.reminders
 

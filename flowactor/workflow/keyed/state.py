@@ -13,7 +13,7 @@ from typing import Any, Final, Optional
 from attrs import evolve, frozen
 
 from flowactor.codec.payloads import api as payloads
-from flowactor.codec.payloads.context import DESCRIBED_VALUES, blob_advice
+from flowactor.codec.payloads.context import ACTIVE, DESCRIBED_VALUES, blob_advice
 from flowactor.codec.payloads.types import bare
 from flowactor.errors import InvalidInput
 from flowactor.identity import BUILT_IN_TYPES
@@ -21,8 +21,8 @@ from flowactor.limits import PAYLOAD_BYTES_MAX
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, LAYOUT
 from flowactor.machine.level import NONE_ATTRIBUTES, TRACEBACKS
 from flowactor.workflow.engine.failures import encode_failure, error_texts
+from flowactor.workflow.engine.read_only import fields_of
 from flowactor.workflow.engine.run_level import has_level
-from flowactor.workflow.engine.stand_ins import fields_of
 from flowactor.workflow.keyed.collections import (
     Entries,
     Log,
@@ -228,6 +228,8 @@ class ActorObject:
             )
         writes: dict[bytes, bytes] = {}
         cleared: list[bytes] = []
+        if kept := ACTIVE.scheduler and ACTIVE.scheduler.kept:
+            kept.begin()
         for name, attribute in self._attributes.items():
             value = fields.get(name, _MISSING)
             is_same = name in self._as_stored and value is self._as_stored[name]
@@ -235,6 +237,8 @@ class ActorObject:
                 continue
             if self._store(attribute, value, writes) and self._rows.get(attribute.head):
                 cleared.append(attribute.prefix)
+        if kept:
+            kept.check(self._definition.name)
         for place in self._layout.moved.values():
             writes.setdefault(ATTRIBUTE + place.encode(), b"")
         row = self._layout.row

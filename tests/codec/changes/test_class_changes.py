@@ -60,7 +60,7 @@ def check_edit(seed: int, monkeypatch) -> bool:
     with noting_differences() as differences:
         found = read(data, after.HINT)
     gone = {x.name for x in old.fields if x.identity not in [y.identity for y in new.fields]}
-    assert bool(differences.losses) == bool(gone - set(new.removed)), seed
+    assert bool(differences.kept.by_class) == bool(gone - set(new.removed)), seed
     if new.sort == "typed_dict":  # its keys keep the order in which they were stored
         new.fields.sort(key=lambda each: each.identity)
         expected = eval(new.value(with_new_fields=False), vars(after))

@@ -195,7 +195,7 @@ REMOVED = '@fa.changed(removed=["has_opted_out"])' + ROLLED_BACK
 
 @pytest.mark.long
 async def test_a_rollback_does_not_erase_a_field(tmp_path, autojump_clock, load):
-    """Older code works until it would store such an object, even as a copy or under another key."""
+    """Older code works until it would store a copy of such an object. It may move the object."""
     new = load(PROFILES)
     async with cluster(tmp_path, new.app, 1) as c:
         for key in ("visit", "move"):
@@ -209,11 +209,11 @@ async def test_a_rollback_does_not_erase_a_field(tmp_path, autojump_clock, load)
         assert "update() of a variable would be refused" in str(report)
         client = await deploy(c, old)
         for key in ("visit", "move"):
-            customer = client.get_actor("Customer", key)
-            assert await customer.update("ping") == 2
-            with pytest.raises(fa.DeadlineExceeded):
-                await customer.update(key, timeout=60)
-        for name in names:
+            assert await client.get_actor("Customer", key).update("ping") == 2
+        await client.get_actor("Customer", "move").update("move")
+        with pytest.raises(fa.DeadlineExceeded):
+            await client.get_actor("Customer", "visit").update("visit", timeout=120)
+        for name in names - {"Customer/move"}:
             assert "would erase that field" in (await client.get_handle(name).describe()).reason
         with pytest.raises(fa.InvalidInput, match="would erase that field"):
             await client.variable("profile", old.Profile).update(old.visited)

@@ -8,7 +8,6 @@ from attrs import asdict, define
 from flowactor.errors import ReadOnlyViolation
 from flowactor.workflow.engine import read_only
 from flowactor.workflow.engine.read_only import read_only_view
-from flowactor.workflow.engine.stand_ins import StandIns
 
 
 class Heavy:
@@ -35,7 +34,7 @@ class Slotted:
 def test_only_what_is_read_is_copied():
     """Each attribute once; shared parts stay shared. Nothing outlives the view."""
     state = State()
-    with read_only_view(state, "query q", StandIns()) as view:
+    with read_only_view(state, "query q") as view:
         assert (view.stage, state.heavy.copies) == ("packed", 0)
         assert view.flat is view.nested["same"] is not state.flat
         assert view.heavy is view.heavy
@@ -48,13 +47,13 @@ def test_only_what_is_read_is_copied():
 @pytest.mark.parametrize("whole", [vars, lambda view: vars(copy.copy(view))])
 def test_the_whole_object_can_be_read(whole):
     """Code that lists the attributes finds all of them."""
-    with read_only_view(State(), "query q", StandIns()) as view:
+    with read_only_view(State(), "query q") as view:
         assert list(whole(view)) == ["stage", "heavy", "flat", "nested"]
 
 
 def test_a_view_can_be_the_answer():
     """It is encoded after the query."""
-    with read_only_view(Slotted([1]), "query q", StandIns()) as view:
+    with read_only_view(Slotted([1]), "query q") as view:
         pass
     assert asdict(view) == {"items": [1]}
 
@@ -63,6 +62,6 @@ def test_a_view_can_be_the_answer():
 def test_a_change_in_place_is_refused(part):
     """The run does not see it."""
     state = State()
-    with pytest.raises(ReadOnlyViolation), read_only_view(state, "query q", StandIns()) as view:
+    with pytest.raises(ReadOnlyViolation), read_only_view(state, "query q") as view:
         part(view).append(3)
     assert state.flat == [1, 2]

@@ -4,7 +4,10 @@ import copy
 import heapq
 import json
 from collections import Counter, defaultdict, deque
+from contextlib import suppress
 from dataclasses import asdict, dataclass
+from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import pydantic
@@ -17,7 +20,7 @@ from flowactor.identity import RunId
 from flowactor.limits import LEVEL
 from flowactor.machine.events import RunStarted
 from flowactor.workflow import Interpreter, RunInfo
-from flowactor.workflow.engine import stand_ins
+from flowactor.workflow.engine import read_only
 from flowactor.workflow.engine.prechecks import PRECHECK, CheckUpdate
 
 SIZE = 100
@@ -110,7 +113,7 @@ class Shop:
 
     @fa.query
     def look(self, code: str) -> Any:
-        return eval(code, {**globals(), "self": self})
+        return eval(f"lambda self: ({code})")(self)
 
     @fa.update
     def add(self, code: str) -> None:
@@ -118,7 +121,7 @@ class Shop:
 
     @add.validator
     def check(self, code: str) -> None:
-        raise ValueError(eval(code, {**globals(), "self": self}))
+        raise ValueError(eval(f"lambda self: ({code})")(self))
 
 
 def outcomes(code):
@@ -139,12 +142,12 @@ def outcomes(code):
 CHEAP = {
     "len(self.orders), bool(self.by_id), self.is_full()": 0,
     "len(self.page.orders), len(self.shelf.orders), len(self.groups[3])": 0,
-    "'o7' in self.ids, 'x' in self.by_id, Order(7) in self.orders, self.counts[-1]": 0,
+    "'o7' in self.ids, 'x' in self.by_id, (1, 2) in self.orders, self.counts[-1]": 0,
     "self.orders[-1], self.by_id['o3'], self.recent[0]": 3,
     "self.by_id.get('o3'), self.by_id.get('x', 5)": 1,
     "self.orders[:40]": 40,
     "self.orders[0] is self.by_id['o1'] is self.page.orders[0]": 1,
-    "shape(self.by_id)": 1,
+    "self.by_id[f'o{len(self.orders) - 1}'].cents, not self.orders, 1 if self.recent else 0": 0,
 }
 OTHERS = [
     *(f"self.{name}" for name in ("orders", "by_id", "page", "shelf", "recent", "groups[1]")),
@@ -163,6 +166,10 @@ OTHERS = [
     "self.desks.get((self.clerks[3], 1))",
     "swallow(lambda: self.desks[self.clerks[3], 1])",
     "self.page.model_dump_json()",
+    "shape(self.by_id), Order(7) in self.orders, self.orders[Order(1).cents :][0].cents",
+    "self.by_id.get()",
+    "self.by_id.get([])",
+    "self.ids[0]",
     "self.orders[SIZE]",
     "self.by_id['x']",
     "self.recent[1:]",
@@ -195,45 +202,63 @@ def test_only_the_items_that_are_read_are_copied(code, count):
 
 
 @pytest.mark.parametrize("code", [*CHEAP, *OTHERS, *CHANGES])
-def test_stand_ins_make_no_difference(code, monkeypatch, recwarn):
+def test_cheap_reads_make_no_difference(code, monkeypatch, recwarn):
     """The outcome is the same as with whole copies, a change is refused, and nothing warns."""
     found = outcomes(code)
     assert not recwarn.list
-    monkeypatch.setattr(stand_ins, "_ITEMS_MIN", 10 * SIZE)
+    monkeypatch.setattr(read_only, "next_uses", lambda *_: ())
     assert found == outcomes(code)
     assert (code in CHANGES) == ("ReadOnlyViolation" in str(found[0]))
 
 
-def kind_of(value):
-    return [type(each).__name__ for each in (value,)]
+PATHS = [
+    *("orders", "by_id", "ids", "recent", "counts", "shelf", "shelf.orders", "groups[key]"),
+    *("orders[key]", "orders[key:]", "by_id.get('o1')", "page.orders[-1].cents", "groups[0][key]"),
+]
+USES = [
+    *("len({})", "type({})", "not {}", "key in {}", "{} or key", "key and {}", "({}, key)[0]"),
+    *("json.dumps({}, default=type_name)", "{} if key else {}", "[{}][0]", "{}[key]", "{} == {}"),
+    *("(len if key else type)({})", "(type if key else len)({})", "isinstance({}, list)"),
+    *("{} in [key]", "1 if {} else 0", "{} is None", "max({}, {})", "{}.get(key, 5)", "bool({})"),
+    *("[type(x) for x in [{}]]", "(found := {}, type(found))", "key < len({}) < 9", "size({})"),
+]
 
 
-@fa.workflow
-class Typed:
-    def __init__(self) -> None:
-        self.orders = [*range(SIZE)]
-
-    async def run(self) -> None:
-        await fa.sleep(60)
-
-    @property
-    def kinds(self):
-        return kind_of(self.orders)
-
-    @fa.query
-    def look(self) -> list[str]:
-        return self.kinds
-
-    @fa.query
-    def count(self, order: Any) -> int:
-        return len(self.orders) + order.type
+def type_name(value):
+    return type(value).__name__
 
 
-def test_code_that_calls_type_gets_real_collections():
-    """Also through a property and a function. An attribute with that name does not count."""
-    run = Interpreter(fa.App([Typed]).find("Typed", 1), RunInfo("a", RunId("1"), "Typed", 1, 0))
-    nothing = encode_arguments([], {}, "")
-    run.activate(0, [RunStarted(nothing, LEVEL)])
-    assert decode_payload(run.query("look", nothing), Any, "") == ["list"]
-    assert not stand_ins.calls_type(Typed.count, Typed)
-    run.close()
+def answer(function, instance, key):
+    try:
+        value = function(instance, key)
+    except Exception as error:  # noqa: BLE001
+        return repr(error)
+    return sorted(value) if type(value) is set else value
+
+
+@pytest.mark.parametrize("size", [0, 1, 31, 32, 40])
+def test_generated_queries_answer_as_in_plain_python(size):
+    """For any size, also if a name that looks like a builtin is bound to something else."""
+    rng, orders = Random(size), [Order(number) for number in range(size)]
+    state = Clerk()
+    vars(state).update(
+        orders=orders,
+        by_id={f"o{order.cents}": order for order in orders},
+        ids={*range(size)},
+        recent=deque(orders),
+        counts=Counter(range(size)),
+        shelf=Shelf([*orders]),
+        page=SimpleNamespace(orders=orders),
+        groups={number: [*range(size)] for number in range(2)},
+    )
+    for _ in range(150):
+        code = f"self.{rng.choice(PATHS)}"
+        for use in rng.choices(USES, k=rng.randint(1, 2)):
+            code = use.format(code, f"self.{rng.choice(PATHS)}")
+            code = code if use.endswith((")", "]")) and " " not in use else f"({code})"
+        names = {"json": json, "type_name": type_name, "size": len, "len": rng.choice((len, type))}
+        with suppress(SyntaxError):
+            function, key = eval(f"lambda self, key: {code}", names), rng.randint(0, 1)
+            with read_only.read_only_view(state, "query q") as view:
+                found = answer(function, view, key)
+            assert found == answer(function, state, key), code

@@ -1,0 +1,104 @@
+"""Tells what an expression does next with the attribute that it is reading.
+
+A query or a validator works on copies (``read_only``). Copying a whole list for ``len(self.items)``
+would make each update slower as the list grows. But a placeholder for the list must never reach the
+user's code, because ``type`` and functions in C could tell the difference. So the copy is skipped
+only if the instructions that directly follow the read are known to consume the value. Anything
+else, including the instructions of an unknown Python version, gets a real copy.
+"""
+
+import dis
+from bisect import bisect_right
+from collections.abc import Sequence
+from functools import lru_cache
+from types import CodeType, FrameType
+from typing import Final
+
+ITEM: Final = "[]"
+GET: Final = "get()"
+CONTAINS: Final = "in"
+SIZE: Final = "len()"
+"""Also a test for truth. Any other use that this module returns is an attribute's name."""
+
+_FILLERS: Final = frozenset({"EXTENDED_ARG", "NOP", "PUSH_NULL"})
+_VARIABLES: Final = frozenset({"LOAD_FAST", "LOAD_FAST_BORROW", "LOAD_FAST_CHECK", "LOAD_DEREF"})
+_PUSHES: Final = ("LOAD_FAST", "LOAD_DEREF", "LOAD_CONST", "LOAD_SMALL_INT", "LOAD_GLOBAL")
+_TESTS: Final = ("TO_BOOL", "UNARY_NOT", "POP_JUMP_")
+_JUMPS: Final = frozenset({*dis.hasjrel, *dis.hasjabs})
+
+
+def next_uses(frame: FrameType, name: str) -> tuple[str, ...]:
+    """The operations that the frame applies to the attribute ``name`` that it is reading, each to
+    the result of the previous one. Only the result of the last one can reach other code.
+    """
+    read, uses, function = _uses_at(frame.f_code, frame.f_lasti)
+    if read != name:
+        return ()
+    found = frame.f_globals.get(function, frame.f_builtins.get(function))
+    return (*uses, SIZE) if found is len or found is bool else uses
+
+
+@lru_cache(4096)
+def _uses_at(code: CodeType, offset: int) -> tuple[str, tuple[str, ...], str]:
+    """The attribute that is read, its uses, and the global function that gets the last result."""
+    steps = list(dis.get_instructions(code))
+    start = bisect_right(steps, offset, key=lambda each: each.offset) - 1
+    if not _reads_attribute(steps[start]):
+        return "", (), ""
+    name, at, uses = steps[start].argval, start + 1, list[str]()
+    while True:
+        step = steps[at]
+        if _reads_attribute(step):
+            uses.append(step.argval)
+        elif end := _end_of_subscript(steps, at):
+            uses.append(ITEM)
+            at = end
+        elif step.opname != "EXTENDED_ARG":
+            break
+        at += 1
+    if step.opname in ("LOAD_METHOD", "LOAD_ATTR") and step.argval == "get":
+        uses.append(GET)
+    elif step.opname == "CONTAINS_OP":
+        uses.append(CONTAINS)
+    elif step.opname.startswith(_TESTS):
+        uses.append(SIZE)
+    is_call = step.opname in ("PRECALL", "CALL") and step.arg == 1
+    return name, tuple(uses), _function_before(steps, start) if is_call else ""
+
+
+def _reads_attribute(step: dis.Instruction) -> bool:
+    """False for a method that is about to be called."""
+    return step.opname == "LOAD_ATTR" and not dis.stack_effect(step.opcode, step.arg)
+
+
+def _end_of_subscript(steps: Sequence[dis.Instruction], start: int) -> int:
+    """If the instructions from ``start`` on compute a key and look it up in the value below it on
+    the stack, return the index of the lookup. Otherwise 0.
+    """
+    depth = 0
+    for at in range(start, len(steps) if steps[start].opname.startswith(_PUSHES) else 0):
+        step = steps[at]
+        is_lookup = step.opname == "BINARY_SUBSCR" or (step.opname, step.argrepr) == (
+            "BINARY_OP",
+            "[]",
+        )
+        if (is_lookup and depth == 1) or (step.opname == "BINARY_SLICE" and depth == 2):
+            return at
+        depth += dis.stack_effect(step.opcode, step.arg)
+        if depth < 1 or step.opcode in _JUMPS or step.opname in ("COPY", "SWAP"):
+            break
+    return 0
+
+
+def _function_before(steps: Sequence[dis.Instruction], read: int) -> str:
+    """The name ``function`` in ``function(variable.attribute``, if no jump leads into that text."""
+    before: list[dis.Instruction] = []
+    for step in steps[read::-1]:
+        if step.opname not in _FILLERS:
+            before.append(step)
+        if len(before) == 3:
+            is_match = before[1].opname in _VARIABLES and step.opname == "LOAD_GLOBAL"
+            return step.argval if is_match else ""
+        if step.is_jump_target:
+            break
+    return ""
