@@ -3,7 +3,9 @@
 Each step waits 0.1 s, queries SQLite, and works on the rows for some milliseconds. Each load gets
 a new cluster with default settings. The table shows how long the load took, how long a pool of 32
 threads takes for the same bodies, how many steps ran again, the slowest ``status`` request to any
-node, and the number of elections. Only a killed node may cause repeated steps and elections.
+node, and the number of elections. Only a killed node may cause repeated steps and elections. It
+also shows the CPU time that the bodies needed, as a multiple of the time in one thread without a
+node, and the longest wait of a thread of the program for a lock that the steps also use.
 
     python benchmarks/bench_load.py [LOAD ...] [--nodes 3] [--scales 1 10] [--against COMMIT]
 """
@@ -11,6 +13,7 @@ node, and the number of elections. Only a killed node may cause repeated steps a
 import argparse
 import asyncio
 import os
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -39,11 +42,11 @@ class Cluster:
     """Nodes, and what the loads do to them."""
 
     def __init__(self, stack: ExitStack, folder: Path, size: int, code: Path, web: bool) -> None:
-        self.addresses, self.ledger = free_addresses(size), folder / "ledger"
+        self.addresses = free_addresses(size)
         self.peers, self.began = ",".join(self.addresses), time.monotonic()
         self.stopped: set[int] = set()
         self._stack, self._folder, self._web = stack, folder, web
-        self._environment = os.environ | {"LEDGER": str(self.ledger), "PYTHONPATH": str(code)}
+        self._environment = os.environ | {"LEDGERS": str(folder), "PYTHONPATH": str(code)}
         self.nodes = [self.start_node(number) for number in range(size)]
 
     def start_node(self, number: int) -> subprocess.Popen[bytes]:
@@ -68,8 +71,9 @@ class Cluster:
         self.nodes[number].kill()
         self.nodes[number].wait()
 
-    def executions(self) -> list[str]:
-        return self.ledger.read_text().split() if self.ledger.exists() else []
+    def ledger(self, name: str) -> list[str]:
+        path = self._folder / name
+        return path.read_text().split() if path.exists() else []
 
 
 def embedded_node(listen: str, peers: str, data: str) -> None:
@@ -141,7 +145,7 @@ def interrupted(*, restarts: bool) -> Drive:
 
     async def drive(cluster: Cluster, client: fa.Client, *size: int) -> None:
         runs = await due_together(cluster, client, *size)
-        while not cluster.executions():  # noqa: ASYNC110
+        while not cluster.ledger("steps"):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
         killed = range(len(cluster.nodes) if restarts else 1)
         for number in killed:
@@ -226,14 +230,23 @@ async def measure(cluster: Cluster, load: Load, count: int, patience: float) -> 
         for watcher in watchers:
             watcher.cancel()
         await asyncio.wait(watchers)
-    executions = cluster.executions()
+    executions = cluster.ledger("steps")
     elections = sum(max(seen) - min(seen) for seen in terms.values())
     repeated = len(executions) - len(set(executions))
     return [duration, str(repeated), f"{max(status_seconds):.2f}", str(elections)]
 
 
+def cpu_seconds_alone(milliseconds: int) -> float:
+    """The CPU time of one body's work in this process, which has no node."""
+    began, count = time.thread_time(), 500 // milliseconds
+    for _ in range(count):
+        load_app.use_cache()
+        work_on_rows(milliseconds)
+    return (time.thread_time() - began) / count
+
+
 def pool_seconds(count: int, milliseconds: int, *, web: bool) -> float:
-    os.environ["LEDGER"], stop = os.devnull, threading.Event()
+    stop = threading.Event()
     if web:
         threading.Thread(target=serve_requests, args=(stop,)).start()
     began = time.monotonic()
@@ -246,14 +259,21 @@ def pool_seconds(count: int, milliseconds: int, *, web: bool) -> float:
 def run_load(name: str, scale: int, code: Path, chosen: argparse.Namespace) -> list[str]:
     load, web = LOADS[name], name == "web"
     count = load.count * scale
-    with tempfile.TemporaryDirectory(prefix="flowactor-bench-") as folder, ExitStack() as stack:
-        cluster = Cluster(stack, Path(folder), chosen.nodes, code, web)
-        if name == "worker":
-            cluster.start_worker()
-        duration, *others = asyncio.run(measure(cluster, load, count, chosen.patience))
-    has_pool = load.has_pool and not chosen.no_pool
-    pool = f"{pool_seconds(count, load.milliseconds, web=web):.1f}" if has_pool else ""
-    return [name, f"{count:,} of {load.milliseconds} ms", duration, pool, *others]
+    alone = cpu_seconds_alone(load.milliseconds)
+    with tempfile.TemporaryDirectory(prefix="flowactor-bench-") as folder:
+        with ExitStack() as stack:
+            cluster = Cluster(stack, Path(folder), chosen.nodes, code, web)
+            if name == "worker":
+                cluster.start_worker()
+            duration, *others = asyncio.run(measure(cluster, load, count, chosen.patience))
+        alone = (alone + cpu_seconds_alone(load.milliseconds)) / 2
+        cpu = statistics.mean(map(float, cluster.ledger("cpu") or ["nan"])) / alone
+        lock = max(map(float, cluster.ledger("lock")), default=0)
+        os.environ["LEDGERS"], has_pool = folder, load.has_pool and not chosen.no_pool
+        load_app.FIRST_CALL.acquire(blocking=False)  # the pool needs no thread that uses the lock
+        pool = f"{pool_seconds(count, load.milliseconds, web=web):.1f}" if has_pool else ""
+    size = f"{count:,} of {load.milliseconds} ms"
+    return [name, size, duration, pool, *others, f"{cpu:.2f}", f"{lock:.2f}"]
 
 
 def main() -> None:
@@ -268,7 +288,10 @@ def main() -> None:
     if unknown := set(chosen.loads) - LOADS.keys():
         parser.error(f"unknown load {unknown.pop()!r}. The loads are: {', '.join(LOADS)}")
     print(describe_machine())
-    print("| load | steps | seconds | pool | repeated steps | slowest status (s) | elections |")
+    print(
+        "| load | steps | seconds | pool | repeated steps | slowest status (s) | elections"
+        " | CPU time of bodies | longest wait for a lock (s) |"
+    )
     with checkout(chosen.against or str(Path(__file__).parents[1])) as code:
         for name in chosen.loads or LOADS:
             for scale in chosen.scales if name != "failover" or chosen.nodes > 2 else ():

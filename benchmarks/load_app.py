@@ -1,7 +1,9 @@
 """The app of ``bench_load.py``. Its steps do what ordinary steps do: wait, query and compute."""
 
 import asyncio
+import copy
 import os
+import threading
 import time
 from pathlib import Path
 
@@ -11,18 +13,45 @@ from workload import work_on_rows
 import flowactor as fa
 
 WAIT_SECONDS = 0.1
+CACHED = {"id": 1, "tags": ["a", "b"], "owner": {"id": 1}}
+CACHE_LOCK, FIRST_CALL = threading.Lock(), threading.Lock()
 
 
-def record(what: str) -> None:
-    """Append a line to the ledger, in which the benchmark counts the executions of each step."""
-    with Path(os.environ["LEDGER"]).open("a") as ledger:
-        ledger.write(f"{what}\n")
+def record(what: str, ledger: str = "steps") -> None:
+    """Append a line to a ledger. In ``steps``, the benchmark counts the executions of each step."""
+    with (Path(os.environ["LEDGERS"]) / ledger).open("a") as file:
+        file.write(f"{what}\n")
+
+
+def use_cache() -> None:
+    """Holds a lock for a little Python code, as a cache in memory or a log handler does."""
+    with CACHE_LOCK:
+        copy.deepcopy(CACHED)
+
+
+def use_cache_like_a_request() -> None:
+    while True:
+        began = time.monotonic()
+        use_cache()
+        record(str(time.monotonic() - began), "lock")
+        time.sleep(0.05)
+
+
+def compute(milliseconds: int) -> int:
+    """Use the cache, and work on rows. The first call also starts a thread of the program."""
+    if FIRST_CALL.acquire(blocking=False):
+        threading.Thread(target=use_cache_like_a_request, daemon=True).start()
+    began = time.thread_time()
+    use_cache()
+    count = work_on_rows(milliseconds)
+    record(str(time.thread_time() - began), "cpu")
+    return count
 
 
 def body(key: str, milliseconds: int, wait_seconds: float = WAIT_SECONDS) -> int:
     record(key)
     time.sleep(wait_seconds)
-    return work_on_rows(milliseconds)
+    return compute(milliseconds)
 
 
 @fa.step
@@ -55,14 +84,14 @@ def on_worker(key: str, milliseconds: int) -> int:
 async def in_asyncio(key: str, milliseconds: int) -> int:
     record(key)
     await asyncio.sleep(WAIT_SECONDS)
-    return work_on_rows(milliseconds)
+    return compute(milliseconds)
 
 
 @fa.step(loop="trio")
 async def in_trio(key: str, milliseconds: int) -> int:
     record(key)
     await trio.sleep(WAIT_SECONDS)
-    return work_on_rows(milliseconds)
+    return compute(milliseconds)
 
 
 STEPS = {

@@ -601,6 +601,8 @@ PERMITS_MAX: Final = 32
 """Plain steps that compete for the GIL at once. The number falls to the minimum while they compute,
 and rises while they mostly wait. Steps that are blocked do not count.
 """
+PERMIT_SECONDS: Final = 0.1
+"""After this much CPU time, a plain step lets the next one start or continue. Most end sooner."""
 
 CONNECTIONS_MIN: Final = 2
 """Connections of Django to one database that the steps of a process may always hold."""

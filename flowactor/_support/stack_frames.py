@@ -13,8 +13,10 @@ from flowactor._support.fork_safety import FORKS
 
 _PROGRAM: Final[set[str]] = set()
 """The installed top-level packages that contain the workflows of an app."""
-_LOCKS: Final[dict[int, threading.Lock]] = {}
-"""A forked child needs its own lock, because another thread may have held the parent's."""
+_LOCKS: Final[dict[int, threading.RLock]] = {}
+"""A forked child needs its own lock, because another thread may have held the parent's. It is
+reentrant, since a line hook may run inside it.
+"""
 
 
 @contextmanager
@@ -24,7 +26,7 @@ def _without_collections() -> Iterator[None]:
     would freeze the whole process. In ``f_back``, the frame's thread could return from that frame,
     and free the memory that is being read.
     """
-    with _LOCKS.setdefault(FORKS.depth, threading.Lock()):
+    with _LOCKS.setdefault(FORKS.depth, threading.RLock()):
         was_enabled = gc.isenabled()
         gc.disable()
         try:

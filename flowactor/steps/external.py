@@ -235,6 +235,9 @@ class _NoReports:
     def begin(self) -> None:
         """See ``Reporter``."""
 
+    def add_wait(self, seconds: float) -> None:
+        """See ``Reporter``."""
+
     def set_waiting(self, is_waiting: bool) -> None:
         """See ``Reporter``."""
 

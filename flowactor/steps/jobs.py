@@ -72,6 +72,12 @@ class Job:
         if self.info.reporter is not None:
             self.info.reporter.set_waiting(is_waiting)
 
+    def add_wait(self, seconds: float) -> None:
+        """The body has lost this much time to others that compute. In the node's event loop."""
+        self.waited += seconds
+        if self.info.reporter is not None:
+            self.info.reporter.add_wait(seconds)
+
     def deadline(self, now: float) -> float:
         """The earliest time at which the body can exceed its time limit."""
         assert self.seconds is not None, "only for a job with a time limit"

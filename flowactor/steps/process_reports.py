@@ -89,6 +89,9 @@ class PipeReporter:
         """See ``Reporter``."""
         self.heartbeat(b"")
 
+    def add_wait(self, seconds: float) -> None:
+        """See ``Reporter``."""
+
     def set_waiting(self, is_waiting: bool) -> None:
         """See ``Reporter``. Nothing holds back a body in a process."""
 

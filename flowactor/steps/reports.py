@@ -111,6 +111,11 @@ class AttemptReports:
         else:
             self.alive_at = self._now() - self._silent_seconds
 
+    def add_wait(self, seconds: float) -> None:
+        """See ``Reporter``."""
+        self.alive_at += seconds
+        self._silent_seconds -= seconds
+
     def heartbeat(self, details: bytes) -> None:
         """See ``Reporter``."""
         self.begin()  # a body in another process begins with a heartbeat

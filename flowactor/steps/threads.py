@@ -37,7 +37,8 @@ class WorkerThreads:
         """See ``Place``."""
         self._engine = self._engine or EngineLoop()
         launch = partial(self._launch, job, copy_context())
-        PACER.start(PacedBody(launch, partial(self._refuse, job), job.set_waiting))
+        refuse, add_wait = partial(self._refuse, job), partial(self._add_wait, job)
+        PACER.start(PacedBody(launch, refuse, job.set_waiting, add_wait))
 
     def cancel(self, job: Job, taker: object) -> None:
         """See ``Place``. Nothing can end a thread."""
@@ -51,6 +52,10 @@ class WorkerThreads:
             self._back.put(job.settle, encode_failure(error))
             self._back.flush()
 
+    def _add_wait(self, job: Job, seconds: float) -> None:
+        self._back.put(job.add_wait, seconds)
+        self._back.flush()
+
     def _live(self, job: Job, paced: PacedBody) -> None:
         try:
             # The start of an at-most-once step is in the log, so no other node could run it.
@@ -58,15 +63,17 @@ class WorkerThreads:
                 self._back.put(job.withdraw)
             elif job.take(self):
                 self._back.put(job.settle, _perform(job, paced))
-            self._back.flush()
+        except BaseException as error:  # noqa: BLE001  # nothing else would settle the job
+            self._back.put(job.fail, error)
         finally:
-            paced.leave()
+            self._back.flush()
+            PACER.end(paced)
 
 
 def _perform(job: Job, paced: PacedBody) -> Outcome:
     name = getattr(job.call.function, "__qualname__", "")
     try:
-        with step_context(job.info), Enrolled(paced.is_busy, name) as thread:
+        with step_context(job.info), Enrolled(partial(PACER.is_busy, paced), name) as thread:
             paced.enter(thread)
             result = invoke_like_a_request(job.call)
     except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome

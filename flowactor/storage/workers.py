@@ -1,6 +1,5 @@
 """Workers for blocking calls: one with a thread, and one without."""
 
-import sys
 import threading
 from _queue import SimpleQueue  # gevent replaces the class in ``queue``
 from collections import deque
@@ -10,13 +9,8 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from flowactor.concurrency.gil import GIL_WATCH
+from flowactor.concurrency.gil import GIL_WATCH, SWITCH_INTERVAL
 from flowactor.concurrency.wakeups import waker
-
-SWITCH_SECONDS_MAX: Final = 0.0005
-"""How long a busy event loop can delay a worker that needs the GIL after a sync. Python's default
-of 5 ms would be added to every commit under load (see ``writer``).
-"""
 
 T = TypeVar("T")
 _Job = tuple[Callable[[], Any], Callable[[Any], None]]
@@ -34,7 +28,7 @@ class ThreadWorker:
 
     Results that accumulate while the event loop is busy are delivered together. The thread is a
     daemon, so that an open node does not keep Python from exiting; ``close`` waits for all jobs.
-    Creating a worker lowers the interpreter's switch interval to ``SWITCH_SECONDS_MAX``.
+    The interpreter's switch interval is shorter until the worker is closed.
     """
 
     def __init__(self, name: str) -> None:
@@ -45,7 +39,7 @@ class ThreadWorker:
         self._error: BaseException | None = None
         self._token: Final = trio.lowlevel.current_trio_token()
         self._started = self._closed = False
-        sys.setswitchinterval(min(sys.getswitchinterval(), SWITCH_SECONDS_MAX))
+        SWITCH_INTERVAL.request(self)
         self._thread: Final = threading.Thread(target=self._run, name=name, daemon=True)
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
@@ -79,6 +73,7 @@ class ThreadWorker:
                     self._outcomes.append(_outcome(job))
                 self._deliver()
         self._closed = True
+        SWITCH_INTERVAL.release(self)
 
     def _run(self) -> None:
         try:

@@ -32,6 +32,9 @@ class _Reports:
     def begin(self) -> None:
         pass
 
+    def add_wait(self, seconds: float) -> None:
+        pass
+
     def set_waiting(self, is_waiting: bool) -> None:
         pass
 

@@ -95,6 +95,12 @@ class BodyReports:
             if not self._has_timer:
                 self._signal()
 
+    def add_wait(self, seconds: float) -> None:  # noqa: ARG002
+        """See ``Reporter``. The node restarts its time limits after every wait."""
+        if not self._is_preparing:
+            self.set_waiting(True)
+            self.set_waiting(False)
+
     def heartbeat(self, details: bytes) -> None:
         """See ``Reporter``."""
         if self._counts():

@@ -35,7 +35,7 @@ from flowactor.observability.events import StepBlocked
 from flowactor.simulation.real_steps.bodies import RealBody
 from flowactor.simulation.real_steps.loops import real_loop
 from flowactor.simulation.run import simulate
-from flowactor.steps import block_watch, outcomes
+from flowactor.steps import block_watch, outcomes, threads
 from flowactor.steps.external import ExternalExecutor
 from flowactor.steps.loop_threads import LoopThread
 from flowactor.storage.workers import ThreadWorker
@@ -176,6 +176,14 @@ def run(client, step):
 def test_the_thread_of_a_step_reports_an_outcome(tmp_path, fail_once):
     """A step whose error cannot be encoded is retried."""
     has_failed = fail_once(outcomes, "with_retry_delay")
+    with embedded(tmp_path) as client:
+        assert run(client, plain) == "done"
+    assert has_failed.is_set()
+
+
+def test_the_thread_of_a_step_releases_its_attempt_after_a_bug(tmp_path, fail_once):
+    """Nothing else would settle the attempt, so the step would never run again."""
+    has_failed = fail_once(threads, "_perform")
     with embedded(tmp_path) as client:
         assert run(client, plain) == "done"
     assert has_failed.is_set()

@@ -86,6 +86,7 @@ def state():
         "signal mask": signal.pthread_sigmask(signal.SIG_BLOCK, []),
         "wake-up file": signal.set_wakeup_fd(-1),
         "limits": (sys.getrecursionlimit(), resource.getrlimit(resource.RLIMIT_NOFILE)),
+        "switch interval": sys.getswitchinterval(),
         "stack size": threading.stack_size(),
         "environment": (dict(os.environ), os.getcwd(), os.umask(0o22), os.nice(0)),
         "imports": ([*sys.path], [*sys.meta_path]),

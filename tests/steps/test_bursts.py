@@ -53,8 +53,9 @@ def meet_and_compute(number: int, seconds: float) -> int:
 
 
 meet = fa.step(name="meet")(meet_and_compute)
-remote = fa.step(name="remote", on="cpu", start_to_close=2, heartbeat=2)(meet_and_compute)
-limited = fa.step(name="limited", start_to_close=2, heartbeat=2)(meet_and_compute)
+LIMITS = {"start_to_close": 2, "heartbeat": 2, "retry": fa.RetryPolicy(maximum_attempts=1)}
+remote = fa.step(name="remote", on="cpu", **LIMITS)(meet_and_compute)
+limited = fa.step(name="limited", **LIMITS)(meet_and_compute)
 
 
 @fa.step
@@ -81,24 +82,27 @@ async def test_steps_that_wake_together_compute_a_few_at_a_time(node_of, crowd_o
     """All 500 are in progress together, since each waits for all others."""
     crowd = crowd_of(500)
     async with node_of(app, embedded=False) as node:
-        assert await node.client.execute(fan_out, "meet", 500, 0.003) == [1] * 500
+        assert await node.client.execute(fan_out, "meet", 500, 0.008) == [1] * 500
     assert set(crowd.calls.values()) == {1}
-    assert crowd.most_paused > 2 * PERMITS_MAX
+    assert crowd.most_paused > PERMITS_MAX
 
 
 async def test_steps_that_wait_for_each_other_in_a_busy_loop_all_start(node_of, crowd_of):
-    """A step loses its permit after a time slice, even if it never blocks."""
+    """A step loses its permit after some CPU time, even if it never blocks."""
     crowd_of(16)
     async with node_of(app, embedded=False) as node:
         assert await node.client.execute(fan_out, "spin", 16, 0) == [1] * 16
 
 
+@pytest.mark.parametrize("count", [100, 16])
 @pytest.mark.parametrize("step", ["limited", "remote"])
-async def test_waiting_for_cpu_time_uses_up_no_timeout(node_of, crowd_of, step):
-    """Together the steps compute for twice their timeouts, on a node or on a worker."""
-    crowd = crowd_of(100)
+async def test_waiting_for_cpu_time_uses_up_no_timeout(node_of, crowd_of, step, count):
+    """Together the steps compute for twice their timeouts, on a node or on a worker. The large
+    crowd is paused, and the small one only shares the GIL.
+    """
+    crowd = crowd_of(count)
     async with node_of(app, embedded=False) as node, fa.Worker(app, node.address, slots=100):
-        assert await node.client.execute(fan_out, step, 100, 0.04) == [1] * 100
+        assert await node.client.execute(fan_out, step, count, 4 / count) == [1] * count
     assert set(crowd.calls.values()) == {1}
 
 

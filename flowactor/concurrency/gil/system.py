@@ -67,35 +67,68 @@ if sys.version_info >= (3, 12):
     """The ids that Python has not reserved for debuggers, coverage, profilers and optimisers."""
     _NAME: Final = "flowactor"
     _EVENTS: Final = [
-        getattr(sys.monitoring.events, name) for name in ("LINE", "JUMP", "PY_START", "PY_RETURN")
+        getattr(sys.monitoring.events, name)
+        for name in ("LINE", "JUMP", "CALL", "PY_START", "PY_RETURN")
     ]
-    _HOT_EVENTS: Final = 200
-    """So many events in a row in one call of a function show that it is in a hot loop."""
-    _ATTACHED: Final[dict[int, OnLine]] = {}
-    _RUNNING: Final[set[int]] = set()
-    """The threads in ``_ATTACHED`` that may be in a hot loop themselves."""
-    _CODES: Final[dict[CodeType, bool]] = {}
-    """The code that has events, and whether some of them are disabled."""
+    _EVENT_SECONDS: Final = 0.00002
+    _BURST_SECONDS: Final = 100 * _EVENT_SECONDS
+    """Events belong to code, not to threads. Threads without a hook get one event in
+    ``_EVENT_SECONDS`` on average, which costs them about 2 %, and bursts of a hundred.
+    """
+    _ATTACHED: Final[dict[int, tuple[OnLine, list[CodeType]]]] = {}
+    _CODES: Final[dict[int, CodeType]] = {}
+    """The code that has events. It is keyed by id, because different code can be equal."""
+    _DISABLED: Final[set[int]] = set()
+    """The code in which some of them are disabled."""
     _CHANGING: Final = threading.RLock()
     _reset_after_fork(_CHANGING)
-    _streak = (0, 0)
-    """The id of the frame of the last event without a hook, and its events in a row."""
+    _spent_until, _may_yield = 0.0, False
 
     def _on_event(code: CodeType, *_: object) -> object:
-        """Events belong to code, not to threads. While one thread sleeps in a function, others must
-        not pay for its hook in every iteration of a loop in that function.
-        """
-        global _streak  # noqa: PLW0603
-        frame = sys._getframe(1)  # noqa: SLF001
-        if on_line := _ATTACHED.get(threading.get_ident()):
-            on_line(frame)
+        """Call the thread's hook. Other threads disable each event that exceeds their budget."""
+        global _spent_until, _may_yield  # noqa: PLW0603
+        if attached := _ATTACHED.get(threading.get_ident()):
+            attached[0](sys._getframe(1))  # noqa: SLF001
             return None
-        is_same_call = _streak[0] == id(frame) and frame.f_lineno != code.co_firstlineno
-        _streak = id(frame), _streak[1] + 1 if is_same_call else 0
-        if _streak[1] < _HOT_EVENTS or _RUNNING:
+        now = monotonic()
+        if _spent_until < now + _BURST_SECONDS:
+            _spent_until = max(_spent_until, now) + _EVENT_SECONDS
             return None
-        _CODES[code] = True
+        if _may_yield:  # a thread that has just got its hook may be waiting for the GIL
+            _may_yield = False
+            sleep(_BURST_SECONDS)
+            return None
+        _DISABLED.add(id(code))
         return sys.monitoring.DISABLE
+
+    def _enable(tool: int, code: CodeType) -> None:
+        if id(code) in _DISABLED:
+            _DISABLED.discard(id(code))
+            sys.monitoring.set_local_events(tool, code, 0)  # enables all events again
+        _CODES[id(code)] = code
+        sys.monitoring.set_local_events(tool, code, sum(_EVENTS))
+
+    def refresh_hooks() -> None:
+        """Remove the events that no hook needs, and enable the others again."""
+        with _CHANGING:
+            if not _CODES or (tool := _tool()) is None:
+                return
+            needed = {id(code) for _, codes in list(_ATTACHED.values()) for code in codes}
+            for key in _CODES.keys() - needed:
+                sys.monitoring.set_local_events(tool, _CODES.pop(key), 0)
+                _DISABLED.discard(key)
+            for key in _DISABLED & needed:
+                _enable(tool, _CODES[key])
+
+    def release_tool() -> None:
+        """Return flowactor's tool id, unless a hook needs it."""
+        with _CHANGING:
+            refresh_hooks()
+            for tool in _TOOLS if not _CODES else ():
+                if sys.monitoring.get_tool(tool) == _NAME:
+                    for event in _EVENTS:
+                        sys.monitoring.register_callback(tool, event, None)
+                    sys.monitoring.free_tool_id(tool)
 
     def _tool() -> int | None:
         """The tool id of flowactor; None if other tools have taken all ids."""
@@ -118,30 +151,22 @@ if sys.version_info >= (3, 12):
             self.thread: Final = threading.get_ident()
             self._on_line: Final = on_line
 
-        def attach(self, frame: FrameType, *, is_running: bool = True) -> None:
-            """Start calling the hook, at least in the code of ``frame``, which is on the thread's
-            stack. ``is_running`` is False if the thread is known to be blocked.
-            """
+        def attach(self, *frames: FrameType) -> None:
+            """Start calling the hook, at least in the code of these frames of the thread."""
+            global _may_yield
             with _CHANGING:
-                if (tool := _tool()) is None:
-                    return
-                _ATTACHED[self.thread], code = self._on_line, frame.f_code
-                if is_running:
-                    _RUNNING.add(self.thread)
-                if _CODES.get(code):
-                    sys.monitoring.set_local_events(tool, code, 0)  # enables all events again
-                _CODES[code] = False
-                sys.monitoring.set_local_events(tool, code, sum(_EVENTS))
+                if (tool := _tool()) is not None:
+                    codes = [frame.f_code for frame in frames]
+                    _ATTACHED[self.thread], _may_yield = (self._on_line, codes), True
+                    for code in codes:
+                        _enable(tool, code)
 
         def detach(self) -> None:
             """Let the thread run at full speed again."""
-            if _ATTACHED.get(self.thread) is self._on_line:
+            if _ATTACHED.get(self.thread, (None,))[0] is self._on_line:
                 _ATTACHED.pop(self.thread, None)
-                _RUNNING.discard(self.thread)
-            if not _ATTACHED:
-                with _CHANGING:
-                    while _CODES and not _ATTACHED and (tool := _tool()) is not None:
-                        sys.monitoring.set_local_events(tool, _CODES.popitem()[0], 0)
+                if not _ATTACHED:
+                    refresh_hooks()
 
 else:
     _STATES: Final[dict[int, int]] = {}
@@ -161,6 +186,11 @@ else:
     # A trace function in C gets its object first, and returns 0, or -1 for an exception. So does
     # this one, for an object that is false. A callback of ctypes would swallow Ctrl-C.
     _IS_TRUE: Final = ctypes.cast(ctypes.pythonapi.PyObject_IsTrue, ctypes.c_void_p)
+
+    def refresh_hooks() -> None:
+        """Nothing to do, because a trace function belongs to its thread."""
+
+    release_tool: Final = refresh_hooks
 
     class _ThreadLifetime:
         """Tracks the life of a thread: Python deletes this just before the thread's state."""
@@ -191,9 +221,9 @@ else:
             if not hasattr(_LOCAL, "lifetime"):
                 _LOCAL.lifetime = _ThreadLifetime()
 
-        def attach(self, frame: FrameType, *, is_running: bool = True) -> None:  # noqa: ARG002
-            """Start calling the hook. ``frame`` is on the thread's stack."""
-            if not (self._is_traced or frame.f_trace):
+        def attach(self, *frames: FrameType) -> None:
+            """Start calling the hook. The frames are on the thread's stack."""
+            if not (self._is_traced or frames[0].f_trace):
                 self._is_attached = True
                 with _IN_USE:
                     if self.thread in _STATES:

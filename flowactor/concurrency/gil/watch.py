@@ -24,14 +24,12 @@ they share objects with their program.
 still blocks the node.
 """
 
-import logging
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dis import opmap
-from functools import partial
-from threading import Lock, Thread, get_ident
+from threading import get_ident
 from types import FrameType
 from typing import Final, NamedTuple, Self
 
@@ -39,6 +37,7 @@ from attrs import define
 
 from flowactor._support.fork_safety import after_fork
 from flowactor._support.stack_frames import current_frames, user_line
+from flowactor.concurrency.gil.on_demand import OnDemandThread, warn
 from flowactor.concurrency.gil.starvation import Starvation, starved_seconds
 from flowactor.concurrency.gil.system import LineHook, OnLine, monotonic, process_time, sleep, usage
 from flowactor.limits import (
@@ -51,8 +50,6 @@ from flowactor.limits import (
 
 _CHECK_SECONDS: Final = 0.08
 """Not 0.1: in step with the period of a CPU limit, each check would fall between two pauses."""
-_IDLE_CHECKS_MAX: Final = 5
-"""The watchdog thread ends after this many checks that find no user code running."""
 _SAMPLE_SECONDS: Final = GIL_HELD_CPU_SECONDS / 5
 _CPU_READING_SECONDS: Final = 0.001
 """Samples this close together share a reading of the CPU time, which costs more for each thread."""
@@ -124,10 +121,10 @@ class Enrolled:
         self._frame_id = self._offset = 0
         GIL_WATCH.enrolled[self] = None
 
-    def add_gate(self, gate: OnLine, frame: FrameType, *, is_running: bool) -> None:
-        """Make the thread call ``gate`` before each line. For the arguments, see ``LineHook``."""
+    def add_gate(self, gate: OnLine, frames: list[FrameType]) -> None:
+        """Make the thread call ``gate`` before each line, at least in these frames of its stack."""
         self.gate = gate
-        self.hook.attach(frame, is_running=is_running)
+        self.hook.attach(*frames)
 
     def remove_gate(self) -> None:
         """Stop calling the gate."""
@@ -184,16 +181,15 @@ class _GilWatch:
         self._cpu_reading = 0.0, 0.0
         self._paused_until = self._starved_until = 0.0
         self._is_sampling = self._has_new_work = False
-        self._running = Lock()
+        self._thread = self._new_thread()
+
+    def _new_thread(self) -> OnDemandThread:
+        return OnDemandThread("flowactor lock watch", self._has_work, self._check, self._release)
 
     def stir(self) -> None:
         """Start the watchdog if necessary, because there is work to do. Thread-safe."""
         self._has_new_work = True
-        if not self._running.locked() and self._running.acquire(blocking=False):
-            try:
-                Thread(target=self._run, name="flowactor lock watch", daemon=True).start()
-            except RuntimeError:  # the system has no more threads
-                self._running.release()
+        self._thread.start()
 
     @property
     def is_off(self) -> bool:
@@ -211,10 +207,14 @@ class _GilWatch:
 
     def after_fork(self) -> None:
         """Forget all threads, since a forked child has none of them."""
-        while self.traced:
-            self.traced.pop().hook.detach()
+        self._release()
         self.enrolled.clear()
-        self._is_sampling, self._running = False, Lock()
+        self._thread = self._new_thread()
+
+    def _release(self) -> None:
+        self._is_sampling = False
+        while self.traced:
+            self.traced.pop().detach_if_unused()
 
     # -- in threads of users' code ----------------------------------------------------------------
 
@@ -226,14 +226,15 @@ class _GilWatch:
         suspect.lines += frame is not None
         if suspect.lines == _LINES_MAX:
             suspect.traced_until, suspect.holds = monotonic(), 0
+        pause_ends = monotonic() + 2 * GIL_PAUSE_SECONDS_MAX  # the thread may hold a lock
         while self._is_sampling:
             is_wanted = suspect.holds == _HOLDS_PROVEN - 1
             place = user_line(frame) if frame and is_wanted else thread.function
             now = self._sample(suspect, place).time
             is_due = suspect.holds and now < min(self._paused_until, suspect.traced_until)
-            if not (is_due and may_pause):
+            if not (is_due and may_pause and now < pause_ends):
                 return
-            sleep(max(0, self._paused_until - now))
+            sleep(max(0, min(self._paused_until, pause_ends) - now))
 
     def _sample(self, suspect: _Suspect | None = None, place: str = "") -> _Sample:
         now = monotonic()
@@ -264,18 +265,11 @@ class _GilWatch:
 
     # -- in the watchdog thread -------------------------------------------------------------------
 
-    def _run(self) -> None:
-        while True:
-            idle_checks = 0
-            while idle_checks < _IDLE_CHECKS_MAX:
-                idle_checks = 0 if self._has_work() else idle_checks + 1
-                due = monotonic() + _CHECK_SECONDS
-                sleep(_CHECK_SECONDS)
-                if monotonic() - due > 2 * _SAMPLE_SECONDS:
-                    self._trace()
-            self._running.release()
-            if not self._has_new_work or not self._running.acquire(blocking=False):
-                return
+    def _check(self) -> None:
+        due = monotonic() + _CHECK_SECONDS
+        sleep(_CHECK_SECONDS)
+        if monotonic() - due > 2 * _SAMPLE_SECONDS:
+            self._trace()
 
     def _has_work(self) -> bool:
         has_work, self._has_new_work = self._has_new_work or any(self._busy_threads()), False
@@ -314,7 +308,7 @@ class _GilWatch:
         if seconds:
             self._starved_until = after.time + _STARVED_SECONDS
             if share := self.starvation.add(seconds, after.time):
-                _warn(_STARVED, 100 * share)
+                warn(_STARVED, 100 * share)
         return seconds > 0
 
     def _trace_busy_threads(self, now: float, *, exempts: bool) -> None:
@@ -339,13 +333,7 @@ class _GilWatch:
         found, self._to_report = self._to_report, None
         if found is not None and found[0] not in self._reported:
             self._reported.add(found[0])
-            _warn(_WARNING, *found)
-
-
-def _warn(message: str, *arguments: object) -> None:
-    warn = partial(logging.getLogger("flowactor").warning, message, *arguments)
-    with suppress(RuntimeError):  # a handler may block or raise, so it gets a thread
-        Thread(target=warn, name="flowactor lock report", daemon=True).start()
+            warn(_WARNING, *found)
 
 
 GIL_WATCH: Final = _GilWatch()

@@ -184,6 +184,9 @@ class Reporter(Protocol):
     def set_waiting(self, is_waiting: bool) -> None:
         """The node holds the body back, or lets it continue. It owes no heartbeat meanwhile."""
 
+    def add_wait(self, seconds: float) -> None:
+        """The body has lost time to other bodies, so its next heartbeat is due that much later."""
+
     def heartbeat(self, details: bytes) -> None:
         """The body is alive. Empty ``details`` keep the previous details."""
 

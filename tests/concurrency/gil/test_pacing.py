@@ -1,5 +1,6 @@
-"""The permits of plain steps, without a node."""
+"""The permits and the pauses of plain steps, without a node."""
 
+import socket
 import subprocess
 import sys
 import threading
@@ -8,109 +9,91 @@ import time
 import pytest
 import trio
 
-from flowactor.concurrency.gil import PACER, EngineLoop, Enrolled, PacedBody
-from flowactor.concurrency.gil.pacing import Look, _may_pause, next_limit
-from flowactor.limits import PERMITS_MAX, PERMITS_MIN
+from flowactor.concurrency.gil import PACER, EngineLoop, pacing, pauses
+from flowactor.concurrency.gil.stacks import gate_frames, may_pause
+from flowactor.limits import PERMITS_MAX
+from tests.concurrency.gil.paced import Bodies, compute, until
 
 pytestmark = pytest.mark.processes
 
 
-def settled_limit(look_at):
-    limit, seen = 8, []
-    for _ in range(100):
-        limit = next_limit(limit, look_at(limit))
-        seen.append(limit)
-    return min(seen[50:]), max(seen[50:])
+@pytest.fixture
+def patient_node(monkeypatch):
+    """A busy test machine must not look like a node that is about to lose its lease."""
+    monkeypatch.setattr(pauses, "_UNBEARABLE_SECONDS", 60)
+    monkeypatch.setattr(PACER._pauses, "_capacity", PERMITS_MAX)
+    until(lambda: not PACER._thread.is_running())
 
 
-def test_computing_bodies_get_few_permits():
-    """Each of them makes the engine wait for another switch interval."""
-    assert settled_limit(lambda n: Look(n * 0.0005, 1, 1, n, 1000)) == (PERMITS_MIN, 3)
+@pytest.mark.long
+@pytest.mark.usefixtures("patient_node")
+def test_a_burst_of_computing_bodies_needs_no_pause():
+    """They start a few at a time."""
+    with Bodies() as bodies:
+        bodies.start(lambda: compute(0.01), 150)
+    assert not bodies.paused
 
 
-def test_bodies_that_leave_the_gil_free_get_all_permits():
-    """They wait for I/O, or compute in C on several cores."""
-    for cpu_share in (0.2, 8):
-        limits = settled_limit(lambda n, share=cpu_share: Look(0.0001, share, 1, n, 1000))
-        assert limits == (PERMITS_MAX, PERMITS_MAX)
+@pytest.mark.long
+def test_long_bodies_do_not_keep_short_ones_from_starting():
+    """Each holds its permit only for the first part of its CPU time."""
+    done = []
+
+    def long_body():
+        while len(done) < 100:
+            pass
+
+    with Bodies() as bodies:
+        bodies.start(long_body, 5)
+        bodies.start(lambda: done.append(time.sleep(0.01)), 100)
+    assert len(done) == 100
 
 
-def test_bodies_get_a_share_beside_other_busy_threads():
-    """With the minimum, eight threads of a web server would leave them a fifth of the time."""
-    low, high = settled_limit(lambda n: Look((n + 8) * 0.0005, 1, n / (n + 8), n, 1000))
-    assert 10 <= low <= high <= 16
+@pytest.mark.long
+def test_bodies_that_wait_for_each_other_in_a_busy_loop_all_start(monkeypatch):
+    """Once none has ended for a while, they give up their permits almost at once."""
+    monkeypatch.setattr(pacing, "_STALLED_SECONDS", 0.2)
+    monkeypatch.setattr(pacing, "PERMIT_SECONDS", 1)
+    started = []
 
+    def body():
+        started.append(True)
+        while len(started) < PERMITS_MAX + 8:
+            pass
 
-def test_unused_permits_are_withdrawn():
-    """Otherwise that many of the sleeping bodies could begin to compute at once."""
-    assert next_limit(PERMITS_MAX, Look(0, 0, 0, 0, 0, has_many_sleepers=True)) == 8
-
-
-class Bodies:
-    """Runs functions as paced bodies, and waits for them at the end of the block."""
-
-    def __init__(self, threads_max=10_000):
-        self.threads, self.refused, self.threads_max = [], [], threads_max
-        self._ended, self._count = threading.Semaphore(0), 0
-
-    def start(self, function):
-        def live(paced):
-            with Enrolled(paced.is_busy, "test") as thread:
-                paced.enter(thread)
-                function()
-            self.threads.pop()
-            paced.leave()
-            self._ended.release()
-
-        def launch(paced):
-            if len(self.threads) >= self.threads_max:
-                raise RuntimeError("can't start new thread")
-            self.threads.append(paced)
-            threading.Thread(target=live, args=(paced,), daemon=True).start()
-
-        self._count += 1
-        PACER.start(PacedBody(launch, self.refused.append, lambda _: None))
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        for _ in range(self._count - len(self.refused)):
-            assert self._ended.acquire(timeout=60)
+    with Bodies() as bodies:
+        bodies.start(body, PERMITS_MAX + 8)
+    assert len(started) == PERMITS_MAX + 8
 
 
 @pytest.mark.parametrize("wakes_by", ["returning", "raising"])
-def test_bodies_that_wake_together_wait_for_permits(wakes_by):
-    """They have all started, so only their hooks can hold them back."""
-    count, backlogs = 80, []
-    barrier, switch_interval = threading.Barrier(count + 1), sys.getswitchinterval()
-    go = threading.Barrier(count + 1)
+def test_bodies_that_wake_together_take_turns(wakes_by):
+    """They have all started, so only their gates can hold them back. A read from a socket either
+    returns, or raises an error that only the caller of its function catches.
+    """
+    count, switch_interval = 80, sys.getswitchinterval()
+    ours, theirs = socket.socketpair()
 
-    def wait():
-        go.wait(60)
+    def read():
+        return ours.recv(1)
 
     def body():
-        barrier.wait(60)
         try:
-            wait()
-        except threading.BrokenBarrierError:
+            read()
+        except ConnectionResetError:
             assert wakes_by == "raising"
-        until = time.monotonic() + 30
-        while not any(backlogs) and time.monotonic() < until:
-            if PACER.backlog()[0] >= count // 2:
-                backlogs.append(True)
+        deadline = time.monotonic() + 30
+        while len(bodies.paused) < count // 2 and time.monotonic() < deadline:
+            pass
 
-    with Bodies() as bodies:
-        for _ in range(count):
-            bodies.start(body)
-        barrier.wait(60)
-        while go.n_waiting < count or len(PACER._holders) > PERMITS_MIN:
-            time.sleep(0.01)
-        go.abort() if wakes_by == "raising" else go.wait(60)
-    assert backlogs
-    while PACER._running.locked():
-        time.sleep(0.01)
-    assert sys.getswitchinterval() == switch_interval
+    with ours, theirs, Bodies() as bodies:
+        bodies.start(body, count)
+        until(lambda: len(PACER._pauses.asleep) > count - 10)
+        if wakes_by == "raising":
+            ours.send(b"unread")
+        theirs.close()
+    assert len(bodies.paused) >= count // 2
+    until(lambda: sys.getswitchinterval() == switch_interval)
 
 
 def test_a_body_waits_if_the_system_has_no_more_threads():
@@ -125,7 +108,7 @@ def test_a_body_waits_if_the_system_has_no_more_threads():
     assert len(bodies.refused) == 1
 
 
-async def test_bodies_pause_during_a_long_pass_of_the_engine():
+async def test_bodies_pause_during_a_stuck_pass_of_the_engine():
     """They continue as soon as the engine blocks, since it may be waiting for one of them."""
     count, stop, done = 10, [], threading.Event()
 
@@ -139,8 +122,8 @@ async def test_bodies_pause_during_a_long_pass_of_the_engine():
         for _ in range(count):
             bodies.start(body)
         await trio.sleep(0.001)
-        until = time.monotonic() + 30
-        while (waiting := PACER.backlog()[0]) < count and time.monotonic() < until:
+        deadline = time.monotonic() + 30
+        while (waiting := PACER.backlog()[0]) < count and time.monotonic() < deadline:
             pass
         stop.append(True)
         assert done.wait(30)
@@ -164,7 +147,7 @@ def test_bodies_that_poll_do_not_keep_new_bodies_from_starting():
 
 
 @pytest.mark.parametrize(
-    ("modules", "may_pause"),
+    ("modules", "expected"),
     [
         (["shop", "copy"], True),
         (["flowactor.steps.threads", "shop", "socket"], True),
@@ -174,12 +157,29 @@ def test_bodies_that_poll_do_not_keep_new_bodies_from_starting():
         (["shop", "flowactor.steps.reports", "contextlib", "namedtuple_Usage"], False),
     ],
 )
-def test_a_body_never_pauses_where_it_may_hold_a_lock_of_the_engine(modules, may_pause):
+def test_a_body_never_pauses_where_it_may_hold_a_lock_of_the_engine(modules, expected):
     """The stack has a frame of each module, outermost first."""
-    call = lambda: _may_pause(sys._getframe(1))  # noqa: E731
+    call = lambda: may_pause(sys._getframe(1))  # noqa: E731
     for name in reversed(modules):
         call = eval("lambda: inner()", {"__name__": name, "inner": call})
-    assert call() is may_pause
+    assert call() is expected
+
+
+def test_the_stack_of_a_running_thread_may_change_at_any_moment():
+    """A generator's frame loses its caller whenever it yields, here between any two reads."""
+
+    class Frame:
+        f_globals, f_code = {"__name__": "logging"}, until.__code__
+
+        def __init__(self, depth):
+            self.callers = [Frame(depth - 1)] if depth else []
+
+        @property
+        def f_back(self):
+            return self.callers.pop() if self.callers else None
+
+    innermost = Frame(3)
+    assert gate_frames(innermost) == [innermost]
 
 
 def test_a_fork_does_not_keep_the_pacer_from_attaching_hooks():

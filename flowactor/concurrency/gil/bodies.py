@@ -1,0 +1,107 @@
+"""A plain step in its thread, and what the pacer knows about it."""
+
+from _queue import SimpleQueue  # gevent replaces the class in ``queue``
+from collections.abc import Callable
+from typing import Final
+
+from flowactor.concurrency.gil.switch_interval import SWITCH_SECONDS_MAX
+from flowactor.concurrency.gil.watch import Enrolled
+from flowactor.concurrency.system_clock import cpu_ns_of, thread_cpu_clock
+from flowactor.limits import NANOSECONDS, PERMIT_SECONDS
+
+_QUIET_LOOKS: Final = 3
+"""A body that has not used half a switch interval in so many looks is only polling."""
+_REPORTED_WAIT_SECONDS: Final = 0.05
+
+
+class PacedBody:
+    """A body that runs in a thread of its own. That thread calls ``enter`` first.
+
+    Args:
+        launch: starts the thread, or raises ``RuntimeError`` if the system has no more threads.
+        refuse: called with that error if no other body could free a thread.
+        set_waiting: called with True when the body is held back, and with False when it may run.
+        add_wait: called with the seconds for which it has waited for the GIL behind other bodies.
+
+    All four may be called in any thread.
+
+    Attributes:
+        cpu_seconds, slice_seconds: its CPU time in total, and since it last waited.
+        blocks: the ``with`` and ``try`` blocks in which it has paused.
+        is_interrupted: it must pause at its gate.
+    """
+
+    thread: Enrolled | None = None
+    has_ended = is_blocked = is_interrupted = _was_spared = False
+    cpu_seconds = slice_seconds = _waited = 0.0
+    blocks: frozenset[tuple[str, int]] = frozenset()
+    _cpu_clock = _cpu_ns = _quiet_looks = 0
+
+    def __init__(
+        self,
+        launch: Callable[["PacedBody"], None],
+        refuse: Callable[[RuntimeError], None],
+        set_waiting: Callable[[bool], None],
+        add_wait: Callable[[float], None],
+    ) -> None:
+        self.launch, self.refuse = launch, refuse
+        self.set_waiting, self._add_wait = set_waiting, add_wait
+        self.resumed: Final[SimpleQueue[None]] = SimpleQueue()
+
+    def enter(self, thread: Enrolled) -> None:
+        """The body begins in this thread."""
+        clock = thread_cpu_clock()
+        self._cpu_ns, self._cpu_clock, self.thread = cpu_ns_of(clock), clock, thread
+
+    def begin_slice(self) -> None:
+        """The body continues after a wait."""
+        self.is_blocked = self.is_interrupted = False
+        self.slice_seconds = self._quiet_looks = 0
+
+    def is_spared(self, blocks: frozenset[tuple[str, int]]) -> bool:
+        """True if the body should not be interrupted inside these blocks just yet. It has entered
+        one of them since its last pause, so it may be holding a lock for a moment.
+        """
+        self._was_spared = self.is_interrupted and not (self._was_spared or blocks <= self.blocks)
+        if not self._was_spared:
+            self.blocks = blocks
+        return self._was_spared
+
+    @property
+    def needs_permit(self) -> bool:
+        """True until the body has used ``PERMIT_SECONDS`` of CPU time."""
+        return self.cpu_seconds < PERMIT_SECONDS
+
+    @property
+    def is_computing(self) -> bool:
+        """False if the body was blocked or only polling when the pacer last looked."""
+        return not self.is_blocked and self._quiet_looks < _QUIET_LOOKS
+
+    def note_wait(self, seconds: float) -> None:
+        """The body has waited this long for the GIL."""
+        self._waited += seconds
+        if self._waited > _REPORTED_WAIT_SECONDS:
+            seconds, self._waited = self._waited, 0
+            self._add_wait(seconds)
+
+    def has_run(self) -> bool:
+        """True if the thread has used CPU time since the last ``measure``."""
+        return cpu_ns_of(self._cpu_clock) > self._cpu_ns
+
+    def measure(self) -> float:
+        """Return the CPU time since the last call. A thread that waits for the GIL uses a little,
+        because it wakes up after each switch interval.
+        """
+        if self.thread is None:
+            return 0
+        before, self._cpu_ns = self._cpu_ns, cpu_ns_of(self._cpu_clock)
+        seconds = max(0, self._cpu_ns - before) / NANOSECONDS
+        self.cpu_seconds += seconds
+        self.slice_seconds += seconds
+        self._quiet_looks += 1
+        self.is_blocked = not seconds
+        if self.is_blocked:  # it may wait for a lock, so it should not pause once it has the lock
+            self.is_interrupted, self.slice_seconds = False, 0
+        elif seconds > SWITCH_SECONDS_MAX / 2:
+            self._quiet_looks = 0
+        return seconds

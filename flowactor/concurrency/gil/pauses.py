@@ -1,0 +1,204 @@
+"""Makes plain steps take turns when too many of them compute at once. This is the last resort.
+
+Pacing the starts cannot help when hundreds of bodies wake up together, and neither can the switch
+interval. Beside 500 computing threads, another thread waited more than 20 s for the GIL, whether
+the interval was 5 ms or 50 ms. So bodies pause in a *gate*, a line hook that fires once:
+
+- While many bodies are blocked, they get gates. Only a few may pass between two looks.
+- While more bodies compute than the node can bear, all but ``PERMITS_MIN`` get gates.
+- While the engine is stuck in a long pass, all computing bodies get gates.
+
+Nobody can tell which locks a paused body holds. So the pacer looks at the other threads instead.
+While one of them stands still and is not known to be idle, the bodies *hurry*: each runs for about
+a millisecond in turn. Those in a ``with`` or ``try`` block that few others are in go first.
+
+**Rejected alternatives.** If the bodies always hurried, a burst would take twice as long. A time
+limit on each pause would release the whole crowd at once.
+
+**Limits.** Other processes can wait longer for a lock of a paused body. On Python 3.11, a thread
+that runs under a debugger or a coverage tool never pauses.
+"""
+
+import os
+from collections import Counter, deque
+from collections.abc import Callable
+from functools import partial
+from threading import get_ident
+from types import FrameType
+from typing import Final
+
+from flowactor._support.stack_frames import current_frames
+from flowactor.concurrency.gil.bodies import PacedBody
+from flowactor.concurrency.gil.stacks import gate_frames, is_idle, may_pause, open_blocks
+from flowactor.concurrency.gil.switch_interval import SWITCH_INTERVAL, SWITCH_SECONDS_MAX
+from flowactor.concurrency.gil.system import monotonic, refresh_hooks
+from flowactor.concurrency.gil.watch import GIL_WATCH
+from flowactor.limits import PERMIT_SECONDS, PERMITS_MAX, PERMITS_MIN
+
+_UNBEARABLE_SECONDS: Final = 0.1
+"""A node that waits this long for the GIL each time cannot renew its lease."""
+_WAKEUPS_MAX: Final = 8
+"""So many bodies may sleep without a gate, and so many may pass their gates between two looks."""
+_SWITCH_SECONDS_PER_SLEEPER: Final = 0.000005
+"""The switch interval grows with a crowd that wakes up. Each body needs the GIL once to reach its
+gate, and until then it wakes up after every interval to ask for the GIL.
+"""
+_CHECK_SECONDS: Final = 0.05
+_HURRY_SECONDS: Final = 5.0
+"""A thread that still stands still after this long is waiting for something else."""
+_HURRYING: Final = 4
+
+
+class Pauses:
+    """The bodies in progress. Each is awake, asleep behind a gate, or paused.
+
+    Args:
+        on_pause: called in the thread of a body that pauses. It must make ``balance`` run soon.
+    """
+
+    def __init__(self, on_pause: Callable[[PacedBody], None]) -> None:
+        self._on_pause: Final = on_pause
+        self.awake: Final[dict[PacedBody, None]] = {}
+        self.asleep: Final[dict[PacedBody, None]] = {}
+        self.paused: Final[deque[PacedBody]] = deque()
+        self.is_hurrying = False
+        self._pid: Final = os.getpid()
+        self._standing: dict[tuple[FrameType, int], float] = {}
+        self._wakeups = self._batch = 0
+        self._capacity, self._checked_at, self._crowd_woke_at = float(PERMITS_MAX), 0.0, 0.0
+
+    def remove(self, body: PacedBody) -> None:
+        """Forget a body and its gate."""
+        self.awake.pop(body, None)
+        self.asleep.pop(body, None)
+        if body.thread is not None and body.thread.gate is not None:
+            body.thread.remove_gate()
+
+    def _at_gate(self, body: PacedBody, was_idle: bool, frame: FrameType) -> None:
+        """Runs in the body's thread. A body that was not idle may just have got a lock, so it
+        passes even if others are paused.
+        """
+        is_crowded = self._wakeups >= _WAKEUPS_MAX or (was_idle and bool(self.paused))
+        must_pause = body.is_interrupted or is_crowded
+        if must_pause and not may_pause(frame):
+            return
+        self.remove(body)
+        if body.has_ended or self._pid != os.getpid():  # a fork's first handlers run before ours
+            return
+        self._wakeups += not body.is_interrupted
+        if self._wakeups == 2 * _WAKEUPS_MAX and len(self.asleep) > PERMITS_MAX:
+            SWITCH_INTERVAL.request(self, len(self.asleep) * _SWITCH_SECONDS_PER_SLEEPER)
+        if must_pause and not body.is_spared(open_blocks(frame)):
+            body.set_waiting(True)
+            self.paused.append(body)
+            self._on_pause(body)
+            body.resumed.get()
+            body.set_waiting(False)
+        body.begin_slice()
+        self.awake[body] = None
+
+    # -- in the pacer's thread --------------------------------------------------------------------
+
+    def balance(self, seconds: float, wait: float, *, is_engine_stuck: bool) -> None:
+        """Place gates and resume bodies, ``seconds`` after the previous look. The pacer has just
+        waited ``wait`` seconds for the GIL.
+        """
+        is_stampede = self._wakeups >= 2 * _WAKEUPS_MAX and len(self.asleep) > PERMITS_MAX
+        if self._wakeups and len(self.asleep) > PERMITS_MAX:
+            self._crowd_woke_at = monotonic()
+        self._wakeups, awake = _WAKEUPS_MAX if is_stampede else 0, list(self.awake)
+        if not is_stampede:
+            SWITCH_INTERVAL.release(self)
+        computing = [body for body in awake if body.is_computing]
+        is_free = wait < SWITCH_SECONDS_MAX or not computing
+        if wait > _UNBEARABLE_SECONDS and len(computing) > PERMITS_MIN:
+            self._capacity = max(PERMITS_MIN, min(self._capacity, len(computing)) // 2)
+        else:
+            self._capacity = min(self._capacity + seconds, PERMITS_MAX)
+        self._batch = min(2 * self._batch or 1, PERMITS_MAX) if is_free else 0
+        # A crowd often wakes through one lock, which changes hands only once per round of the GIL.
+        is_waking = monotonic() - self._crowd_woke_at < _CHECK_SECONDS
+        capacity = min(self._capacity, _WAKEUPS_MAX) if is_waking or self.paused else self._capacity
+        if is_engine_stuck and not self.is_hurrying:
+            self._add_gates(computing, is_interrupted=True)
+        elif len(computing) + len(self.paused) <= capacity:
+            self._resume(len(self.paused))
+        elif is_free:
+            self._resume(max(self._batch, PERMITS_MIN - len(computing)))
+        else:
+            self._take_turns(computing)
+        if len(blocked := [body for body in awake if body.is_blocked]) > _WAKEUPS_MAX:
+            self._add_gates(blocked, is_interrupted=False)
+        if monotonic() - self._checked_at > _CHECK_SECONDS:
+            self._check_threads()
+            refresh_hooks()
+            for body in list(self.asleep) if not is_free else ():
+                if body.has_run():  # it has woken up in code that has no hook
+                    self.asleep.pop(body, None)
+                    self.awake[body] = None
+            self._checked_at = monotonic()
+
+    def _take_turns(self, computing: list[PacedBody]) -> None:
+        """Bodies that have outlived their permits have turns of their own, so that a stream of new
+        bodies cannot starve them. Each body runs at least for a moment, since it may have a lock.
+        """
+        kept, running, over = 0 if self.is_hurrying else PERMITS_MIN, Counter[bool](), []
+        for body in computing:
+            is_kept = running[body.needs_permit] < kept
+            if body.slice_seconds > (PERMIT_SECONDS if is_kept else SWITCH_SECONDS_MAX / 2):
+                over.append(body)
+            else:
+                running[body.needs_permit] += 1
+        self._add_gates(over, is_interrupted=True)
+        if self.paused:
+            self._resume((kept or _HURRYING) - running[self.paused[0].needs_permit])
+
+    def _resume(self, count: int) -> None:
+        for _ in range(min(count, len(self.paused))):
+            self.paused[0].resumed.put(None)  # first, so that an error cannot lose the body
+            self.paused.popleft()
+
+    def _check_threads(self) -> None:
+        """Hurry while a thread that is not paced may be waiting for a lock of a paused body."""
+        frames, now = current_frames() if self.paused else {}, monotonic()
+        frames.pop(get_ident(), None)
+        paused = list(self.paused)
+        for body in (*self.awake, *self.asleep, *paused):
+            frames.pop(body.thread.hook.thread if body.thread else 0, None)
+        places = [(frame, frame.f_lasti) for frame in frames.values()]
+        self._standing = {place: self._standing.get(place, now) for place in places}
+        self.is_hurrying = any(
+            0 < now - since < _HURRY_SECONDS and not is_idle(frame)
+            for (frame, _), since in self._standing.items()
+        )
+        if self.is_hurrying:
+            counts = Counter(block for body in paused for block in body.blocks)
+            rare = {block for block, count in counts.items() if count <= _HURRYING}
+            for body in [each for each in paused if each.blocks & rare][-2 * _HURRYING :]:
+                body.resumed.put(None)
+                self.paused.remove(body)
+
+    def release(self) -> None:
+        """Resume all paused bodies, and remove all gates."""
+        for body in [*self.awake, *self.asleep]:
+            self.remove(body)
+            self.awake[body] = None
+        self._resume(len(self.paused))
+        SWITCH_INTERVAL.release(self)
+
+    def _add_gates(self, bodies: list[PacedBody], *, is_interrupted: bool) -> None:
+        if not bodies or GIL_WATCH.is_off:
+            return
+        frames = current_frames()
+        del frames[get_ident()]  # the dict would be a cycle that keeps the locals of all threads
+        for body in bodies:
+            thread = body.thread
+            if thread and body in self.awake and (frame := frames.get(thread.hook.thread)):
+                if not is_interrupted:
+                    self.awake.pop(body, None)
+                    self.asleep[body] = None
+                body.is_interrupted = is_interrupted
+                gate = partial(self._at_gate, body, not is_interrupted and is_idle(frame))
+                thread.add_gate(gate, gate_frames(frame))
+                if body.has_ended:
+                    self.remove(body)

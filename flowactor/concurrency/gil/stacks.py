@@ -1,0 +1,80 @@
+"""What the stack of another thread says about the locks that it holds or waits for.
+
+The answers only decide who pauses where, and who continues first. A wrong one costs time.
+"""
+
+import dis
+import linecache
+import sys
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from itertools import islice
+from traceback import walk_stack
+from types import CodeType, FrameType
+from typing import Any, Final
+
+from flowactor._support.stack_frames import frames_from, top_package
+
+_ENGINE: Final = frozenset({"flowactor", "trio"})
+_LOCKING: Final = frozenset({"asyncio", "concurrent", "importlib", "logging", "queue", "threading"})
+_WAITING_FOR_WORK: Final = _ENGINE | {"asyncio", "concurrent", "selectors"}
+
+
+def _own_stack(innermost: FrameType) -> Iterator[FrameType]:
+    """Only for the calling thread. Unlike ``frames_from``, it takes no lock."""
+    return (frame for frame, _ in walk_stack(innermost))
+
+
+def may_pause(innermost: FrameType) -> bool:
+    """False if the calling thread probably holds a lock that the engine needs."""
+    return _is_pausable(_own_stack(innermost))
+
+
+def _is_pausable(stack: Iterable[FrameType]) -> bool:
+    """The standard library and generated code are judged by their caller."""
+    for frame in stack:
+        package = top_package(frame)
+        if package in _LOCKING:
+            return False
+        if package in _ENGINE:
+            return str(frame.f_globals["__name__"]).startswith("flowactor.codec.")
+        if package not in sys.stdlib_module_names and not package.startswith("namedtuple_"):
+            return True
+    return False
+
+
+def gate_frames(innermost: FrameType) -> list[FrameType]:
+    """Return the innermost frame in which a thread may pause, and the next few that could catch
+    an exception, such as the timeout that ends its wait.
+    """
+    stack = frames_from(innermost)
+    frames = (frame for index, frame in enumerate(stack) if _is_pausable(stack[index:]))
+    handlers = (frame for frame in frames if frame.f_code.co_exceptiontable)
+    return [next(frames, innermost), *islice(handlers, 3)]
+
+
+def open_blocks(innermost: FrameType) -> frozenset[tuple[str, int]]:
+    """Return the ``with`` and ``try`` blocks that the calling thread is in."""
+    return frozenset(
+        (frame.f_code.co_qualname, handler.target)
+        for frame in _own_stack(innermost)
+        if frame.f_code.co_exceptiontable
+        for handler in _handlers(frame.f_code)
+        if handler.start <= frame.f_lasti < handler.end
+    )
+
+
+@lru_cache(maxsize=1024)
+def _handlers(code: CodeType) -> list[Any]:
+    return getattr(dis.Bytecode(code), "exception_entries", [])
+
+
+def is_idle(innermost: FrameType) -> bool:
+    """True if a blocked thread is known not to wait for a lock."""
+    for frame in frames_from(innermost):
+        if top_package(frame) not in {"queue", "threading"}:
+            line = linecache.getline(frame.f_code.co_filename, frame.f_lineno or 0)
+            return top_package(frame) in _WAITING_FOR_WORK or "sleep(" in line
+        if frame.f_code.co_qualname.startswith(("Barrier.", "Event.", "Thread.", "_shutdown")):
+            return True
+    return False
