@@ -27,14 +27,14 @@ class PacedBody:
 
     Attributes:
         cpu_seconds, slice_seconds: its CPU time in total, and since it last waited.
-        blocks: the ``with`` and ``try`` blocks in which it has paused.
+        places: its function, and the ``with`` and ``try`` blocks in which it has paused.
         is_interrupted: it must pause at its gate.
     """
 
     thread: Enrolled | None = None
     has_ended = is_blocked = is_interrupted = _was_spared = False
     cpu_seconds = slice_seconds = _waited = 0.0
-    blocks: frozenset[tuple[str, int]] = frozenset()
+    places: frozenset[object] = frozenset()
     _cpu_clock = _cpu_ns = _quiet_looks = 0
 
     def __init__(
@@ -62,9 +62,9 @@ class PacedBody:
         """True if the body should not be interrupted inside these blocks just yet. It has entered
         one of them since its last pause, so it may be holding a lock for a moment.
         """
-        self._was_spared = self.is_interrupted and not (self._was_spared or blocks <= self.blocks)
+        self._was_spared = self.is_interrupted and not (self._was_spared or blocks <= self.places)
         if not self._was_spared:
-            self.blocks = blocks
+            self.places = blocks | {self.thread and self.thread.function}
         return self._was_spared
 
     @property

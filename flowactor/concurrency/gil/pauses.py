@@ -10,7 +10,8 @@ the interval was 5 ms or 50 ms. So bodies pause in a *gate*, a line hook that fi
 
 Nobody can tell which locks a paused body holds. So the pacer looks at the other threads instead.
 While one of them stands still and is not known to be idle, the bodies *hurry*: each runs for about
-a millisecond in turn. Those in a ``with`` or ``try`` block that few others are in go first.
+a millisecond in turn. Those in a step, or in a ``with`` or ``try`` block, that few others are in
+go first.
 
 **Rejected alternatives.** If the bodies always hurried, a burst would take twice as long. A time
 limit on each pause would release the whole crowd at once.
@@ -165,16 +166,16 @@ class Pauses:
         paused = list(self.paused)
         for body in (*self.awake, *self.asleep, *paused):
             frames.pop(body.thread.hook.thread if body.thread else 0, None)
-        places = [(frame, frame.f_lasti) for frame in frames.values()]
-        self._standing = {place: self._standing.get(place, now) for place in places}
+        positions = [(frame, frame.f_lasti) for frame in frames.values()]
+        self._standing = {each: self._standing.get(each, now) for each in positions}
         self.is_hurrying = any(
             0 < now - since < _HURRY_SECONDS and not is_idle(frame)
             for (frame, _), since in self._standing.items()
         )
         if self.is_hurrying:
-            counts = Counter(block for body in paused for block in body.blocks)
-            rare = {block for block, count in counts.items() if count <= _HURRYING}
-            for body in [each for each in paused if each.blocks & rare][-2 * _HURRYING :]:
+            counts = Counter(place for body in paused for place in body.places)
+            rare = {place for place, count in counts.items() if count <= _HURRYING}
+            for body in [each for each in paused if each.places & rare][-2 * _HURRYING :]:
                 body.resumed.put(None)
                 self.paused.remove(body)
 
