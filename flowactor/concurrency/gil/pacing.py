@@ -134,8 +134,8 @@ class _Pacer:
             body.set_waiting(True)
             self._queue.append(body)
             self._call()
-        elif self._has_work():
-            self._thread.start()
+        elif not self._thread.is_running() and self._has_work():
+            self._call()
 
     def _on_pause(self, body: PacedBody) -> None:
         """Bodies that have begun go before new ones, because they may hold connections."""
@@ -144,7 +144,7 @@ class _Pacer:
         self._call()
 
     def _call(self) -> None:
-        """A body has begun to wait for the pacer's thread."""
+        """Make the pacer's thread look soon."""
         if not self._thread.is_running():
             self._caught_up_at = monotonic()
         if self._alarm.empty():
