@@ -201,7 +201,8 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
         WorkflowFailed: the workflow raised an error, which is the ``__cause__``. For other ways in
             which a run can end, see ``WorkflowHandle.result``.
         DeterminismViolation: the unfinished run cannot continue, usually because the code has
-            changed. The run is kept, and continues when you restore the code.
+            changed. The run is kept, and continues when you restore the code. Or an earlier
+            execution had a failed call, and this call may repeat its finished work.
         ConfigurationError: the data directory is encrypted, and ``keys`` is missing.
         InvalidInput: ``workflow`` is not a workflow, or does not accept the arguments.
         KeyMissing: the run is encrypted with a key that is not in ``keys``. The run is kept.

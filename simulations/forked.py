@@ -27,7 +27,7 @@ from flowactor.machine.level import (
 from flowactor.machine.messages.kinds import id_of_message
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.faults import ClockDrift, ClockJump, ClockOffset
-from flowactor.simulation.scenario import Act, Fork, Scenario, Start, Terminate
+from flowactor.simulation.scenario import Act, Fork, Resume, Scenario, Start, Terminate
 from flowactor.simulation.world import World
 from flowactor.workflow.engine.context import current
 
@@ -220,6 +220,49 @@ class Payday:
         return RIGHT if voucher == _last_voucher(first) else "it has issued the voucher again"
 
 
+@fa.step(retry=fa.RetryPolicy(non_retryable_error_types=(SoldOut,)))
+async def admit(guest: str, first_run: str) -> None:
+    if guest == "ann" and fa.step_info().run_id == first_run:
+        raise SoldOut
+
+
+@fa.step
+async def print_ticket() -> str:
+    return fa.step_info().run_id
+
+
+@fa.workflow
+class BoxOffice:
+    """Its first run fails for the first guest. A retry cannot tell the calls for tickets apart, so
+    it asks: that guest needs a new ticket, and the others keep theirs.
+    """
+
+    async def run(self) -> str:
+        if current("level").level < REUSED_CALLS:
+            return RIGHT
+        first, errors = fa.workflow_info().run_id, []
+        await fa.sleep(0.05)
+        for guest in ("ann", "bob", "cid"):
+            try:
+                await admit(guest, first)
+            except SoldOut as error:
+                errors.append(error)
+                continue
+            if (await print_ticket() == first) == (guest == "ann"):
+                return f"{guest} has the wrong ticket"
+        if errors:
+            raise errors[0]
+        return RIGHT
+
+
+def decisions(name: str, at: float) -> Iterator[Act]:
+    """The answers to the questions of a ``BoxOffice``. One that comes too early has no effect."""
+    for number in range(3):
+        yield Resume(
+            at + 0.4 * number, name, 3, "reuse" if number else "rerun", f"print_ticket#{number}"
+        )
+
+
 @fa.workflow
 class Usher:
     """Its first run fails and cleans up. A retry must clean up again."""
@@ -300,6 +343,7 @@ WORKFLOWS: Final = (
     Casting,
     Encore,
     Payday,
+    BoxOffice,
     Usher,
     Greenhouse,
     Gardener,
@@ -358,3 +402,7 @@ def _acts(chance: Random, *, has_right_clocks: bool) -> Iterator[Act]:
     yield Start(0.2, "Rewriter", f"{PREFIX}rewriter", client=2)
     yield Start(0, "Usher", f"{PREFIX}usher", client=2)
     yield Fork(chance.uniform(1, 2), f"{PREFIX}usher", client=3)
+    yield Start(0, "BoxOffice", office := f"{PREFIX}office", client=2)
+    yield Fork(at := chance.uniform(1, 2), office, client=3)
+    yield from decisions(office, at + 0.3)
+    yield from decisions(office, at + 1)

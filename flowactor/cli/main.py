@@ -56,6 +56,8 @@ SECTIONS: Final = {
         "retry-now": _CONTROL,
         "resume": _CONTROL,
         "fork": "commands.bulk:fork",
+        "reuse": _CONTROL,
+        "rerun": _CONTROL,
         "retry": "commands.bulk:retry",
         "redeliver": _CONTROL,
         "skip": _CONTROL,

@@ -142,8 +142,12 @@ async def _request(bulk: StartBulk, forks: BulkForks, ids: tuple[str, str]) -> M
     if bulk.action == "signal":
         return SignalJson(*ids, bulk.name, bulk.arguments)
     control = next(control for control in CONTROLS if control.command == bulk.action)
-    given: dict[str, Any] = {"reason": bulk.reason}
-    return control(*ids, **given if "reason" in attrs.fields_dict(control) else {})
+    given: dict[str, Any] = {
+        "reason": bulk.reason,
+        "call": bulk.name,
+        "remaining": bool(bulk.option),
+    }
+    return control(*ids, **{x: given[x] for x in given.keys() & attrs.fields_dict(control)})
 
 
 def _outcome(answer: Answer) -> str:

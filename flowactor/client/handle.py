@@ -11,7 +11,15 @@ from flowactor.client.calls.histories import read_history
 from flowactor.client.calls.results import outcome, wait_for_end
 from flowactor.client.connection.request_sender import RequestSender, expect, request_span
 from flowactor.client.exports import ExportedHistory
-from flowactor.client.forks.planning import Before, check_forkable, era_of, fork_request, step_name
+from flowactor.client.forks.planning import (
+    Before,
+    Matching,
+    check_forkable,
+    check_matching,
+    era_of,
+    fork_request,
+    step_name,
+)
 from flowactor.client.forks.relatives import check_retry
 from flowactor.client.streams import RunEventStream, StreamReader, newest_events
 from flowactor.codec.payloads import api as payloads
@@ -36,6 +44,7 @@ from flowactor.machine.requests import (
     TerminateRun,
     UpdateRun,
 )
+from flowactor.machine.requests.control import Choice, decision_named
 from flowactor.protocol.calls import AnswersPage, GetUpdate, ReadAnswers, UpdateRunJson
 from flowactor.protocol.inspection import ReadLogs, RunLogs
 from flowactor.protocol.requests import (
@@ -311,6 +320,7 @@ class WorkflowHandle(Generic[R]):
         *,
         id: str | None = None,  # noqa: A002 - the name in the public API
         version: int = 0,
+        matching: Matching = "checked",
     ) -> "WorkflowHandle[R]":
         """Start a new run that reuses this run's results up to a given step.
 
@@ -322,6 +332,9 @@ class WorkflowHandle(Generic[R]):
         Without ``before``, the fork does not repeat finished work. If it makes a call that this run
         completed later, and no saga has compensated that call, it gets the earlier result. The
         failed children that it waits for are retried first, so they keep their finished steps too.
+        Where the fork cannot tell whether a call repeats finished work, it is parked until you call
+        ``decide``. With ``matching="arguments"`` it never asks: a call gets the result of the first
+        finished call with equal arguments, and runs if there is none.
 
         Raises:
             AlreadyExists: the id has an open run, or now belongs to another run.
@@ -330,15 +343,18 @@ class WorkflowHandle(Generic[R]):
                 point, or the fork would repeat the work of a child or of another fork.
             DeterminismViolation: the code does not match the history that the fork would keep.
         """
+        check_matching(matching)
         step, view = step_name(before), await self.describe()
         name = view.workflow_id if id is None else id
-        *children, own = await self._plan_forks(view, step, name, version)
+        *children, own = await self._plan_forks(view, step, name, version, matching)
         for child in children:
             await self._sender.change(child)
         started = expect(await self._sender.change(own), Started)
         return WorkflowHandle(self._sender, name, started.run_id, self._result_type)
 
-    async def _plan_forks(self, view: RunView, step: str, name: str, version: int) -> list[ForkRun]:
+    async def _plan_forks(
+        self, view: RunView, step: str, name: str, version: int, matching: str
+    ) -> list[ForkRun]:
         """The forks of the children that must be retried first, and then the run's own fork. All
         are planned before any is sent, so a plan that is refused changes nothing.
         """
@@ -351,13 +367,15 @@ class WorkflowHandle(Generic[R]):
         forks: list[ForkRun] = []
         for child in failed:
             try:
-                forks += await self._plan_forks(child, "", child.workflow_id, 0)
+                forks += await self._plan_forks(child, "", child.workflow_id, 0, matching)
             except InvalidInput as error:
                 problem = f"the child {child.workflow_id!r} of {view.workflow_id!r}"
                 raise InvalidInput(f"{problem} cannot be retried: {error}") from None
             joins[child.workflow_id] = forks[-1].run_id
         ids = (name, RunId(self._sender.entropy.token_hex(16)))
-        own = fork_request(origin, step, *ids, version, view.filing, answers, joins)
+        own = fork_request(
+            origin, step, *ids, version, view.filing, answers, joins, matching=matching
+        )
         return [*forks, evolve(own, continues=newest)]
 
     async def resume(self) -> bool:
@@ -368,6 +386,21 @@ class WorkflowHandle(Generic[R]):
         the run has finished since.
         """
         return await self.control(ResumeRun)
+
+    async def decide(self, choice: Choice, *, call: str = "", remaining: bool = False) -> bool:
+        """Continue a retry that is parked at a doubtful call. Returns False if there is none.
+
+        Args:
+            choice: ``"reuse"`` gives the call the earlier result that the run's ``reason`` names,
+                and ``"rerun"`` executes it.
+            call: only decide if the doubtful call has this key, such as ``"pay#2"``, or this step.
+            remaining: make the same choice for the later calls of that step, except directly after
+                a call that had failed.
+
+        Raises:
+            InvalidInput: the choice is ``"reuse"``, but no earlier result fits the call.
+        """
+        return await self.control(decision_named(choice), call=call, remaining=remaining)
 
     async def retry_now(self) -> bool:
         """Retry failed steps now instead of waiting for their backoff. Returns False if no step is

@@ -4,6 +4,8 @@
 for diagnostics and never compared: moving a line is not a determinism violation.
 """
 
+import enum
+
 from attrs import field, frozen
 
 from flowactor._support.fast_frozen import fast_frozen
@@ -37,6 +39,34 @@ class RetryRule:
     counts_only_failures: bool = since(6, default=False)
 
 
+class Likeness(enum.Enum):
+    """How a call of a retry relates to the earlier call that it has matched."""
+
+    EQUAL = 0
+    CHANGED = 1
+    """It repeats a failed call with other values."""
+    CHOSEN = 2
+    """It has other values, but an operator has chosen the earlier result."""
+
+
+@record(2001)
+@frozen
+class CallNote:
+    """What a retry must know about a step or a message, besides its arguments. Since level 9.
+
+    Attributes:
+        context: the context of a step, unless that is the context of its run. The empty name has a
+            digest of the data that the function of a ``compute`` has captured.
+        is_handling: the code made the call while it was handling an error.
+        earlier: in a retry, the number of the earlier call that it has matched, if there is one.
+    """
+
+    context: Payload = b""
+    is_handling: bool = False
+    earlier: int = -1
+    likeness: Likeness = Likeness.EQUAL
+
+
 @record(21)
 @fast_frozen
 class ScheduleStep:
@@ -61,10 +91,13 @@ class ScheduleStep:
     earlier: EarlierCall | None = since(8, default=None, eq=False)
     place: QueuePlace | None = since(8, default=None)
     cleanup_ns: int = since(8, default=0)
+    note: CallNote | None = since(9, default=None, eq=False)
 
     @property
     def level(self) -> int:
         """The lowest level of a group that can record this command."""
+        if self.note is not None:
+            return 9
         if self.earlier is not None or self.place is not None or self.cleanup_ns:
             return 8
         return 6 if self.retry.at_most_once or self.retry.counts_only_failures else 1
@@ -156,10 +189,13 @@ class Send:
     earlier: EarlierCall | None = since(8, default=None, eq=False)  # noqa: RUF009
     given: Payload = since(8, default=b"", eq=False)  # noqa: RUF009
     attributes: Attributes = since(8, default=(), eq=False)  # noqa: RUF009
+    note: CallNote | None = since(9, default=None, eq=False)  # noqa: RUF009
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
+        if self.note is not None:
+            return 9
         is_new = self.earlier or self.given or self.attributes
         return 8 if is_new else getattr(self.message, "level", 4)
 

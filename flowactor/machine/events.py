@@ -34,6 +34,12 @@ class EarlierCall:
         run_id: the run of a child. Without an ``outcome``, the fork waits for that run.
         first_key: how the receiver of an unfinished call recognizes it: the prefix of a step's
             first idempotency key, or the id of an update.
+        is_checked: the retry matches by ``call_matching``, which needs the fields below. Otherwise
+            it matches by arguments alone.
+        context, is_handling: see ``CallNote``. They count only if ``is_known``.
+        is_unique: the origin has made no equal call, also before the fork point.
+        is_kept: it was made before the fork point, and the fork executes it again.
+        has_checkpoints: it is an unfinished step that has recorded results.
     """
 
     number: int
@@ -43,6 +49,27 @@ class EarlierCall:
     target: str = ""
     run_id: str = ""
     first_key: str = ""
+    is_checked: bool = since(9, default=False)
+    context: Payload = since(9, default=b"")  # noqa: RUF009
+    is_handling: bool = since(9, default=False)
+    is_known: bool = since(9, default=False)
+    is_unique: bool = since(9, default=False)
+    is_kept: bool = since(9, default=False)
+    has_checkpoints: bool = since(9, default=False)
+
+    @property
+    def is_message(self) -> bool:
+        return bool(self.target)
+
+    @property
+    def kind(self) -> tuple[str, bool]:
+        """The same for all calls of one step, or messages of one name."""
+        return self.key[1], self.is_message
+
+    @property
+    def has_work(self) -> bool:
+        """True if executing this call from scratch would repeat an effect."""
+        return self.is_reused or self.has_checkpoints
 
     @property
     def is_reused(self) -> bool:
@@ -73,7 +100,8 @@ class Forked:
 
     ``resumed`` lists the calls of steps that the origin left unfinished and the fork resumes, each
     with the prefix of its first idempotency key. Below level 7, that is the id of the run that
-    first attempted it. ``earlier`` has the origin's calls after the fork point.
+    first attempted it. ``earlier`` has the origin's calls after the fork point. The origin's code
+    has already handled the first ``replayed`` events of the fork's inbox.
     """
 
     workflow_id: str
@@ -82,6 +110,26 @@ class Forked:
     origin_run_id: RunId
     resumed: tuple[tuple[StepKey, RunId], ...] = since(6, default=())
     earlier: tuple[EarlierCall, ...] = since(8, default=())
+    replayed: int = since(9, default=0)
+
+
+@record(2000)
+@frozen
+class CallDecided:
+    """An operator's decision about the doubtful call of a retry. Since level 9.
+
+    Attributes:
+        call: the key of the call, as people see it.
+        reuses: it gets the earlier result. Otherwise it is executed.
+        is_for_remaining: it also holds for the later calls of that step outside a repair.
+        run_id: the run that has asked. Its forks may inherit the event, but only to draw the same
+            random values.
+    """
+
+    call: str
+    reuses: bool
+    is_for_remaining: bool
+    run_id: str
 
 
 @record(1988)
@@ -242,6 +290,7 @@ RunEvent = (
     | ReplyReceived
     | RunStarted
     | Forked
+    | CallDecided
     | StepCompleted
     | StepEnded
     | TimerFired

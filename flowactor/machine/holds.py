@@ -13,6 +13,7 @@ from flowactor.machine.advance import perform_command
 from flowactor.machine.events import RunStarted
 from flowactor.machine.forks.plan import ForkStart
 from flowactor.machine.history import Held, Released
+from flowactor.machine.level import CHECKED_RETRIES
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Admit, Postpone
 from flowactor.machine.notices import HoldChanged
@@ -123,9 +124,12 @@ def _change(
 
 
 def keep_result(live: LiveState, operation: KeepResult) -> None:
-    """Move the result of an attempt to the inbox of a run that is held."""
+    """Move the result of an attempt to the inbox of a run that is held, or that is about to be
+    parked at a doubtful call. Only its owner knows the latter.
+    """
     run, result = live.open.get(operation.run_id), operation.result
-    if run is not None and run.epoch == operation.epoch and live.hold_of(run.run_id):
+    may_keep = live.level >= CHECKED_RETRIES or live.hold_of(operation.run_id)
+    if run is not None and run.epoch == operation.epoch and may_keep:
         step = run.steps.get(result.step)
         if step is not None and (step.state, step.attempt) == (StepState.RUNNING, result.attempt):
             live.steps.drop(run, result.step)

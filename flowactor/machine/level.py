@@ -391,6 +391,11 @@ an argument or attribute that could not be stored, such as another error.
 COPIED_DELTAS: Final = 9
 """From this level on, forks and imports store the large values that they copy as deltas."""
 
+CHECKED_RETRIES: Final = 9
+"""From this level on, a retry is parked at a call that may repeat or take another item's work,
+until an operator decides. Runs record what tells their calls apart (``CallNote``).
+"""
+
 
 def version_in_reply(version: int, level: int) -> str:
     """Like ``describe_version``. Replies are state, so their text depends on the level."""

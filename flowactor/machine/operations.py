@@ -66,7 +66,9 @@ class Advance:
 @record(734)
 @frozen
 class KeepResult:
-    """An attempt has returned while its run is paused, and has no activation. Since level 4."""
+    """An attempt has returned while its run is paused or needs a decision, and has no activation.
+    Since level 4.
+    """
 
     run_id: RunId
     epoch: int

@@ -5,12 +5,18 @@ from typing import Final
 from attrs import evolve, frozen
 
 from flowactor.codec.payloads.marks import Payload
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 from flowactor.errors import InvalidInput
 from flowactor.identity import RunId
-from flowactor.machine.level import REPAIR
+from flowactor.machine.level import CHECKED_RETRIES, REPAIR
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.requests import CONTROLS, DiscardMessages, RedeliverMessages
+from flowactor.machine.requests import (
+    CONTROLS,
+    DiscardMessages,
+    RedeliverMessages,
+    RerunCall,
+    ReuseCall,
+)
 from flowactor.protocol.selection import Criteria
 from flowactor.security import Role
 
@@ -18,6 +24,8 @@ BULK_TYPE: Final = "flowactor.Bulk"
 BULK_SESSION: Final = "bulk "
 """With the run id of an operation, the session of its requests."""
 _ACTIONS: Final = ("fork", "signal", "update", *(control.command for control in CONTROLS))
+_DECISIONS: Final = (ReuseCall.command, RerunCall.command)
+_OPTIONS: Final = (("fork", "arguments"), *((action, "remaining") for action in _DECISIONS))
 assert {control.needs for control in CONTROLS} == {Role.OPERATOR}, "StartBulk would widen a role"
 
 
@@ -28,9 +36,10 @@ class StartBulk:
 
     Attributes:
         action: the name of its command.
-        name: of the signal or update, or of the step before which to fork.
+        name: of the signal or update, of the step before which to fork, or of the doubtful call.
         payload: the encoded arguments; if it is empty, ``arguments`` has them as JSON.
         version: of the forks.
+        option: ``"arguments"`` for the matching of forks, or ``"remaining"`` for a decision.
     """
 
     needs = Role.OPERATOR
@@ -44,12 +53,13 @@ class StartBulk:
     payload: Payload = b""
     arguments: str = "[]"
     version: int = 0
+    option: str = since(CHECKED_RETRIES, default="")
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose nodes can all carry out the action."""
         controls = (each.level for each in CONTROLS if each.command == self.action)
-        return max(REPAIR, self.criteria.level, *controls)
+        return max(CHECKED_RETRIES if self.option else REPAIR, self.criteria.level, *controls)
 
     @property
     def feature(self) -> str:
@@ -61,6 +71,8 @@ class StartBulk:
             raise InvalidInput("the id of a bulk operation is 'bulk-' and its run id")
         if self.action not in _ACTIONS:
             raise InvalidInput(f"no action {self.action!r}; there are: {', '.join(_ACTIONS)}")
+        if self.option and (self.action, self.option) not in _OPTIONS:
+            raise InvalidInput(f"{self.action} has no option {self.option!r}")
         if self.action in ("signal", "update") and not self.name:
             raise InvalidInput(f"name the {self.action}")
 
@@ -70,6 +82,8 @@ def reached_by(criteria: Criteria, action: str) -> Criteria:
     statuses = [each for each in RunStatus if each.is_open != (action in ("fork", "delete"))]
     if action == "fork":
         statuses = [RunStatus.FAILED]  # others have ended as somebody wanted
+    if action in _DECISIONS:
+        statuses = [RunStatus.PARKED]
     if action in (RedeliverMessages.command, DiscardMessages.command):
         criteria = evolve(criteria, failing=True)  # this includes deleted actors
     return evolve(criteria, statuses=criteria.statuses or tuple(each.value for each in statuses))

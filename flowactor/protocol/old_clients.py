@@ -21,10 +21,10 @@ from flowactor.identity import RunId, StepKey
 from flowactor.limits import PAGE_BYTES_MAX
 from flowactor.machine.call_identities import STABLE_KEYS, key_prefix_of
 from flowactor.machine.commands import BeginMessage, Command, MarkUndo, ScheduleStep, Send
-from flowactor.machine.events import Forked, RunStarted
-from flowactor.machine.forks.plan import ForkPlan, without_earlier
+from flowactor.machine.events import CallDecided, Forked, RunStarted
+from flowactor.machine.forks.plan import ForkPlan, unchecked, without_earlier
 from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
-from flowactor.machine.level import FAITHFUL_FORKS, SCHEDULED_TIMES
+from flowactor.machine.level import FAITHFUL_FORKS, REUSED_CALLS, SCHEDULED_TIMES
 from flowactor.machine.messages.kinds import Postpone, StartChild
 from flowactor.machine.operations import Advance
 from flowactor.machine.replies import Rejected
@@ -59,10 +59,10 @@ async def serve_level_6_client(serve: _Serve, request: Request) -> Answer:
             return await serve(request)
 
 
-async def serve_level_7_client(serve: _Serve, request: Request) -> Answer:
-    """Answer a request of a client of that level."""
+async def serve_recent_client(serve: _Serve, request: Request, level: int) -> Answer:
+    """Answer a request of a client of level 7 or later."""
     if isinstance(request.body, ExportHistory):
-        return await _export(serve, request, request.body, STABLE_KEYS)
+        return await _export(serve, request, request.body, level)
     return await serve(request)
 
 
@@ -76,6 +76,12 @@ async def _export(serve: _Serve, request: Request, asked: ExportHistory, level: 
     if not isinstance(part, HistoryPart) or not part.pieces:
         return part
     rows = [_at_level(records.decode(piece), max(level, FAITHFUL_FORKS)) for piece in part.pieces]
+    if any(isinstance(row, Arrived) and isinstance(row.event, CallDecided) for row in rows):
+        return Rejected(
+            Refused.__name__,
+            f"the history of {asked.workflow_id!r} has a decision about a call of a retry, which"
+            " this client does not know: upgrade flowactor on the client",
+        )
     if level >= FAITHFUL_FORKS:
         return _part_of(part, rows, asked)
     rows = [with_payloads(_row(row), _readable) for row in rows]
@@ -121,7 +127,7 @@ async def _whole_rows(serve: _Serve, request: Request, asked: ExportHistory) -> 
 
 def _at_level(record: T, level: int) -> T:
     """A row, a command or an event without the fields of later levels."""
-    given = cast("Any", without_earlier(record))
+    given = cast("Any", unchecked(record) if level >= REUSED_CALLS else without_earlier(record))
     if isinstance(given, Advance):
         given = evolve(given, commands=tuple(_at_level(each, level) for each in given.commands))
     elif isinstance(given, Arrived | BeginMessage):

@@ -10,6 +10,7 @@ from typing import Final, Literal, assert_never
 from attrs import evolve, frozen
 
 from flowactor.identity import NodeId
+from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.protocol.findings import Cause, Finding
 from flowactor.protocol.group_health import GroupHealth, expects_replicas, health_of_groups, named
 from flowactor.protocol.key_views import KeysView, NodeKeys
@@ -286,6 +287,11 @@ def _problem(found: Finding) -> Problem:
                 " Deploy code that matches the runs, or add the encryption key that they need."
                 " If they stay parked, use `flowactor resume`."
             )
+            if doubtful_call(detail):
+                advice = (
+                    "See `flowactor show ID` for both calls, and choose `flowactor reuse` or"
+                    " `flowactor rerun`."
+                )
             return Problem("parked_runs", name, count, summary, advice)
         case Cause.REFUSED:
             summary = f"schedule {name} cannot start its runs: {detail}"

@@ -60,8 +60,8 @@ from flowactor.protocol.calls import AnswersPage
 from flowactor.protocol.node_checks import NodeCheck
 from flowactor.protocol.old_clients import (
     serve_level_6_client,
-    serve_level_7_client,
     serve_old_client,
+    serve_recent_client,
 )
 from flowactor.protocol.requests import (
     Answer,
@@ -397,7 +397,7 @@ def readable_at(level: int, serve: Serve) -> Serve:
 
     async def serve_readable(request: Request) -> Answer:
         if level >= DESCRIBED_VALUES:  # it can read every payload
-            return _readable_fields(await serve_level_7_client(serve, request), level)
+            return _readable_fields(await serve_recent_client(serve, request, level), level)
         serve_client = serve_old_client if level < FAITHFUL_FORKS else serve_level_6_client
         answer = await serve_client(serve, request)
         if isinstance(answer, Ended) and answer.withheld and level < SEALED_VALUES:

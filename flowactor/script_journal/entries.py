@@ -11,7 +11,7 @@ from attrs import frozen
 
 from flowactor.codec import records
 from flowactor.codec.payloads.marks import Payload
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 from flowactor.identity import RunId
 from flowactor.protocol.requests import Ended
 from flowactor.storage.file_locks import FileLock
@@ -29,6 +29,7 @@ class CallBegun:
         execution, number: identify the call in the journal.
         command: a digest of the command line.
         arguments: with their context.
+        is_handling: the script made the call while it was handling an error.
     """
 
     execution: int
@@ -36,6 +37,35 @@ class CallBegun:
     command: Payload
     name: str
     arguments: Payload
+    is_handling: bool = since(9, default=False)
+
+
+@record(2004)
+@frozen
+class CallMatched:
+    """In a job that has had failures, a call has reused or repeated an earlier call.
+
+    Attributes:
+        earlier: the execution and the number with which that call has begun.
+        is_chosen: a person has decided to reuse it.
+    """
+
+    execution: int
+    number: int
+    earlier: tuple[int, int]
+    is_chosen: bool
+
+
+@record(2005)
+@frozen
+class CallDoubted:
+    """An execution has stopped at this call, to ask for a decision. It has ``offered`` the outcome
+    of the call that began with this execution and number, if there was one.
+    """
+
+    execution: int
+    number: int
+    offered: tuple[int, ...]
 
 
 @record(1831)
@@ -106,6 +136,8 @@ class JobsFinished:
 
 Entry = (
     CallBegun
+    | CallMatched
+    | CallDoubted
     | CallClaimed
     | FinishedCall
     | CallDelivered

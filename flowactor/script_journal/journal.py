@@ -15,7 +15,7 @@ from attrs import define
 
 from flowactor.codec import records
 from flowactor.codec.sealing import Sealer
-from flowactor.errors import KeyMissing
+from flowactor.errors import DeterminismViolation, KeyMissing
 from flowactor.identity import RunId
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.values.sealed_records import opened, sealed
@@ -24,6 +24,8 @@ from flowactor.script_journal.entries import (
     CallBegun,
     CallClaimed,
     CallDelivered,
+    CallDoubted,
+    CallMatched,
     CallsReusable,
     Entry,
     FinishedCall,
@@ -34,6 +36,7 @@ from flowactor.script_journal.entries import (
 from flowactor.script_journal.matching import EarlierCalls, Match
 from flowactor.script_journal.polling import Loop
 from flowactor.script_journal.process import SignalWatch, main_script
+from flowactor.script_journal.retries import VARIABLE, Stack, checked_choice
 from flowactor.storage.file_locks import Locked
 from flowactor.workflow import Call, Signature
 
@@ -79,6 +82,7 @@ class JournaledCall:
         match: what earlier executions have left for it.
         finished: its stored outcome, if it has one.
         foreign_ids: the ids of interrupted runs that it must not continue.
+        is_handling: the script is handling an error.
         is_recorded: its beginning is in the file.
     """
 
@@ -89,6 +93,7 @@ class JournaledCall:
     match: Match
     finished: FinishedCall | None
     foreign_ids: frozenset[str]
+    is_handling: bool
     is_recorded: bool = False
 
 
@@ -108,6 +113,8 @@ class ScriptJournal:
         self._mutex: Final = Lock()
         self._file: JournalFile | None = None
         self._is_foreign = False
+        self._choice: Final = checked_choice(os.environ.get(VARIABLE, ""))
+        self._question = ""
         self._command: Final = records.encode_plain(self.command)
         self._earlier = EarlierCalls((), self._command)
         self._loops: Final[dict[tuple[object, ...], Loop]] = {}
@@ -123,17 +130,26 @@ class ScriptJournal:
 
         Raises:
             KeyMissing: the journal is encrypted with a key that the key file lacks.
+            DeterminismViolation: this call, or an earlier one, needs a decision.
         """
         with self._mutex:
             if self._path.exists():
                 self._open(sealer)
             self._calls += 1
-            loop, entries = self._calling_loop(call)
-            entries += loop.begin(call, signature, self._failed)
-            match = self._earlier.take(call, signature)
+            stack = tuple((x.f_code.co_filename, line) for x, line in traceback.walk_stack(None))[
+                ::-1
+            ]
+            is_handling = sys.exception() is not None
+            match = self._match(call, signature, stack, reuses=reuses, is_handling=is_handling)
+            loop, entries = self._calling_loop(call, signature, stack)
+            if match.earlier:
+                execution = self._earlier.execution
+                entries.append(CallMatched(execution, self._calls, match.earlier, match.is_chosen))
             finished = match.finished if reuses else None
             foreign_ids = self._earlier.foreign_ids(call)
-            begun = JournaledCall(call, sealer, self._calls, loop, match, finished, foreign_ids)
+            begun = JournaledCall(
+                call, sealer, self._calls, loop, match, finished, foreign_ids, is_handling
+            )
             entries += (JobContinued(job, self._earlier.execution) for job in match.continued)
             if match.finished:
                 self._taken.append(match.finished.ended.run_id)
@@ -150,6 +166,25 @@ class ScriptJournal:
                 self._report(begun)
             return begun
 
+    def _match(
+        self, call: Call, signature: Signature, stack: Stack, *, reuses: bool, is_handling: bool
+    ) -> Match:
+        """A script may catch the error about a doubt, so all its later calls raise it too."""
+        if not self._question:
+            earlier = self._earlier
+            choice = (
+                self._choice if earlier.doubted and earlier.doubted.number == self._calls else ""
+            )
+            choice = choice if reuses else "rerun"
+            match = earlier.take_in_retry(call, signature, stack, choice, is_handling=is_handling)
+            if match is None or not match.question:
+                return match or earlier.take(call, signature)
+            self._question = f"{match.question}. To start over instead, delete {self._path}"
+            failed = CallsReusable(tuple(sorted(self._failed)), are_reusable=False)
+            self._append(failed, CallDoubted(earlier.execution, self._calls, match.earlier or ()))
+            _LOGGER.error("%s", self._question)
+        raise DeterminismViolation(self._question)
+
     def claimed(self, begun: JournaledCall, workflow_id: str) -> None:
         """Record the workflow id of a call, before its run is started."""
         with self._mutex:
@@ -163,6 +198,8 @@ class ScriptJournal:
         """Record the outcome of a call. Call ``delivered`` once the node knows about it."""
         with self._mutex:
             self._count(call.ended)
+            if call.ended.status is RunStatus.COMPLETED:
+                self._earlier.has_advanced()
             if begun.is_recorded:
                 self._append(sealed(call, begun.sealer), *begun.loop.finished(call.ended.run_id))
                 self._earlier.undelivered.add(call.ended.run_id)
@@ -184,7 +221,7 @@ class ScriptJournal:
         An uncaught exception cuts it short, too. But the stored outcomes may be its cause, so they
         are kept only if the script has got further with their help.
         """
-        if self._file is None or os.getpid() != self._process:
+        if self._file is None or os.getpid() != self._process or self._question:
             return
         error = getattr(sys, "last_exc", None) or getattr(sys, "last_value", None)
         if self.is_in_call or isinstance(error, KeyboardInterrupt) or _signals().is_stopping():
@@ -201,14 +238,18 @@ class ScriptJournal:
         else:
             self._file.delete()
 
-    def _calling_loop(self, call: Call) -> tuple[Loop, list[Entry]]:
-        """The loop at the caller's place in the code. A new place ends all other loops."""
-        stack = traceback.walk_stack(None)
-        place = (call.name, *((frame.f_code.co_filename, line) for frame, line in stack))
-        if place in self._loops:
-            return self._loops[place], []
-        entries = [entry for loop in self._loops.values() for entry in loop.leave()]
-        return self._loops.setdefault(place, Loop()), entries
+    def _calling_loop(
+        self, call: Call, signature: Signature, stack: Stack
+    ) -> tuple[Loop, list[Entry]]:
+        """The loop at the caller's place in the code. A call that is new at its place is progress,
+        so the other loops are not polling.
+        """
+        loop = self._loops.setdefault((call.name, *stack), Loop())
+        entries = loop.begin(call, signature, self._failed)
+        if not loop.period:
+            others = (each for each in self._loops.values() if each is not loop)
+            entries += (entry for each in others for entry in each.restart())
+        return loop, entries
 
     def _beginning(self, begun: JournaledCall) -> list[Entry]:
         """The file can only be created once the node has created its directory."""
@@ -216,7 +257,12 @@ class ScriptJournal:
             return []
         begun.is_recorded, call = True, begun.call
         entry = CallBegun(
-            self._earlier.execution, begun.number, self._command, call.name, call.arguments
+            self._earlier.execution,
+            begun.number,
+            self._command,
+            call.name,
+            call.arguments,
+            begun.is_handling,
         )
         return [sealed(entry, begun.sealer)]
 
@@ -256,7 +302,9 @@ class ScriptJournal:
             self._warn(_BUSY)
             return
         try:
-            self._earlier = EarlierCalls((opened(x, sealer) for x in file.read()), self._command)
+            self._earlier = EarlierCalls(
+                (opened(x, sealer) for x in file.read()), self._command, self._choice
+            )
         except KeyMissing:
             file.close()
             if sealer.keys is not None:  # without keys, the node explains what is missing

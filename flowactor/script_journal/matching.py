@@ -7,20 +7,33 @@ matters. It shows that in two ways:
 
 - A name has had the same value in this execution and in an earlier one, so it is not a fresh id.
 - Only their contexts told the calls of a workflow apart, and this call has none of their values.
+
+Once a call of a job has failed, order is not enough, and ``retries`` decides.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final, assert_never
 
-from attrs import define, frozen
+from attrs import define, evolve, frozen
 
-from flowactor.codec.payloads.context_envelope import NO_CONTEXT, context_of, without_context
+from flowactor.codec.payloads.context_envelope import (
+    NO_CONTEXT,
+    context_of,
+    with_context,
+    without_context,
+)
 from flowactor.identity import RunId
+from flowactor.machine.commands import Likeness
+from flowactor.machine.events import EarlierCall, Outcome
+from flowactor.machine.replies import RunStatus
 from flowactor.script_journal.entries import (
     CallBegun,
     CallClaimed,
     CallDelivered,
+    CallDoubted,
+    CallMatched,
     CallsPolling,
     CallsReusable,
     Entry,
@@ -28,7 +41,16 @@ from flowactor.script_journal.entries import (
     JobContinued,
     JobsFinished,
 )
+from flowactor.script_journal.retries import (
+    BY_ARGUMENTS,
+    Answer,
+    Progress,
+    ScriptRetry,
+    Stack,
+    question,
+)
 from flowactor.workflow import Call, Signature
+from flowactor.workflow.engine.call_matching import Doubt
 from flowactor.workflow.starting.same_input import is_same_input
 
 _COMPARED_MAX: Final = 1000
@@ -42,6 +64,9 @@ class _EarlierCall:
     Attributes:
         command: None in an older journal, which has no command lines and no contexts.
         finished: its outcome, even if that must not be reused.
+        begun: the execution that has run it, and its number there.
+        made: the latest execution that has made or reused it, and its number there.
+        is_repeated, is_chosen: see ``Progress``.
     """
 
     execution: int
@@ -53,6 +78,21 @@ class _EarlierCall:
     finished: FinishedCall | None = None
     is_reusable: bool = True
     is_polling: bool = False
+    begun: tuple[int, int] = (0, 0)
+    is_handling: bool = False
+    made: tuple[int, int] = (0, 0)
+    is_repeated: bool = False
+    is_chosen: bool = False
+
+    @property
+    def has_failed(self) -> bool:
+        """True if it is tried again because of its error."""
+        ended = None if self.is_reusable or not self.finished else self.finished.ended
+        return ended is not None and ended.status is not RunStatus.COMPLETED
+
+    @property
+    def sameness(self) -> tuple[object, ...]:
+        return self.name, self.arguments, *sorted(self.context.items())
 
     @property
     def outcome(self) -> FinishedCall | None:
@@ -74,6 +114,8 @@ class Match:
         other_values: the names in the context that had other values for ``finished``.
         is_polling: the call had finished, but looked like polling.
         is_done_elsewhere: it had finished only with another command line or context.
+        earlier, is_chosen: see ``CallMatched``.
+        question: set if the call must not run without a decision. ``earlier`` is then offered.
     """
 
     finished: FinishedCall | None = None
@@ -82,6 +124,9 @@ class Match:
     other_values: tuple[str, ...] = ()
     is_polling: bool = False
     is_done_elsewhere: bool = False
+    earlier: tuple[int, int] | None = None
+    is_chosen: bool = False
+    question: str = ""
 
 
 def differing_names(one: Mapping[str, str], other: Mapping[str, str]) -> tuple[str, ...]:
@@ -96,10 +141,13 @@ class EarlierCalls:
         execution: the number of this execution.
         undelivered: the runs whose outcome the node would still hand out.
         continued: the jobs that this execution continues.
+        doubted: the question of the previous execution, if it had one.
     """
 
-    def __init__(self, entries: Iterable[Entry], command: bytes) -> None:
+    def __init__(self, entries: Iterable[Entry], command: bytes, choice: str = "") -> None:
         self.execution = 1
+        self.doubted: CallDoubted | None = None
+        self._retried: Final[set[int]] = set()  # the executions of a retry that made progress
         self.undelivered: Final[set[RunId]] = set()
         self.continued: Final[list[int]] = []
         self._command: Final = command
@@ -113,7 +161,91 @@ class EarlierCalls:
             x for each in calls if self._is_own(each) for x in each.context.items()
         }
         self._stable: Final[set[str]] = set()
+        self._fresh: Final[set[str]] = set()  # names that are known to be new in each execution
         self._telling: Final[dict[tuple[int, str], set[str]]] = {}
+        own = [each for each in calls if each.command == command]
+        is_retry = any(each.has_failed or each.is_repeated for each in own)
+        self._order: Final = self._in_order(own) if is_retry and choice != BY_ARGUMENTS else []
+        self._retry: Final = self._as_retry() if self._order else None
+
+    def _in_order(self, calls: list[_EarlierCall]) -> list[_EarlierCall]:
+        """The calls of the latest retry come first, and then those that it has not reached. A
+        failed call is left out if the script itself has tried it again at once.
+        """
+        calls = sorted(
+            calls, key=lambda x: (-x.made[0], x.made[1]) if x.made[0] in self._retried else (0, 0)
+        )
+        return [
+            call
+            for call, after in zip(calls, [*calls[1:], None], strict=True)
+            if not (call.has_failed and after and after.sameness == call.sameness)
+        ]
+
+    def _as_retry(self) -> ScriptRetry:
+        counts = Counter(each.sameness for each in self._order)
+        latest = max((x.made[0] for x in self._order if x.made[0] in self._retried), default=0)
+        calls = [
+            EarlierCall(
+                number,
+                ((), each.name, 0),
+                with_context(each.arguments, each.context),
+                Outcome(each.outcome.ended.status, each.outcome.ended.result)
+                if each.outcome
+                else None,
+                run_id=each.open_id,
+                is_handling=each.is_handling or each.is_polling,
+                is_unique=counts[each.sameness] == 1,
+            )
+            for number, each in enumerate(self._order)
+        ]
+        progress = [
+            Progress(
+                latest in (0, x.made[0]), x.execution in self._retried, x.is_repeated, x.is_chosen
+            )
+            for x in self._order
+        ]
+        return ScriptRetry(calls, progress)
+
+    def take_in_retry(
+        self, call: Call, signature: Signature, stack: Stack, choice: str, *, is_handling: bool
+    ) -> Match | None:
+        """Like ``take``. None unless a call of an unfinished job has failed."""
+        if self._retry is None:
+            return None
+        given, context = without_context(call.arguments), context_of(call.arguments)
+        self._stable.update(name for name, _ in self._values.intersection(context.items()))
+        numbers = {
+            x: at for at, x in enumerate(self._order) if x.name == call.name and x in self._left
+        }
+        equal = list(_with_input([x for x in numbers if x.context == context], given, signature))
+        if not equal:
+            expected = self._retry.expected
+            similar = [
+                x
+                for x in numbers
+                if self._may_be_meant(x, context, signature)
+                if (expected and numbers[x] == expected.number)
+                or self._fresh.issuperset(differing_names(x.context, context))
+            ]
+            equal = list(_with_input(similar, given, signature))
+            self._fresh.update(name for x in equal for name in differing_names(x.context, context))
+        new = EarlierCall(-1, ((), call.name, 0), call.arguments, is_handling=is_handling)
+        offered = self.doubted and self.doubted.offered
+        answer = Answer(choice, next((at for x, at in numbers.items() if x.begun == offered), None))
+        verdict = self._retry.match(new, sorted(numbers[x] for x in equal), stack, answer)
+        if isinstance(verdict, Doubt):
+            rival = self._order[verdict.rival.number].begun if verdict.rival else None
+            return Match(question=question(new, verdict), earlier=rival)
+        if verdict[0] is None:
+            return Match()
+        found, likeness = self._order[verdict[0].number], verdict[1]
+        match = self._taken([found], context)
+        return evolve(
+            match,
+            workflow_id="" if likeness is Likeness.CHANGED else match.workflow_id,
+            earlier=found.begun,
+            is_chosen=likeness is Likeness.CHOSEN,
+        )
 
     def take(self, call: Call, signature: Signature) -> Match:
         """Find the earlier call that this one repeats. Each is found only once."""
@@ -129,6 +261,9 @@ class EarlierCalls:
         if not found:
             done = _with_input([each for each in named if each.outcome], given, signature)
             return Match(is_done_elsewhere=any(done))
+        return self._taken(found, context)
+
+    def _taken(self, found: list[_EarlierCall], context: Mapping[str, str]) -> Match:
         for each in found:
             del self._left[each]
             self._used_jobs.add(self._jobs[each.execution])
@@ -142,6 +277,11 @@ class EarlierCalls:
             continued=continued,
             is_polling=any(each.is_polling for each in found),
         )
+
+    def has_advanced(self) -> None:
+        """Note that a run of this execution has completed."""
+        if self._retry is not None:
+            self._retry.is_in_step = False
 
     def foreign_ids(self, call: Call) -> frozenset[str]:
         """The ids of interrupted runs that belong to calls with another context."""
@@ -194,13 +334,22 @@ class EarlierCalls:
         runs: dict[RunId, _EarlierCall] = {}
         reusable: dict[RunId, bool] = {}  # older journals have a run's mark before its outcome
         polling: dict[RunId, bool] = {}
+        matches: list[CallMatched] = []
         for entry in entries:
             match entry:
                 case CallBegun(execution, number, command, name, arguments):
                     given, context = without_context(arguments), context_of(arguments)
                     calls.append(_EarlierCall(execution, command, name, given, context))
-                    numbered[execution, number] = calls[-1]
+                    numbered[execution, number] = begun = calls[-1]
+                    begun.begun = begun.made = execution, number
+                    begun.is_handling = entry.is_handling
                     self._add_execution(execution)
+                case CallMatched():
+                    matches.append(entry)
+                    self._add_execution(entry.execution)
+                case CallDoubted():
+                    self.doubted = entry
+                    self._add_execution(entry.execution)
                 case CallClaimed(execution, number, workflow_id):
                     claims[workflow_id] = numbered[execution, number]
                     claims[workflow_id].workflow_id = workflow_id
@@ -228,7 +377,28 @@ class EarlierCalls:
         for run_id, call in runs.items():
             call.is_reusable = reusable.get(run_id, True)
             call.is_polling = polling.get(run_id, False)
-        return calls
+        if self.doubted and self.doubted.execution != self.execution - 1:
+            self.doubted = None
+        replaced = self._follow_matches(matches, numbered)
+        return [each for each in calls if each not in replaced]
+
+    def _follow_matches(
+        self, matches: list[CallMatched], numbered: Mapping[tuple[int, int], _EarlierCall]
+    ) -> set[_EarlierCall]:
+        """Returns the calls that were run again, and so have a later entry."""
+        has_run = {execution for execution, _ in numbered}
+        has_run |= {each.execution for each in matches if each.is_chosen}
+        self._retried.update(each.execution for each in matches if each.execution in has_run)
+        replaced = set()
+        for each in matches:
+            earlier, made = numbered[each.earlier], (each.execution, each.number)
+            if made in numbered:
+                replaced.add(earlier)
+                numbered[made].is_repeated = earlier.has_failed or earlier.is_repeated
+            elif each.execution in has_run:
+                earlier.made = made
+            earlier.is_chosen |= each.is_chosen
+        return replaced
 
     def _add_execution(self, number: int) -> None:
         self._jobs.setdefault(number, number)

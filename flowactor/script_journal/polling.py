@@ -83,6 +83,14 @@ class Loop:
         polls, self._polls = tuple(self._polls), []
         return [CallsPolling(polls, are_polling=False)]
 
+    def restart(self) -> list[Entry]:
+        """Like ``leave``, and the calls that follow are not counted with the earlier ones."""
+        entries = self.leave()
+        self.period = self._repeated = 0
+        self._polls = []
+        self._indexes.clear()
+        return entries
+
     def _key(self, call: Call, signature: Signature) -> bytes:
         """Identifies the input and the context. Defaults may give the same input other bytes."""
         given, key = call.arguments, hashlib.sha256(call.arguments).digest()

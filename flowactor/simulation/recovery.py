@@ -27,6 +27,7 @@ from flowactor.identity import (
 )
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.events import is_actor_message
+from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.machine.level import level_awaited
 from flowactor.machine.queues.declarations import LAST_RELEASE, Declare
 from flowactor.machine.queues.declared import Declaration
@@ -285,7 +286,7 @@ class Recovery:
                 hold = leading.machine.hold_of(run_id)
                 if hold and (hold.paused or hold.queue or hold.until_ns - due_ns > NEAR_NS):
                     continue
-                if level_awaited(run.reason) > leading.machine.level:
+                if level_awaited(run.reason) > leading.machine.level or doubtful_call(run.reason):
                     continue
                 actor = leading.machine.actors.active.get(run_id)
                 if reason := _unfinished(run, due_ns, is_busy=bool(actor and actor.current)):

@@ -11,9 +11,10 @@ from typing import Any, Final, TypeVarTuple, overload
 from flowactor.client.bulk_run import BulkReport
 from flowactor.client.calls import typed as typed_calls
 from flowactor.client.connection.request_sender import expect
-from flowactor.client.forks.planning import Before, step_name
+from flowactor.client.forks.planning import Before, Matching, check_matching, step_name
 from flowactor.identity import RunId
 from flowactor.limits import COUNTED_RUNS_MAX, REQUEST_NUMBER_MAX
+from flowactor.machine.requests.control import Choice, decision_named
 from flowactor.protocol.bulk import StartBulk, reached_by
 from flowactor.protocol.run_views import RunView, SelectedRuns
 from flowactor.protocol.selection import Criteria, ListPlace, Placed, SelectRuns
@@ -85,22 +86,26 @@ class Selection:
         name: str = "",
         arguments: str | bytes = "[]",
         version: int = 0,
+        option: str = "",
     ) -> BulkOperation:
         """Start an action and return without waiting for it to finish.
 
         Args:
             action: the name of the corresponding command, such as ``"fork"`` or ``"retry-now"``.
             reason: the reason to record in each run's history.
-            name: the name of the signal, or of the step before which to fork.
+            name: the name of the signal, of the step before which to fork, or of the doubtful call.
             arguments: the signal's arguments, as JSON.
             version: the workflow version that the forks use.
+            option: ``"arguments"`` for the matching of forks, or ``"remaining"`` for a decision.
         """
         run_id = RunId(self._sender.entropy.token_hex(16))
         ids, criteria = (f"bulk-{run_id}", run_id), reached_by(self._criteria, action)
         if action in ("signal", "update") and isinstance(arguments, str):
             arguments = attach_context_to_json(arguments)
         given = (arguments, "") if isinstance(arguments, bytes) else (b"", arguments)
-        self._sender.change(StartBulk(*ids, criteria, action, reason, name, *given, version))
+        self._sender.change(
+            StartBulk(*ids, criteria, action, reason, name, *given, version, option)
+        )
         return BulkOperation(WorkflowHandle(self._sender, *ids, BulkReport))
 
     def cancel(self, reason: str = "", *, progress: Progress | None = None) -> int:
@@ -136,12 +141,31 @@ class Selection:
         return self._act("delete", progress)
 
     def fork(
-        self, before: Before = None, *, version: int = 0, progress: Progress | None = None
+        self,
+        before: Before = None,
+        *,
+        version: int = 0,
+        matching: Matching = "checked",
+        progress: Progress | None = None,
     ) -> int:
         """Fork each run under its own workflow id. A run whose id now belongs to another run is
         left unchanged.
         """
-        return self._act("fork", progress, name=step_name(before), version=version)
+        check_matching(matching)
+        option = "" if matching == "checked" else matching
+        return self._act("fork", progress, name=step_name(before), version=version, option=option)
+
+    def decide(
+        self,
+        choice: Choice,
+        *,
+        call: str = "",
+        remaining: bool = False,
+        progress: Progress | None = None,
+    ) -> int:
+        """Continue the retries that are parked at a doubtful call, like a handle's ``decide``."""
+        action = decision_named(choice).command
+        return self._act(action, progress, name=call, option="remaining" * remaining)
 
     @overload
     def signal(

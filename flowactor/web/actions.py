@@ -12,9 +12,11 @@ import attrs
 from attrs import frozen
 
 from flowactor.client import WorkflowHandle
+from flowactor.client.forks.planning import Matching
 from flowactor.errors import DeadlineExceeded, InvalidInput
 from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.actors.lifecycle import DELETED, IDLE
+from flowactor.machine.forks.decisions import doubtful_call, offers_reuse
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import (
     CONTROLS,
@@ -23,8 +25,10 @@ from flowactor.machine.requests import (
     DiscardMessages,
     PauseRun,
     RedeliverMessages,
+    RerunCall,
     ResumeRun,
     RetryRun,
+    ReuseCall,
     RunControl,
     SkipMessage,
     TerminateRun,
@@ -38,13 +42,17 @@ OPEN: Final = tuple(status for status in RunStatus if status.is_open)
 
 @frozen
 class Field:
-    """A form field. With more than one line, it is shown as a textarea."""
+    """A form field. With more than one line, it is shown as a textarea. With ``checked``, it is a
+    checkbox that sends this value.
+    """
 
     name: str
     title: str
     hint: str = ""
     lines: int = 1
     is_required: bool = False
+    checked: str = ""
+    value: str = ""
 
 
 @frozen
@@ -124,7 +132,9 @@ UPDATE: Final = Action(
 
 
 async def _fork(handle: WorkflowHandle[Any], form: Form) -> bool:
-    handle.run_id = (await handle.fork(form.get("before", "").strip() or None)).run_id
+    matching: Matching = "arguments" if form.get("option") else "checked"
+    fork = await handle.fork(form.get("before", "").strip() or None, matching=matching)
+    handle.run_id = fork.run_id
     return True
 
 
@@ -137,12 +147,22 @@ FORK: Final = Action(
     "forked",
     "already forked or replaced",
     lambda run: not run.status.is_open and not run.repair.replaced_by,
-    (Field("before", "Before step", "optional, to start earlier"),),
+    (
+        Field("before", "Before step", "optional, to start earlier"),
+        Field(
+            "option",
+            "Match finished calls by arguments alone",
+            "never asks, but can mix up items",
+            checked="arguments",
+        ),
+    ),
     statuses=(RunStatus.FAILED,),
 )
 
 _TITLES: Final[Mapping[type, str]] = {
     RetryRun: "Retry now",
+    ReuseCall: "Reuse the earlier result",
+    RerunCall: "Run the call",
     SkipMessage: "Skip message",
     RedeliverMessages: "Redeliver failed messages",
     DiscardMessages: "Discard failed messages",
@@ -155,17 +175,27 @@ _FITS: Final[Mapping[type, Callable[[RunView], bool]]] = {
     DiscardMessages: lambda run: run.failed_messages > 0,
     DeleteRun: lambda run: not run.status.is_open,
     PauseRun: lambda run: run.status.is_open and not run.paused,
-    ResumeRun: lambda run: run.status is RunStatus.PARKED or run.paused,
+    ResumeRun: lambda run: (
+        (run.status is RunStatus.PARKED and not doubtful_call(run.reason)) or run.paused
+    ),
+    ReuseCall: lambda run: run.status is RunStatus.PARKED and offers_reuse(run.reason),
+    RerunCall: lambda run: run.status is RunStatus.PARKED and bool(doubtful_call(run.reason)),
     RetryRun: lambda run: (
         run.status is RunStatus.RUNNING and any(step.due_ns for step in run.steps)
     ),
 }
 _REACHES: Final[Mapping[type, tuple[RunStatus, ...]]] = {
     SkipMessage: (RunStatus.PARKED,),
+    ReuseCall: (RunStatus.PARKED,),
+    RerunCall: (RunStatus.PARKED,),
     DeleteRun: tuple(status for status in RunStatus if not status.is_open),
 }
 _HARSH: Final = frozenset({CancelRun, DeleteRun, TerminateRun, SkipMessage, DiscardMessages})
 _REASON: Final = Field("reason", "Reason", "for the history of the run")
+_DECISION: Final = (
+    Field("call", "Call", "its key or its step; empty for any doubtful call"),
+    Field("option", "Also for the later calls of this step", checked="remaining"),
+)
 
 
 async def _control(control: type[RunControl], handle: WorkflowHandle[Any], form: Form) -> bool:
@@ -174,6 +204,8 @@ async def _control(control: type[RunControl], handle: WorkflowHandle[Any], form:
         if not re.fullmatch("[0-9]{1,18}", form["message"]):
             raise InvalidInput(f"{form['message']!r:.80} is not the number of a failed message")
         given["number"] = int(form["message"])
+    if "call" in attrs.fields_dict(control):
+        given = {"call": form.get("call", "").strip(), "remaining": bool(form.get("option"))}
     return await handle.control(control, **given)
 
 
@@ -182,7 +214,7 @@ def _takes_reason(control: type[RunControl]) -> bool:
 
 
 def _of_control(control: type[RunControl]) -> Action:
-    name = control.command
+    name, fields = control.command, _DECISION if "call" in attrs.fields_dict(control) else ()
     return Action(
         name,
         _TITLES.get(control, name.replace("-", " ").capitalize()),
@@ -191,7 +223,7 @@ def _of_control(control: type[RunControl]) -> Action:
         control.done,
         control.otherwise,
         _FITS.get(control, lambda run: run.status.is_open),
-        (_REASON,) if _takes_reason(control) else (),
+        (_REASON,) if _takes_reason(control) else fields,
         control in _HARSH,
         control.needs,
         _REACHES.get(control, OPEN),
@@ -204,6 +236,16 @@ ACTIONS: Final = (
     FORK,
     *sorted(map(_of_control, CONTROLS), key=lambda each: each.is_harsh),
 )
+
+
+def for_run(action: Action, run: RunView) -> Action:
+    """A decision names the call that the page shows, in case the run has moved on to another."""
+    if action.fields != _DECISION:
+        return action
+    call, *others = action.fields
+    key = doubtful_call(run.reason)
+    call = attrs.evolve(call, value=key if "#" in key else f"{key}#0", hint="")
+    return attrs.evolve(action, fields=(call, *others))
 
 
 def action_named(name: str) -> Action:

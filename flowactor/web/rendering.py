@@ -8,6 +8,7 @@ from typing import Final
 import jinja2
 from starlette.responses import Response
 
+from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.web import texts
 
 TEMPLATES: Final = jinja2.Environment(
@@ -18,7 +19,7 @@ TEMPLATES: Final = jinja2.Environment(
     lstrip_blocks=True,
     auto_reload=False,
 )
-TEMPLATES.filters |= texts.FILTERS
+TEMPLATES.filters |= {**texts.FILTERS, "doubtful_call": doubtful_call}
 RUN_PAGE_COMPILED: Final = Event()
 _TYPES: Final = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 

@@ -49,15 +49,16 @@ def calling_type() -> str:
 
 
 def is_replaying() -> bool:
-    """Return True if workflow code is being executed again: in a replay, on a standby node, or for
-    a query. It is False outside workflow code.
+    """Return True if workflow code is being executed again: in a replay, on a standby node, for
+    a query, or for an event or a result that a fork has inherited. It is False outside workflow
+    code.
 
     Use it to skip side effects that only observe, such as a business metric. Never let it decide
     what the workflow does, because a replay would then differ from the history.
     """
     scheduler = ACTIVE.scheduler
-    if scheduler is None or scheduler.live:
-        return False
+    if scheduler is None or scheduler.live or scheduler.is_inherited:
+        return scheduler is not None and scheduler.is_inherited
     if (repeated := scheduler.repeated_handlers) is None:
         return True
     task, depth = scheduler.task, len(scheduler.root_path)

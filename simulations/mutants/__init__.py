@@ -237,6 +237,7 @@ RULES: Final = (
     "fork_keeps_results",
     "fork_keeps_original_keys",
     "retry_reuses_finished_work",
+    "result_stays_with_its_call",
     "retry_repeats_cleanup",
     "one_retry_per_run",
     "keys_survive_restores",

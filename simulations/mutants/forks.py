@@ -16,7 +16,7 @@ from flowactor.machine.requests import ForkRun
 from flowactor.machine.rows.history import HistoryRows
 from flowactor.machine.start_policy import IfTaken
 from flowactor.simulation.scenario import Scenario
-from flowactor.workflow.engine.earlier_calls import EarlierCalls
+from flowactor.workflow.engine.call_matching import Matching
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.steps.calls import SagaMarks
 from simulations import forked, swarm
@@ -51,11 +51,17 @@ def rerun_stops_at_the_child(original: Original, lineage: Lineage, run_id: Any, 
         original(lineage, run_id, rerun)
 
 
-@mutant(EarlierCalls.claim, rule="retry_reuses_finished_work", workload=FORKED)
+@mutant(Matching.judge, rule="retry_reuses_finished_work", workload=FORKED)
 def retry_repeats_later_calls(
-    original: Original, calls: Any, key: Any, target: Any, arguments: bytes, signature: Any
+    original: Original, matching: Any, place: Any, new: Any, known: Any
 ) -> None:
     """A retry runs the steps and children again that finished after the failure."""
+
+
+@mutant(Matching._equal_call, rule="result_stays_with_its_call", workload=FORKED)
+def equal_calls_match_in_order(original: Original, matching: Any, place: Any, known: Any) -> Any:
+    """A retry gives the repaired item the result of the next item's equal call."""
+    return next(iter(known.equal), None)
 
 
 @mutant(Scheduler.note_call, rule="retry_repeats_cleanup", workload=FORKED)

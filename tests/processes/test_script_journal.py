@@ -97,6 +97,47 @@ def test_a_failed_run_is_tried_again_without_the_others(tmp_path):
     assert (script(FAIL), script(FAIL), script()) == ("a", "", "zb")
 
 
+BILLING = """
+@fa.step
+def next_number() -> int:
+    return time.time_ns()
+
+@fa.step
+def invoice(to: str, number: int, stamp: int) -> None:
+    with open("numbers", "a") as file:
+        print(number, file=file)
+
+errors = []
+for to in "azbc":
+    try:
+        fa.run(welcome, Mail(to=to))
+        fa.run(invoice.run, to, fa.run(next_number.run), {})
+    except Exception as error:
+        errors.append(error)
+if errors:
+    raise errors[0]
+"""
+
+
+def test_equal_calls_stay_with_their_items(tmp_path):
+    """The repaired item draws a new number, and the later ones keep theirs."""
+    script = Script(tmp_path, BILLING.format(0))
+    assert (script(FAIL), script()) == ("abc", "z")
+    numbers = (tmp_path / "numbers").read_text().split()
+    assert len(set(numbers)) == len(numbers) == 4
+
+
+def test_a_doubtful_call_ends_the_script_until_it_is_decided(tmp_path):
+    """The script catches the error, but makes no further call. An early answer does not count."""
+    script = Script(tmp_path, BILLING.format("len(errors)"))
+    assert (script(FAIL), script("1", FLOWACTOR_RETRY="rerun")) == ("abc", "z")
+    assert "needs a decision about invoice('b'" in script.errors
+    assert script("1", FLOWACTOR_RETRY="yes") == ""
+    assert "FLOWACTOR_RETRY is 'yes', but it must be one of" in script.errors
+    assert script(FLOWACTOR_RETRY="reuse-remaining") == ""
+    assert len((tmp_path / "numbers").read_text().split()) == 4
+
+
 def test_stored_outcomes_cannot_make_a_script_fail_forever(tmp_path):
     """After an execution that only reused outcomes and failed again, the next one starts afresh."""
     script = Script(tmp_path, LOOP.format("ab") + "exec(END)")

@@ -14,6 +14,7 @@ from flowactor.cli.output import Output, is_terminal
 from flowactor.cli.run_tables import one_line
 from flowactor.client import BulkOperation, Client
 from flowactor.client.bulk_run import BulkReport
+from flowactor.client.forks.planning import Matching
 from flowactor.errors import InvalidInput
 
 _SHOWN: Final = 3
@@ -135,6 +136,12 @@ async def signal_all(client: Client, output: Output, terms: str, yes: bool, **gi
     default=0,
     help="Workflow version of the fork; 0 keeps the run's version.",
 )
+@click.option(
+    "--matching",
+    type=click.Choice(["checked", "arguments"]),
+    default="checked",
+    help="How to recognize finished calls. 'arguments' never asks, but can mix up items.",
+)
 @client_command
 async def fork(
     client: Client,
@@ -146,6 +153,7 @@ async def fork(
     before: str | None,
     new_id: str | None,
     version: int,
+    matching: Matching,
 ) -> Exit:
     """Retry a failed run from its failed step, as a new run.
 
@@ -156,10 +164,13 @@ async def fork(
     if where is not None:
         if new_id is not None or run_id:
             raise InvalidInput("--id and --run are for one run, not for --where")
+        option = "" if matching == "checked" else matching
         return await act_on_all(
-            client, output, "fork", where, yes, name=before or "", version=version
+            client, output, "fork", where, yes, name=before or "", version=version, option=option
         )
-    new = await client.get_handle(workflow_id, run_id).fork(before, id=new_id, version=version)
+    new = await client.get_handle(workflow_id, run_id).fork(
+        before, id=new_id, version=version, matching=matching
+    )
     if output.as_json:
         output.document({"id": new.id, "run_id": new.run_id})
     else:

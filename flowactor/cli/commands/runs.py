@@ -311,6 +311,19 @@ async def query(
         output.text(to_json(value))
 
 
+_doubtful_call: Final = click.option(
+    "--call",
+    default="",
+    metavar="NAME",
+    help="Only decide if the doubtful call has this key, such as pay#2, or this step.",
+)
+_remaining_calls: Final = click.option(
+    "--remaining",
+    is_flag=True,
+    help="Also for the later calls of that step, except directly after a call that had failed.",
+)
+
+
 def control_command(control: type[RunControl]) -> click.Command:
     """Build the command for a control request that only reports whether anything changed."""
     takes_reason = "reason" in attrs.fields_dict(control)
@@ -329,6 +342,8 @@ def control_command(control: type[RunControl]) -> click.Command:
                 raise InvalidInput("--run is for one run, not for --where")
             if given.pop("number", None):
                 raise InvalidInput("--message is for one actor, not for --where")
+            if "call" in given:
+                given = {"name": given["call"], "option": "remaining" * given["remaining"]}
             return await act_on_all(client, output, control.command, where, yes, **given)
         handle, (name, key) = client.get_handle(workflow_id, run_id), actor_of(workflow_id)
         if control is DeleteRun and key and (await handle.describe()).version == ACTOR_VERSION:
@@ -344,6 +359,8 @@ def control_command(control: type[RunControl]) -> click.Command:
     made = client_command(command)
     if "number" in attrs.fields_dict(control):
         made = message_number(made)
+    if "call" in attrs.fields_dict(control):
+        made = _doubtful_call(_remaining_calls(made))
     made = one_or_all(reason(made) if takes_reason else made)
     return click.command(name=control.command, help=control.__doc__)(made)
 

@@ -79,7 +79,15 @@ class BulkForks:
             return None
         bulk, (origin, answers) = self._bulk, await read_origin(self._sender, workflow_id, run_id)
         plan = partial(
-            fork_request, origin, bulk.name, workflow_id, new_id, bulk.version, view.filing, answers
+            fork_request,
+            origin,
+            bulk.name,
+            workflow_id,
+            new_id,
+            bulk.version,
+            view.filing,
+            answers,
+            matching=bulk.option or "checked",
         )
         if view.repair.replaced_by or origin.status == "open":
             return plan()  # an earlier attempt has sent it, or it is refused

@@ -32,7 +32,8 @@ def inherited_checkpoints(
     if not recorded:
         return ()
     steps = {row.step for row in recorded} - _not_resumed(origin, history, point, plan)
-    steps |= {call.key for call in plan.own_earlier if not (call.outcome or call.target)}
+    resumable = (x for x in plan.own_earlier if x.first_key or not x.is_checked)
+    steps |= {call.key for call in resumable if not (call.outcome or call.target)}
     digests = {
         each.step: digest_of_arguments(each) for each in _calls(history) if each.step in steps
     }

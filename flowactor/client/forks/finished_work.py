@@ -5,6 +5,8 @@ repeat that work. ``workflow.engine.earlier_calls`` matches them with the calls 
 Refusing all such retries would also refuse every run that has an ``except`` or ``finally`` block.
 """
 
+import re
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Final
@@ -13,10 +15,20 @@ from attrs import evolve
 
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.compensations import Compensations
-from flowactor.client.forks.effects import Effect, effects_in, issued_in
+from flowactor.client.forks.effects import Effect, ForkPoint, effects_in, issued_in
+from flowactor.codec.payloads.compact_form import comparable
+from flowactor.codec.record_layouts import without_later_fields
 from flowactor.identity import RunId, StepKey, describe_key
 from flowactor.machine.call_identities import key_prefix_of
-from flowactor.machine.commands import Command, FailRun, RunEndedCancelled, ScheduleStep, Send
+from flowactor.machine.commands import (
+    CallNote,
+    CancelStep,
+    Command,
+    FailRun,
+    RunEndedCancelled,
+    ScheduleStep,
+    Send,
+)
 from flowactor.machine.events import (
     EarlierCall,
     Forked,
@@ -29,6 +41,7 @@ from flowactor.machine.events import (
     StepEnded,
 )
 from flowactor.machine.history import Checkpoint
+from flowactor.machine.level import CHECKED_RETRIES, REUSED_CALLS
 from flowactor.machine.messages.kinds import (
     AwaitEnd,
     SendUpdate,
@@ -41,6 +54,7 @@ from flowactor.machine.replies import Rejected, RunStatus
 from flowactor.workflow.engine.replay import unread_events
 
 _NAMES_MAX: Final = 5
+_GENERATED_ID: Final = re.compile(r".*-[0-9a-f]{20}")
 
 
 class Work:
@@ -65,6 +79,8 @@ class Work:
         self._replies: Final = {e.key: e for e in events if isinstance(e, ReplyReceived)}
         self._answers: Final = {e.key: e.answer for e in events if isinstance(e, MessageAnswered)}
         self._every: Final = every
+        self._history: Final = history
+        self._undone: Final = sagas.undone() - sagas.compensations()
         outcomes = dict(self._outcomes(every, events))
         self.effects: Final = [each for each in every if each.key not in left_out]
         self.outcomes: Final = {k: v for k, v in outcomes.items() if k not in left_out}
@@ -75,7 +91,10 @@ class Work:
         self.checkpointed: Final = {row.step for row in run.rows if isinstance(row, Checkpoint)}
         self.fork_position: Final = _fork_position(run.run_id, [one.events for one in history])
         claimed = {e.command.earlier.number for e in every if e.command.earlier is not None}
-        self.unclaimed: Final = [c for c in _given(run.run_id, events) if c.number not in claimed]
+        notes = (e.command.note for e in every if e.position >= self.fork_position)
+        claimed |= {note.earlier for note in notes if note}
+        given = _given(run.run_id, events)
+        self.unclaimed: Final = [c for c in given if c.number not in claimed and not c.is_kept]
 
     def _outcomes(
         self, effects: Sequence[Effect], events: Sequence[RunEvent]
@@ -133,26 +152,17 @@ class Work:
     def earlier_calls(
         self, position: int, resumed: Collection[StepKey], joins: Mapping[str, RunId]
     ) -> tuple[EarlierCall, ...]:
-        """What a retry must know about the calls from this activation on.
+        """What a retry that matches by arguments must know about the calls from this activation on.
 
         Args:
             position: the number of activations that the retry keeps.
             resumed: the steps that it resumes whatever their arguments are.
             joins: the runs that continue the work of unfinished children, by workflow id.
         """
-        restarted = {  # they need their messages again
-            each.command.target
-            for each in self._every
-            if isinstance(each.command, Send) and isinstance(each.command.message, StartChild)
-        } - joins.keys()
-        restarted -= {
-            each.command.target
-            for each in self.effects
-            if each.key in self.outcomes and _is_child(each)
-            if isinstance(each.command, Send)
-        }
+        restarted = self._restarted(joins)
         later = [x for x in self.effects if x.position >= position and x.key not in self.cleanup]
-        calls = [self.as_earlier(each, joins) for each in later] + self.unclaimed
+        unclaimed = [without_later_fields(call, REUSED_CALLS) for call in self.unclaimed]
+        calls = [self.as_earlier(each, joins) for each in later] + unclaimed
         reused = {call.key[1] for call in calls if call.is_reused}
         wanted = (
             call
@@ -163,6 +173,89 @@ class Work:
             or (call.first_key and call.key not in resumed)
         )
         return tuple(evolve(call, number=number) for number, call in enumerate(wanted))
+
+    def checked_calls(
+        self, point: ForkPoint, resumed: Collection[StepKey], joins: Mapping[str, RunId]
+    ) -> tuple[EarlierCall, ...]:
+        """Like ``earlier_calls``, for ``call_matching``. That also needs the calls that will be
+        repeated. Empty if the run did nothing after its failure that a retry could confuse.
+        """
+        own = {each.key for each in self.effects} | self._undone
+        restarted = self._restarted(joins)
+        calls = {
+            each.number: self._checked(each, joins, restarted)
+            for each in self._every
+            if each.key in own and _is_matched(each)
+        }
+        later = [
+            calls[x.number]
+            for x in self._every
+            if x.position >= point.position and x.number in calls
+        ]
+        used = {each.key for each in self._every}
+        for call in self.unclaimed:  # another call may have taken its key
+            is_unique = call.is_unique or not call.is_checked
+            later.append(evolve(call, is_checked=True, is_unique=is_unique))
+            if call.key in used and not call.is_message:
+                later[-1] = evolve(later[-1], first_key="")
+        if not any(x.is_reused or (x.first_key and x.key not in resumed) for x in later):
+            return ()
+        counts = Counter(map(_sameness, (*calls.values(), *self.unclaimed)))
+        settled = self._settled_before(point)
+        kept = (
+            evolve(calls[x.number], is_kept=True, first_key="", run_id="", has_checkpoints=False)
+            for x in self._every
+            if x.position < point.position and x.number in calls and x.key not in self.outcomes
+            if x.key in point.redo or x.key not in settled
+        )
+        return tuple(
+            evolve(call, number=number, is_unique=call.is_unique and counts[_sameness(call)] == 1)
+            for number, call in enumerate((*kept, *later))
+        )
+
+    def _checked(
+        self, effect: Effect, joins: Mapping[str, RunId], restarted: Collection[str]
+    ) -> EarlierCall:
+        call, note = self.as_earlier(effect, joins), effect.command.note or CallNote()
+        is_cleanup = effect.key in self.cleanup
+        if (
+            is_cleanup
+            or effect.key in self._undone
+            or (call.target in restarted and call.is_reused)
+        ):
+            call = evolve(call, outcome=None, run_id="", first_key="")
+        return evolve(
+            call,
+            is_checked=True,
+            context=note.context,
+            is_handling=note.is_handling or is_cleanup,
+            is_known=self._level >= CHECKED_RETRIES or effect.command.note is not None,
+            is_unique=True,
+            has_checkpoints=bool(call.first_key)
+            and not call.outcome
+            and call.key in self.checkpointed,
+        )
+
+    def _settled_before(self, point: ForkPoint) -> set[StepKey]:
+        """The calls whose end the fork keeps."""
+        received = self._history[: point.position + point.repeats]
+        events = [event for one in received for event in one.events]
+        commands = (each for one in self._history[: point.position] for each in one.commands)
+        return {
+            *(x.step for x in events if isinstance(x, StepEnded | StepCompleted)),
+            *(x.key for x in events if isinstance(x, ReplyReceived)),
+            *(x.step for x in commands if isinstance(x, CancelStep)),
+        }
+
+    def _restarted(self, joins: Mapping[str, RunId]) -> set[str]:
+        """The children that start again, and so need their messages again."""
+        starts = [
+            (x.key, x.command.target)
+            for x in self._every
+            if _is_child(x) and isinstance(x.command, Send)
+        ]
+        completed = {target for key, target in starts if key in self.outcomes}
+        return {target for _, target in starts} - joins.keys() - completed
 
     def as_earlier(self, effect: Effect, joins: Mapping[str, RunId]) -> EarlierCall:
         """Describe a call for a fork."""
@@ -198,6 +291,24 @@ def _cleanup(end: Command | None, events: Sequence[RunEvent]) -> set[StepKey]:
         if any(error and (error.error_type, error.message) in last for error in errors):
             return set()
     return calls
+
+
+def _is_matched(effect: Effect) -> bool:
+    """False for the messages that a retry sends without looking for an earlier one."""
+    send = effect.command
+    return not isinstance(send, Send) or not (
+        send.wanted is Wanted.NONE or isinstance(send.message, AwaitEnd)
+    )
+
+
+def _sameness(call: EarlierCall) -> tuple[object, ...]:
+    """Equal for calls that a retry cannot tell apart. It generates other ids for its children."""
+    target = (
+        ""
+        if _GENERATED_ID.fullmatch(call.target) and call.key[1].startswith("start ")
+        else call.target
+    )
+    return call.kind, target, comparable(call.arguments), call.context
 
 
 def _is_child(effect: Effect) -> bool:

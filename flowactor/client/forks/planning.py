@@ -34,7 +34,7 @@ import logging
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from types import MappingProxyType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from attrs import evolve
 
@@ -79,6 +79,9 @@ _FAILURE: Final = "@failure"
 Before = Step[..., Any] | StepKey | str | None
 """A step, its name, or the key of one call."""
 
+Matching = Literal["checked", "arguments"]
+"""How a retry recognizes the calls that had finished."""
+
 _HAS_REPLY: Final = (StartChild, SendUpdate, AwaitEnd)
 _RESULT_NOT_KEPT: Final = Failure(
     "flowactor.errors.NotFound",
@@ -122,6 +125,12 @@ def step_name(before: object) -> str:
             )
 
 
+def check_matching(matching: object) -> None:
+    """Raise ``InvalidInput`` unless this is a value of the option ``matching``."""
+    if matching not in ("checked", "arguments"):
+        raise InvalidInput(f"matching is {matching!r:.80}, but it must be 'checked' or 'arguments'")
+
+
 def check_forkable(run: RunView) -> None:
     """Raise ``InvalidInput`` for a keyed actor."""
     if run.version == ACTOR_VERSION:
@@ -137,6 +146,8 @@ def fork_request(
     filing: Filing | None = None,
     answers: Sequence[commands.AnswerUpdate] = (),
     joins: Mapping[str, RunId] = MappingProxyType({}),
+    *,
+    matching: str = "checked",
 ) -> ForkRun:
     """The request for a fork with these ids. ``version`` 0 is the origin's version. ``answers``
     are the stored answers of the origin's updates. For ``joins`` see ``Relatives.children``.
@@ -147,7 +158,7 @@ def fork_request(
     """
     info = origin.info
     forked = events.Forked(workflow_id, run_id, info.workflow_id, info.run_id)
-    plan = _with_answers(_plan(origin, before, forked, joins), origin, answers)
+    plan = _with_answers(_plan(origin, before, forked, joins, matching), origin, answers)
     check_repeats(origin.rows, plan, before)
     recorded, plan = sum(len(each.value) for each in plan.checkpoints), _as_sent(plan)
     if (size := len(encode(plan))) > FORK_BYTES_MAX:
@@ -411,7 +422,11 @@ def _timeout_ns(origin: ExportedHistory) -> int:
 
 
 def _plan(
-    origin: ExportedHistory, before: str, forked: events.Forked, joins: Mapping[str, RunId]
+    origin: ExportedHistory,
+    before: str,
+    forked: events.Forked,
+    joins: Mapping[str, RunId],
+    matching: str,
 ) -> ForkPlan:
     history, work = list(activations(origin.rows)), Work(origin)
     point = fork_point(history, origin.status, before)
@@ -424,7 +439,7 @@ def _plan(
     is_reusing = not before and _records_compensations(history)
     if is_reusing:
         point = point._replace(redo=tuple(key for key in point.redo if key not in work.outcomes))
-    earlier = _earlier_calls(work, point, joins, is_reusing=is_reusing)
+    earlier = _earlier_calls(work, point, joins, matching if is_reusing else "")
     if not before:
         _report(forked.origin_id, work, point, earlier)
     waits = _Waits(origin.run_id)
@@ -433,6 +448,9 @@ def _plan(
         KeptActivation(one.now_ns, one.events, waits.copied(one.commands, joins), one.last_turn)
         for one in history[: point.position]
     ]
+    handled = {id(event) for one in history[point.position :] for event in one.events}
+    if replayed := sum(id(event) in handled for event in inbox):
+        forked = evolve(forked, replayed=replayed + 1)  # this event is among them
     if kept:
         first, *rest = kept[0].events
         kept[0] = evolve(kept[0], events=(_as_origin(first, origin, None), *rest))
@@ -452,7 +470,7 @@ def _plan(
 
 
 def _earlier_calls(
-    work: Work, point: ForkPoint, joins: Mapping[str, RunId], *, is_reusing: bool
+    work: Work, point: ForkPoint, joins: Mapping[str, RunId], matching: str
 ) -> tuple[events.EarlierCall, ...]:
     """Other forks than retries only need the arguments to which their checkpoints belong."""
     resumed = [
@@ -461,8 +479,10 @@ def _earlier_calls(
         if each.is_step and each.position == point.position and point.repeats
         if each.key not in work.outcomes
     ]
-    if is_reusing:
-        return work.earlier_calls(point.position, {each.key for each in resumed}, joins)
+    if matching:
+        keys = {each.key for each in resumed}
+        checked = work.checked_calls(point, keys, joins) if matching == "checked" else ()
+        return checked or work.earlier_calls(point.position, keys, joins)
     calls = (work.as_earlier(each, {}) for each in resumed if each.key in work.checkpointed)
     return tuple(evolve(call, number=at, first_key="") for at, call in enumerate(calls))
 
@@ -473,10 +493,14 @@ def _report(
     """Tell the caller of a retry what becomes of the calls that finished after its fork point."""
     if reused := [call.key for call in earlier if call.outcome is not None]:
         _warn(
-            "the retry of %r reuses the results of %s, which finished after its fork point. A call"
-            " with other arguments, such as a new timestamp, runs again, and the run logs a"
-            " warning. If a reused call must run again, use before=",
-            *(workflow_id, names_of(reused)),
+            "the retry of %r reuses the results of %s, which finished after its fork point. %s."
+            " If a reused call must run again, use before=",
+            workflow_id,
+            names_of(reused),
+            "If it cannot tell whether a call repeats one of them, it is parked until you decide"
+            if earlier[0].is_checked
+            else "A call with other arguments, such as a new timestamp, runs again, and the run"
+            " logs a warning",
         )
     if again := [x.key for x in work.effects if x.key in work.cleanup and not point.keeps(x)]:
         _warn(

@@ -17,7 +17,14 @@ from flowactor.limits import (
 )
 from flowactor.machine.advance import level_of
 from flowactor.machine.commands import FailRun
-from flowactor.machine.events import Reminder, RunEvent, StepCompleted, TimerFired, is_actor_message
+from flowactor.machine.events import (
+    CallDecided,
+    Reminder,
+    RunEvent,
+    StepCompleted,
+    TimerFired,
+    is_actor_message,
+)
 from flowactor.machine.level import ENDLESS_LOOPS_FAIL, awaits_level
 from flowactor.machine.operations import Consumed, InboxRef
 from flowactor.machine.state import RunState
@@ -70,6 +77,8 @@ def next_activation(
             offered = messages[: 1 if singly else ACTOR_MESSAGES_MAX]
     # A run can end only in an activation that has all its signals.
     takes_all = bool(run.refused_ends) or group.machine.may_leave_signals
+    # A decision must be in the activation that had the doubt.
+    takes_all = takes_all or any(type(event) is CallDecided for event in run.inbox.values())
     count, inbox_size = _fitting(run, numbers + offered, takes_all=takes_all)
     if count < len(numbers):
         completed, size = (), 0  # results must not overtake the rest

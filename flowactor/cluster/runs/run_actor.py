@@ -73,6 +73,7 @@ from flowactor.machine.commands import CancelStep, ContinueAsNew, EndMessage, Sc
 from flowactor.machine.entries import kept_bytes
 from flowactor.machine.events import StepCompleted
 from flowactor.machine.failures import CLEANED_UP
+from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.machine.level import IDLE_STEPS_LEAVE_QUEUES, PARKED_RUNS_RECOVER
 from flowactor.machine.notices import Advanced, OperationRefused, OwnerChanged, StepsDue
 from flowactor.machine.operations import Advance, FailAttempt, ParkRun, RecoverRun, ReturnSlot
@@ -392,8 +393,22 @@ class RunActor:
     def on_diverged(self, diverged: Diverged) -> None:
         """See ``CodeClient``."""
         self._discard_code()
-        self.diverged, self._is_mismatch, self._divergence = diverged.mismatch, True, diverged
-        self._observer(RunDiverged(self.run_id, self._workflow_id, diverged.mismatch))
+        self.diverged, self._divergence = diverged.mismatch, diverged
+        self._is_mismatch = not self._has_doubt  # no deploy resolves a doubt
+        if self._is_mismatch:
+            self._observer(RunDiverged(self.run_id, self._workflow_id, diverged.mismatch))
+
+    @property
+    def _has_doubt(self) -> bool:
+        return bool(self.diverged and doubtful_call(self.diverged))
+
+    def _is_executing(self, run: RunState) -> bool:
+        """True if an attempt is in progress, or its outcome has not been committed yet."""
+        return any(
+            pending.state is StepState.RUNNING
+            and (step in self._results or self._bodies.get(step, (0,))[0] == pending.attempt)
+            for step, pending in run.steps.items()
+        )
 
     def on_blocked(self, reason: str, *, counts: bool) -> None:
         """See ``CodeClient``. The next turn tries again, from the history. If this node only
@@ -434,10 +449,12 @@ class RunActor:
         if self._steps.unreadable is not None:
             self._lose_steps(self._steps.unreadable)
         self._steps.propose(run, self._group.machine.progress)
-        if self._is_held:
+        # Parking would discard the attempts of other branches, and the retry would repeat them.
+        if self._is_held or (self._has_doubt and self._is_executing(run)):
             self._stop_dropped(run, tasks)
             self._steps.keep_results(run, self._results)
-            self._return_slots(run)
+            if self._is_held:
+                self._return_slots(run)
             return
         if not self._code.is_open:
             self._give_up(run)
@@ -734,8 +751,10 @@ class RunActor:
             return None  # the next turn starts what is due in the new epoch
         as_begun = (pending.attempt, pending.state) == (begun[0], StepState.RUNNING)
         as_begun &= not pending.is_cancelled
-        if self._is_held and self._bodies.get(step) == begun:
-            del self._bodies[step]  # the end of the pause begins it
+        if (self._is_held or self._has_doubt) and self._bodies.get(step) == begun:
+            del self._bodies[step]  # the end of the pause, or the decision, begins it
+            if self._has_doubt:
+                self.wake()
         return (run, pending) if as_begun and self._bodies.get(step) == begun else None
 
     # -- queries ----------------------------------------------------------------------------------

@@ -150,6 +150,10 @@ def _arrival(event: events.RunEvent) -> _Entry:
             return "input", "continued as new" if event.position else "", event.arguments
         case events.Forked():
             return "forked", f"from {event.origin_id}, run {event.origin_run_id}", b""
+        case events.CallDecided():
+            choice = "reuse" if event.reuses else "rerun"
+            remaining = " and the remaining calls of its step" * event.is_for_remaining
+            return "call_decided", f"{choice} {event.call}{remaining}", b""
         case events.SignalReceived():
             return "signal_received", event.name, event.arguments
         case events.UpdateReceived():

@@ -68,6 +68,7 @@ from flowactor.workflow import (
     compare,
     replay,
 )
+from flowactor.workflow.engine.earlier_calls import UndecidedCall
 from flowactor.workflow.engine.interpreter import UnhandledSignal, UnreadableValue
 from flowactor.workflow.guards.set_order import unordered_code
 from flowactor.workflow.keyed.interpreter import ActorInterpreter
@@ -161,6 +162,10 @@ class HostedRun:
             self.close()
             self._diverged = str(error)
             return Diverged.unreadable(error)
+        except UndecidedCall as doubt:
+            self.close()
+            self._diverged = str(doubt)
+            return Diverged(str(doubt), doubt.without_values)
         except UnreadableValue as error:
             return self._diverge(error, ".\nDeploy code that can read it, and the run continues.")
 

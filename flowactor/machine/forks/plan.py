@@ -7,12 +7,12 @@ from typing import Any, TypeVar, cast
 from attrs import evolve, frozen
 
 from flowactor.codec.payloads.marks import NotPayload
-from flowactor.codec.record_layouts import record, since
+from flowactor.codec.record_layouts import record, since, without_later_fields
 from flowactor.identity import RunId, StepKey, TimerKey
 from flowactor.machine.commands import AnswerUpdate, Command, ScheduleStep, Send
-from flowactor.machine.events import EarlierCall, Forked, RunEvent, RunStarted
+from flowactor.machine.events import EarlierCall, Forked, Origin, RunEvent, RunStarted
 from flowactor.machine.history import Checkpoint
-from flowactor.machine.level import COPIED_DELTAS, REUSED_CALLS, STEP_CHECKPOINTS
+from flowactor.machine.level import CHECKED_RETRIES, COPIED_DELTAS, REUSED_CALLS, STEP_CHECKPOINTS
 
 T = TypeVar("T")
 
@@ -84,6 +84,12 @@ class ForkPlan:
         """The lowest level of a group whose log may contain it."""
         if self.values:
             return COPIED_DELTAS
+        if (
+            any(call.is_checked for call in self.earlier)
+            or any(isinstance(e, Forked) and e.replayed for e in self.events)
+            or any(getattr(each, "note", None) for each in self.commands)
+        ):
+            return CHECKED_RETRIES
         if self.earlier:
             return REUSED_CALLS
         starts = [event for event in self.events if isinstance(event, RunStarted)]
@@ -108,12 +114,16 @@ class ForkPlan:
         """The plan for a cluster of this level. It stays as it is if the fork would otherwise
         repeat finished work, and is then refused.
         """
-        if level >= REUSED_CALLS or any(call.is_reused for call in self.earlier):
+        is_reusing = any(call.is_reused for call in self.earlier)
+        if level >= CHECKED_RETRIES or (is_reusing and any(x.is_checked for x in self.earlier)):
             return self
+        plan = evolve(self, inbox=tuple(map(unchecked, self.inbox)))
+        if level >= REUSED_CALLS or is_reusing:
+            return plan
         kept = (
             evolve(one, commands=tuple(map(without_earlier, one.commands))) for one in self.kept
         )
-        return evolve(self, kept=tuple(kept), inbox=tuple(map(without_earlier, self.inbox)))
+        return evolve(self, kept=tuple(kept), inbox=tuple(map(without_earlier, plan.inbox)))
 
     @property
     def events(self) -> list[RunEvent]:
@@ -130,6 +140,18 @@ class ForkPlan:
         """The position of the first activation: 0, unless the origin has continued as new."""
         first = self.events[0]
         return first.position if isinstance(first, RunStarted) else 0
+
+
+def unchecked(part: T) -> T:
+    """An event as level 8 has it, where retries match calls by their arguments."""
+    given: Any = part
+    if isinstance(given, RunStarted) and given.origin:
+        given = evolve(given, origin=unchecked(given.origin))
+    elif isinstance(given, Forked | Origin):
+        calls = (x for x in given.earlier if not x.is_checked or x.is_reused or x.first_key)
+        earlier = tuple(without_later_fields(call, REUSED_CALLS) for call in calls)
+        given = without_later_fields(evolve(given, earlier=earlier), REUSED_CALLS)
+    return cast("T", given)
 
 
 def without_earlier(part: T) -> T:

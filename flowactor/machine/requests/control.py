@@ -5,16 +5,24 @@ line use that list. ``docs/contributing.md`` has the other steps.
 """
 
 from abc import ABC, abstractmethod
-from typing import ClassVar, Final, get_args
+from typing import ClassVar, Final, Literal, get_args
 
 from attrs import frozen
 
 from flowactor.codec.record_layouts import record
+from flowactor.errors import InvalidInput
 from flowactor.identity import ACTOR_VERSION
 from flowactor.limits import INBOX_ITEMS_MAX
 from flowactor.machine.actors.refusals import NEVER_ENDS
-from flowactor.machine.events import CancelRequested
-from flowactor.machine.level import FAILED_MESSAGES, KEYED_ACTORS, REPAIR, RETENTION
+from flowactor.machine.events import CallDecided, CancelRequested
+from flowactor.machine.forks import decisions
+from flowactor.machine.level import (
+    CHECKED_RETRIES,
+    FAILED_MESSAGES,
+    KEYED_ACTORS,
+    REPAIR,
+    RETENTION,
+)
 from flowactor.machine.replies import Done, Rejected, Reply, RunStatus
 from flowactor.machine.requests import rules
 from flowactor.machine.requests.state import MachineState
@@ -153,6 +161,83 @@ class ResumeRun(_Control):
         if was_paused:
             state.actors.resumed(run)
         return state.ownership.resume(run) or was_paused
+
+
+@frozen
+class _Decision(_Control):
+    """A decision about the doubtful call of a parked retry.
+
+    Attributes:
+        call: if set, the decision only applies to the call with this key, or of this step.
+        remaining: see ``CallDecided.is_for_remaining``.
+    """
+
+    reuses: ClassVar[bool]
+    otherwise = "no such call is waiting for a decision"
+    level = CHECKED_RETRIES
+
+    call: str = ""
+    remaining: bool = False
+
+    def apply(self, state: MachineState) -> Reply:
+        """Refuse to reuse a result that does not exist."""
+        run = state.open_run(self.workflow_id, self.run_id)
+        if isinstance(run, Rejected):
+            return run
+        if (call := self._call_of(run)) and self.reuses and not decisions.offers_reuse(run.reason):
+            text = f"no earlier result fits {call}: use rerun, or terminate the run"
+            return Rejected("InvalidInput", text)
+        return Done(changed=self.change(run, state))
+
+    def _call_of(self, run: RunState) -> str:
+        call = decisions.doubtful_call(run.reason) if run.status is RunStatus.PARKED else ""
+        return call if not self.call or decisions.is_named(call, self.call) else ""
+
+    def change(self, run: RunState, state: MachineState) -> bool:
+        """Add the decision to the inbox, and resume the run."""
+        if not (call := self._call_of(run)):
+            return False
+        state.live.enqueue(run, CallDecided(call, self.reuses, self.remaining, run.run_id))
+        state.ownership.resume(run)
+        return True
+
+
+@record(2002)
+@frozen
+class ReuseCall(_Decision):
+    """Give the doubtful call of a parked retry the earlier result, without executing it.
+
+    The reason of the parked run names both calls. Choose this if they are the same piece of work,
+    for example the same payment with a new timestamp.
+    """
+
+    command = "reuse"
+    done = "the earlier result is reused"
+    reuses = True
+
+
+@record(2003)
+@frozen
+class RerunCall(_Decision):
+    """Execute the doubtful call of a parked retry, instead of reusing an earlier result.
+
+    The reason of the parked run names the call. Choose this if it is new work, for example a call
+    that the failed item never reached.
+    """
+
+    command = "rerun"
+    done = "the call is executed"
+    reuses = False
+
+
+Choice = Literal["reuse", "rerun"]
+
+
+def decision_named(choice: object) -> type[ReuseCall | RerunCall]:
+    """The request for a choice. Raises ``InvalidInput`` if there is none."""
+    if choice not in get_args(Choice):
+        raise InvalidInput(f"the choice is {choice!r:.80}, but it must be 'reuse' or 'rerun'")
+    return ReuseCall if choice == ReuseCall.command else RerunCall
 
 
 @record(48)
@@ -305,6 +390,8 @@ RunControl = (
     | TerminateRun
     | PauseRun
     | ResumeRun
+    | ReuseCall
+    | RerunCall
     | RetryRun
     | SkipMessage
     | RedeliverMessages
@@ -313,6 +400,5 @@ RunControl = (
 CONTROLS: Final[tuple[type[RunControl], ...]] = get_args(RunControl)
 
 _named = {control.__name__ for control in CONTROLS}
-assert _named == {control.__name__ for control in _Control.__subclasses__()}, (
-    "RunControl lacks a class"
-)
+_defined = {x.__name__ for base in (_Control, _Decision) for x in base.__subclasses__()}
+assert _named == _defined - {_Decision.__name__}, "RunControl lacks a class"

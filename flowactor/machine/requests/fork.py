@@ -83,6 +83,8 @@ class ForkRun:
         """The feature that a refusal names if the level is too low."""
         if self.plan.values:
             return "a fork with so much history"
+        if any(call.is_checked for call in self.plan.earlier):
+            return 'a retry that reuses calls without matching="arguments"'
         if self.plan.earlier:
             return "a retry that reuses calls which finished after the failure"
         return "a fork that waits for the delay of its origin" if self.plan.until_ns else "fork"

@@ -10,7 +10,13 @@ from flowactor.errors import NotFound, Refused
 from flowactor.identity import RunId
 from flowactor.limits import PAGE_ITEMS_MAX
 from flowactor.machine.forks.plan_values import packed
-from flowactor.machine.level import COPIED_DELTAS, FAILED_MESSAGES, FAITHFUL_FORKS, REPAIR
+from flowactor.machine.level import (
+    CHECKED_RETRIES,
+    COPIED_DELTAS,
+    FAILED_MESSAGES,
+    FAITHFUL_FORKS,
+    REPAIR,
+)
 from flowactor.machine.requests import (
     ClientRequest,
     DiscardMessages,
@@ -18,6 +24,7 @@ from flowactor.machine.requests import (
     RedeliverMessages,
     ResumeRun,
 )
+from flowactor.machine.requests.control import decision_named
 from flowactor.machine.rows.history import kept_rows
 from flowactor.machine.start_policy import StartPolicy
 from flowactor.protocol.validation import check_level
@@ -45,6 +52,9 @@ def request_of(
     if isinstance(act, Redeliver):
         _check_level(life, FAILED_MESSAGES)
         return (DiscardMessages if act.discard else RedeliverMessages)(act.id, "", act.number)
+    if isinstance(act, Resume) and act.choice:
+        _check_level(life, CHECKED_RETRIES)
+        return decision_named(act.choice)(act.id, "", act.call)
     if not isinstance(act, Fork):
         return PauseRun(act.id, "", "") if isinstance(act, Pause) else ResumeRun(act.id, "")
     run = life.group.machine.find(act.id, "")
@@ -58,6 +68,7 @@ def request_of(
     answers = list(machine.updates.answers(run.run_id, "", PAGE_ITEMS_MAX)) if inherits else []
     answers = [life.keys.opened(answer) for answer in answers]
     fork = fork_request(origin, act.before or "", act.new_id or act.id, new_id, 0, None, answers)
+    fork = fork.for_level(machine.level)
     check_level(fork, machine.level, life.group.name)
     if machine.level >= COPIED_DELTAS:
         fork = evolve(fork, plan=packed(fork.plan, life.group.sealer))

@@ -387,7 +387,8 @@ class _Client:
             case Pause():
                 return str(await handle.pause())
             case Resume():
-                return str(await handle.resume())
+                decided = act.choice and await handle.decide(act.choice, call=act.call)
+                return str(decided if act.choice else await handle.resume())
             case Redeliver():
                 actor = self._client.get_actor(*actor_of(act.id))
                 return str(await (actor.discard if act.discard else actor.redeliver)(act.number))

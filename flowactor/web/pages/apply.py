@@ -46,7 +46,8 @@ async def act(visit: Visit) -> Response:
     operation = await selection.begin(
         action.name,
         reason=form.get("reason", ""),
-        name=form.get("before" if action.name == "fork" else action.name, ""),
+        name=form.get("call") or form.get("before" if action.name == "fork" else action.name, ""),
+        option=form.get("option", ""),
         arguments=form.get("arguments") or "[]",
     )
     with suppress(DeadlineExceeded):

@@ -14,7 +14,16 @@ from flowactor.machine.requests import DeleteRun
 from flowactor.protocol.requests import Ended, EventView
 from flowactor.protocol.run_views import RunView
 from flowactor.security import Role
-from flowactor.web.actions import ACTIONS, FORK, SIGNAL, UPDATE, Action, Field, action_named
+from flowactor.web.actions import (
+    ACTIONS,
+    FORK,
+    SIGNAL,
+    UPDATE,
+    Action,
+    Field,
+    action_named,
+    for_run,
+)
 from flowactor.web.history_rows import HistoryRows, Row
 from flowactor.web.pages.calls import handlers_of, kinds_of
 from flowactor.web.panels import PANELS, read_run_page, types_of
@@ -38,7 +47,9 @@ async def show(visit: Visit) -> Response:
         page=page,
         panels=[(panel, values) for panel, values in panels if values is not None],
         actions=[
-            fork_action(page.ended, page.history) if action is FORK and page.ended else action
+            fork_action(page.ended, page.history)
+            if action is FORK and page.ended
+            else for_run(action, run)
             for action in ACTIONS
             if visit.user.may(action.needs, run.workflow_type) and action.fits(run)
             if action not in (SIGNAL, UPDATE)  # they have pages of their own

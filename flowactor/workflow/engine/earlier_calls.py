@@ -1,112 +1,281 @@
-"""Matches the calls of a fork with those that its origin made after the fork point.
+"""Applies the rule of ``call_matching`` to the calls of a retry, and the operator's decisions.
 
-Two calls match if they have the same step or target, and their arguments have the same meaning, as
-in a replay. Each earlier call matches once. The command then names the earlier call, and the state
-machine supplies its outcome, so the fork's history looks like any other.
+The command of a matched call names the earlier call, and the state machine supplies its outcome. A
+replay follows these records instead of applying the rule again, so it never has a doubt.
 
-**Why.** Keys cannot match calls, because they count the calls of a task, and a call that now
-succeeds changes those that follow. Only the interpreter has the classes to compare arguments.
+A doubt makes the activation unrecordable, and the owner parks the run. The decision arrives in the
+inbox, and the activation is then executed again. So a call that the operator reruns can get fresh
+random values, although the code draws them before the call.
+
+A call that resumes a failed step takes the key of that step, because the checkpoints and the
+original idempotency key belong to it. Other calls skip those keys.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable
-from contextlib import suppress
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from random import Random
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from attrs import evolve
+from attrs import define, evolve, field
 
-from flowactor.codec.payloads import api as payloads
-from flowactor.codec.payloads.compact_form import comparable
-from flowactor.codec.payloads.context_envelope import without_context
+from flowactor.codec.payloads.context_envelope import context_of, encode_context
+from flowactor.codec.record_layouts import without_later_fields
+from flowactor.errors import DeterminismViolation
 from flowactor.identity import StepKey, describe_key
-from flowactor.machine.events import EarlierCall
+from flowactor.machine.commands import CallNote, Likeness, ScheduleStep, Send
+from flowactor.machine.events import CallDecided, EarlierCall
+from flowactor.machine.forks.decisions import parts_of, question
+from flowactor.machine.level import REUSED_CALLS
+from flowactor.workflow.engine.call_matching import (
+    ANY_TARGET,
+    Doubt,
+    Evidence,
+    Matching,
+    Place,
+    shown_values,
+)
+from flowactor.workflow.engine.calls_by_arguments import meaning_of
 from flowactor.workflow.engine.signatures import Signature
+from flowactor.workflow.engine.tasks import Task
 
-_Name = tuple[str, bool]
-"""The name in a call's key, and whether the call is a message."""
+if TYPE_CHECKING:
+    from flowactor.workflow.engine.scheduler import Scheduler
+
+
+class UndecidedCall(DeterminismViolation):
+    """A retry cannot tell whether a call repeats finished work."""
+
+    def __init__(self, text: str, without_values: str) -> None:
+        super().__init__(text)
+        self.without_values: Final = without_values
+
+
+class Claim(NamedTuple):
+    """The key and the note of a call, and the earlier call whose arguments and work it takes."""
+
+    key: StepKey
+    note: CallNote | None
+    earlier: EarlierCall | None = None
+
+
+@define
+class _Branch:
+    """A task of the retry. ``drawn`` is the state of its generator when its repair began."""
+
+    path: tuple[int, ...]
+    random: Callable[[], Random]
+    place: Place
+    parent: "_Branch | None" = field(repr=False)
+    drawn: int = 0
+
+    def note_state(self) -> None:
+        self.drawn = hash(self.random().getstate())
+
+    @property
+    def lineage(self) -> list["_Branch"]:
+        return [self, *(self.parent.lineage if self.parent else ())]
 
 
 class EarlierCalls:
-    """The earlier calls that a fork has not made yet.
+    """The earlier calls of a retry.
 
-    Args:
-        calls: from the fork's first events.
-        level: the level of the run.
-        warn: writes to the run's log. Each step is mentioned at most three times.
+    Attributes:
+        doubt: set if the current activation must not be recorded.
     """
 
-    def __init__(self, calls: Iterable[EarlierCall], level: int, warn: Callable[..., Any]) -> None:
-        self._level: Final = level
+    def __init__(
+        self, calls: Sequence[EarlierCall], scheduler: "Scheduler", warn: Callable[..., Any]
+    ) -> None:
+        self.doubt: UndecidedCall | None = None
+        self._scheduler: Final = scheduler
         self._warn: Final = warn
-        self._warned: Final[set[_Name]] = set()
-        self._reused: Final[set[_Name]] = set()
-        self._finished: Final[set[StepKey]] = set()
-        self._repeated: Final[set[_Name]] = set()
-        self._unread: Final[dict[_Name, list[EarlierCall]]] = {}
-        self._by_meaning: Final[dict[_Name, dict[bytes, deque[EarlierCall]]]] = {}
-        for call in sorted(calls, key=lambda each: not each.is_reused):
-            self._unread.setdefault((call.key[1], bool(call.target)), []).append(call)
-            if call.is_reused:
-                self._finished.add(call.key)
+        self._matching: Final = Matching([call for call in calls if not call.is_kept])
+        self._reserved: Final = {x.key for x in calls if _resumes_step(x) and not x.is_kept}
+        self._by_meaning: Final[dict[tuple[str, bool], dict[bytes, list[EarlierCall]]]] = {}
+        self._branches: Final[dict[tuple[int, ...], _Branch]] = {}
+        self._decisions: dict[tuple[str, str], CallDecided] = {}
+        self._reruns: Final[list[CallDecided]] = []
+        self._states: Final[list[tuple[Random, Any]]] = []
+        self._notes: dict[tuple[object, ...], deque[CallNote | None]] | None = None
+        self._warned: Final[set[str]] = set()
+        for task in scheduler.tasks:
+            self.spawned(task, None)
+        for call in calls:
+            if call.is_kept and (branch := self._branches.get(call.key[0])):
+                self._begin_repair(branch, call)
+
+    def spawned(self, task: Task, spawner: Task | None) -> None:
+        """Note a task. Without a ``spawner``, it makes the calls of the task with the same path."""
+        is_main = task.path == self._scheduler.root_path
+        parent = self._branches.get(spawner.path if spawner else task.path[:-1])
+        # The failure may not have been a call, but a promise or a deadline.
+        place = evolve(parent.place) if parent and spawner else Place(task.path, -1, is_main)
+        branch = _Branch(task.path, lambda: self._scheduler.random_of(task), place, parent)
+        self._branches[task.path] = branch
+        if place.is_repairing:
+            branch.note_state()
+        self._draw_afresh(branch)
+
+    def begin(self, decisions: Sequence[CallDecided]) -> None:
+        """Prepare for an activation that has these decisions."""
+        self._notes = None
+        while self._states:
+            generator, state = self._states.pop()
+            generator.setstate(state)
+        self._decisions = {(each.run_id, each.call): each for each in decisions}
+        self._reruns[:] = [each for each in decisions if not each.reuses]
+        for branch in self._branches.values() if self._reruns else ():
+            self._draw_afresh(branch)
+
+    def _draw_afresh(self, branch: _Branch) -> None:
+        """For one activation, replace the random values of a task whose call is rerun. Later calls
+        then draw the same values as in the origin.
+        """
+        for decision in self._reruns:
+            path, _ = parts_of(decision.call)
+            is_above = path[: len(branch.path)] == branch.path
+            if path == branch.path or (is_above and branch.place.failed is not None):
+                self._states.append((generator := branch.random(), generator.getstate()))
+                generator.seed(f"{decision.run_id}/{branch.path}/{decision.call}")
+                return
 
     def claim(
-        self, key: StepKey, target: str | None, arguments: bytes, signature: Signature | None
-    ) -> EarlierCall | None:
-        """Remove and return the earlier call that matches. A call whose work is reused comes first.
+        self,
+        task: Task,
+        new: EarlierCall,
+        signature: Signature | None,
+        note: CallNote | None,
+    ) -> Claim:
+        """Match a call, which has the task's next key. A step may get another key."""
+        branch, note = self._branches[task.path], note or CallNote()
+        new = evolve(new, context=note.context, is_handling=note.is_handling)
+        decision = self._decisions.pop((self._scheduler.info.run_id, self._name_of(new)), None)
+        if decision and decision.is_for_remaining:
+            self._matching.for_remaining[new.kind] = decision
+        if recorded := self._recorded_note(new):
+            call, likeness = self._matching.left.get(recorded.earlier), recorded.likeness
+        else:
+            call, likeness = self._choose(branch, new, signature, decision)
+        key = new.key if new.is_message else self._key_for(task, new.key, call)
+        self._matching.take(branch.place, call)
+        if call is None:
+            return Claim(key, None if note == CallNote() else note)
+        if likeness is Likeness.CHOSEN:  # the origin may have used the values that would come next
+            self._states[:] = [x for x in self._states if x[0] is not branch.random()]
+            branch.random().seed(f"{self._scheduler.info.run_id}/{describe_key(key)}")
+        if call.outcome is None and not call.is_handling:
+            self._begin_repair(branch, call)
+        if call.outcome is not None and key[1] not in self._warned:
+            self._warned.add(key[1])
+            self._warn("the retry does not run %s, which had finished", describe_key(key))
+        note = evolve(note, earlier=call.number, likeness=likeness)
+        return Claim(key, note, None if likeness is Likeness.CHANGED else call)
 
-        Args:
-            key: the key of the new call.
-            target: empty for a step, and None for a child whose id is generated.
-            arguments: the encoded arguments.
-            signature: their types, if they are known.
-        """
-        name = (key[1], target != "")
-        for call in self._unread.pop(name, ()):
-            meaning = self._meaning(call.arguments, signature)
-            self._by_meaning.setdefault(name, {}).setdefault(meaning, deque()).append(call)
-        if not (calls := self._by_meaning.get(name)):
-            return None
-        equal = calls.get(self._meaning(arguments, signature), deque())
-        for call in equal:
-            if target in (None, call.target):
-                equal.remove(call)
-                self._finished.discard(call.key)
-                if call.outcome is not None and name not in self._reused:
-                    self._reused.add(name)
-                    self._warn(
-                        "the retry does not run %s, which had finished with the same arguments",
-                        describe_key(key),
-                    )
-                return call
-        if key in self._finished and name not in self._repeated:  # the likeliest repetition
-            self._repeated.add(name)
-            self._warn_about(key, key)
-        elif name not in self._warned:
-            self._warned.add(name)
-            left = (call.key for each in calls.values() for call in each if call.is_reused)
-            if finished := next(left, None):
-                self._warn_about(key, finished)
+    def _begin_repair(self, branch: _Branch, failed: EarlierCall) -> None:
+        """The error may have ended the task's spawners too."""
+        for each in branch.lineage:
+            each.place.is_repairing, each.place.failed = True, failed
+            each.note_state()
+            for generator, state in self._states:
+                if generator is each.random():
+                    each.drawn = hash(state)
+
+    def _recorded_note(self, new: EarlierCall) -> CallNote | None:
+        """None unless this is a replay. A message may also have been recorded later."""
+        if self._notes is None:
+            self._notes = {}
+            for each in self._scheduler.recorded or ():
+                if isinstance(each, ScheduleStep | Send):
+                    key = each.key if isinstance(each, Send) else each.step[:2]
+                    self._notes.setdefault(key, deque()).append(each.note)
+        notes = self._notes.get(new.key if new.is_message else new.key[:2])
+        if notes or (self._scheduler.recorded is not None and not new.is_message):
+            return (notes.popleft() if notes else None) or CallNote()
         return None
 
-    def _meaning(self, arguments: bytes, signature: Signature | None) -> bytes:
-        arguments = without_context(arguments)
-        with suppress(Exception):  # user code may raise anything; the bytes then count as they are
-            if signature is not None:
-                arguments = signature.encode(*signature.decode(arguments), level=self._level)
-            elif arguments:
-                value = payloads.decode_payload(arguments, None, "arguments", keeps_type=True)
-                arguments = payloads.encode_exact(value, None, "arguments", level=self._level)
-        return comparable(arguments)
+    def _key_for(self, task: Task, key: StepKey, call: EarlierCall | None) -> StepKey:
+        path, name, count = key
+        if call and call.key in self._reserved and call.key[0] == path:
+            key = call.key
+        else:
+            while key in self._reserved:
+                key = path, name, key[2] + 1
+        task.keys[name] = max(count, key[2] + 1)
+        return key
 
-    def _warn_about(self, key: StepKey, finished: StepKey) -> None:
-        self._warn(
-            "the retry runs %s as a new call, because its arguments or its target differ from"
-            " those of %s, which had finished. If only a value such as the current time"
-            " differs, that work is done twice",
-            *(describe_key(key), describe_key(finished)),
+    def _choose(
+        self,
+        branch: _Branch,
+        new: EarlierCall,
+        signature: Signature | None,
+        decision: CallDecided | None,
+    ) -> tuple[EarlierCall | None, Likeness]:
+        place, matching = branch.place, self._matching
+        known = Evidence(self._equal_to(new, signature), has_drawn=self._has_drawn(branch))
+        verdict = matching.judge(place, new, known)
+        if isinstance(verdict, EarlierCall) and verdict.has_work and verdict in known.equal:
+            if not verdict.is_known and new.context:
+                verdict = Doubt("its history has neither contexts nor captured data", verdict)
+            elif not verdict.is_reused and verdict.key[0] != new.key[0]:
+                verdict = Doubt("another branch has recorded its checkpoints", None)
+        if not isinstance(verdict, Doubt):
+            return verdict, Likeness.EQUAL if verdict in known.equal else Likeness.CHANGED
+        resolved = matching.resolve(place, new, known, verdict, decision)
+        if resolved is None:
+            self.doubt = self.doubt or _undecided(self._name_of(new), new, verdict)
+        return resolved or (None, Likeness.EQUAL)
+
+    def _name_of(self, new: EarlierCall) -> str:
+        """The key that the call gets as a new call."""
+        path, name, count = new.key
+        while not new.is_message and (path, name, count) in self._reserved:
+            count += 1
+        return describe_key((path, name, count))
+
+    def _has_drawn(self, branch: _Branch) -> bool:
+        fresh = [generator for generator, _ in self._states]
+        return any(
+            each.place.failed is not None
+            and any(map(self._matching.has_calls_below, (each.place.path, each.path)))
+            and each.random() not in fresh
+            and each.drawn != hash(each.random().getstate())
+            for each in branch.lineage
         )
+
+    def _equal_to(self, new: EarlierCall, signature: Signature | None) -> list[EarlierCall]:
+        level = self._scheduler.level
+        if (by_meaning := self._by_meaning.get(new.kind)) is None:
+            by_meaning = self._by_meaning[new.kind] = {}
+            for call in self._matching.of_kind(new.kind):
+                meaning = meaning_of(call.arguments, signature, level) + _context_of(call)
+                by_meaning.setdefault(meaning, []).append(call)
+        if not by_meaning:
+            return []
+        meaning = meaning_of(new.arguments, signature, level)
+        found = by_meaning.get(meaning + _context_of(new), [])
+        found[:] = [call for call in found if call.number in self._matching.left]
+        if new.context:
+            found = found + [call for call in by_meaning.get(meaning, ()) if not call.is_known]
+        left = self._matching.left
+        return [x for x in found if x.number in left and new.target in (x.target, ANY_TARGET)]
+
+
+def _context_of(call: EarlierCall) -> bytes:
+    return encode_context(context_of(call.arguments)) if call.is_message else call.context
+
+
+def _resumes_step(call: EarlierCall) -> bool:
+    return bool(call.first_key) and call.outcome is None and not call.is_message
+
+
+def _undecided(name: str, new: EarlierCall, doubt: Doubt) -> UndecidedCall:
+    rival = describe_key(doubt.rival.key) if doubt.rival else None
+    values = f"\nThis call has: {shown_values(new)}"
+    if doubt.rival:
+        values += f"\nThe earlier call had: {shown_values(doubt.rival)}"
+    return UndecidedCall(question(name, doubt.why, rival, values), question(name, doubt.why, rival))
 
 
 def as_recorded(call: EarlierCall | None) -> EarlierCall | None:
     """The form of a claimed call in a command, which already has the arguments."""
-    return call and evolve(call, arguments=b"")
+    return call and evolve(without_later_fields(call, REUSED_CALLS), arguments=b"")

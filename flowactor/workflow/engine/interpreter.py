@@ -55,6 +55,7 @@ from flowactor.machine.commands import (
     SetVariable,
 )
 from flowactor.machine.events import (
+    CallDecided,
     CancelRequested,
     EarlierCall,
     Forked,
@@ -76,6 +77,7 @@ from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
 from flowactor.workflow.engine import call_sites
+from flowactor.workflow.engine.calls_by_arguments import CallsByArguments
 from flowactor.workflow.engine.causes import Cause, cause_of
 from flowactor.workflow.engine.cleanups import cleanup_among
 from flowactor.workflow.engine.context import ACTIVE, CallUserCode, call_directly, is_ctrl_c
@@ -197,6 +199,8 @@ class Interpreter:
         self._earlier_signals: tuple[str, ...] = ()  # see ``RunStarted``
         self._updates: RunUpdates | None = None  # most runs have none
         self._signal_ids: Counter[str] | None = None
+        self._decisions: list[CallDecided] = []  # of the current activation
+        self._inherited = 0  # how many of the next events the origin of this fork has handled
 
     def activate(
         self,
@@ -234,12 +238,12 @@ class Interpreter:
 
         Raises:
             UnhandledSignal: the run is unusable afterwards. A replay never raises this.
-            UnreadableValue: the run is unusable afterwards.
+            UnreadableValue, UndecidedCall: the run is unusable afterwards.
             KeyboardInterrupt: it is meant for the process; the run is unusable afterwards.
         """
         if self.closed:
             return Activation(())
-        self._scheduler.begin(now_ns, recorded)
+        self._begin(now_ns, events, recorded)
         work = _Work(iter([*self._events, *events]), last_turn, loop_turns, recorded)
         while self._run_slice(work):
             pass
@@ -258,17 +262,37 @@ class Interpreter:
         """
         if self.closed:
             return Activation(())
-        self._scheduler.begin(now_ns, recorded)
+        self._begin(now_ns, events, recorded)
         work = _Work(iter([*self._events, *events]), last_turn, loop_turns, recorded)
         while self._run_slice(work):
             yield
         return self._conclude(work)
+
+    def _begin(
+        self, now_ns: int, events: Sequence[RunEvent], recorded: Sequence[Command] | None
+    ) -> None:
+        """Decisions and the fork point also apply to the events before them."""
+        scheduler, decisions, is_forking = self._scheduler, [], False
+        scheduler.begin(now_ns, recorded)
+        for event in events:
+            if type(event) is CallDecided:
+                decisions.append(event)
+            elif type(event) is Forked:
+                self._inherited, is_forking = (
+                    event.replayed and event.replayed + len(self._events),
+                    True,
+                )
+        self._decisions = decisions
+        if isinstance(scheduler.earlier, EarlierCalls):
+            scheduler.earlier.begin(() if is_forking else decisions)
 
     def _conclude(self, work: "_Work") -> Activation:
         scheduler = self._scheduler
         scheduler.repeated_handlers = None
         if scheduler.unreadable:
             raise UnreadableValue(scheduler.unreadable)
+        if isinstance(scheduler.earlier, EarlierCalls) and scheduler.earlier.doubt:
+            raise scheduler.earlier.doubt
         if work.recorded and scheduler.steps:
             for command in work.recorded:
                 if type(command) is ScheduleStep and (step := scheduler.steps.get(command.step)):
@@ -489,7 +513,9 @@ class Interpreter:
 
     def _deliver(self, event: RunEvent, work: "_Work") -> None:
         scheduler = self._scheduler
-        scheduler.events += 1
+        scheduler.events += type(event) is not CallDecided
+        if self._inherited or scheduler.earlier or scheduler.is_inherited:
+            scheduler.is_inherited = self._is_inherited(event)
         match event:
             case StepCompleted():
                 scheduler.event_bytes += len(event.result)
@@ -521,6 +547,8 @@ class Interpreter:
                     self._expect(event.earlier)
                 scheduler.info = evolve(scheduler.info, workflow_id=workflow_id, run_id=run_id)
                 scheduler.identity = b""
+            case CallDecided():
+                pass  # see ``_begin``
             case Reminder():
                 raise AssertionError("only keyed actors have reminders")
             case CancelRequested():
@@ -528,9 +556,23 @@ class Interpreter:
             case _:
                 assert_never(event)
 
+    def _is_inherited(self, event: RunEvent) -> bool:
+        """True if the origin of this fork has handled the event, or the outcome that it repeats."""
+        if self._inherited:
+            self._inherited -= 1
+            return True
+        if isinstance(event, MessageAnswered | ReplyReceived):
+            return self._scheduler.outbox.is_reused(event.key)
+        return isinstance(event, StepCompleted) and not event.attempt
+
     def _expect(self, calls: tuple[EarlierCall, ...]) -> None:
-        level = self._scheduler.level
-        self._scheduler.earlier = EarlierCalls(calls, level, logger.warning) if calls else None
+        scheduler = self._scheduler
+        warn = partial(_warn_about_retry, scheduler)
+        if calls and calls[0].is_checked:
+            scheduler.earlier = EarlierCalls(calls, scheduler, warn)
+            scheduler.earlier.begin(self._decisions)
+        else:
+            scheduler.earlier = CallsByArguments(calls, scheduler.level, warn) if calls else None
 
     def _step_done(self, step: StepKey, outcome: bytes | Failure) -> None:
         pending = self._scheduler.steps.pop(step, None)
@@ -677,6 +719,13 @@ class Interpreter:
                 return RunEndedCancelled(self._scheduler.root.reason, site, cleanup)
         failure = encode_failure(error, level=self._scheduler.level)
         return FailRun(failure, call_sites.of_traceback(error.__traceback__) or site, cleanup)
+
+
+def _warn_about_retry(scheduler: Scheduler, text: str, *values: str) -> None:
+    """The origin has not logged this, even if it has handled the current event."""
+    before, scheduler.is_inherited = scheduler.is_inherited, False
+    logger.warning(text, *values)
+    scheduler.is_inherited = before
 
 
 def _rewritten(data: bytes, hint: Any, level: int) -> bytes:

@@ -7,10 +7,11 @@ from attrs import evolve
 from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.identity import StepKey
 from flowactor.limits import ACTIVATION_BYTES_MAX, ACTIVATION_CHILDREN_MAX, MESSAGES_UNANSWERED_MAX
-from flowactor.machine.commands import Send
+from flowactor.machine.commands import CallNote, Send
 from flowactor.machine.events import EarlierCall, MessageAnswered, ReplyReceived
 from flowactor.machine.level import CHILDREN_IN_PORTIONS, COMPLETED_CALLS
 from flowactor.machine.messages.kinds import (
+    AwaitEnd,
     Message,
     SendSignal,
     SendUpdate,
@@ -37,12 +38,13 @@ class Sent:
         earlier: in a fork, the same message of its origin.
     """
 
-    __slots__ = ("answer", "earlier", "has_reply", "reply", "signature", "waiting")
+    __slots__ = ("answer", "earlier", "has_reply", "note", "reply", "signature", "waiting")
 
     def __init__(self, signature: Signature | None, *, has_reply: bool) -> None:
         self.signature: Final = signature
         self.has_reply: Final = has_reply
         self.earlier: EarlierCall | None = None
+        self.note: CallNote | None = None
         self.answer: Done | Rejected | None = None
         self.reply: ReplyReceived | None = None
         self.waiting: Final[dict[Task, None]] = {}
@@ -84,10 +86,18 @@ class Outbox:
         """The key of the task's next message of this name."""
         return task.next_key(name, "message ")
 
-    def claim(self, key: StepKey, target: str | None, message: Message, sent: Sent) -> None:
-        """In a fork, look for the same message of its origin. See ``EarlierCalls.claim``."""
-        if (calls := self._scheduler.earlier) is not None:
-            sent.earlier = calls.claim(key, target, payload_of(message), sent.signature)
+    def claim(self, task: Task, key: StepKey, target: str, message: Message, sent: Sent) -> None:
+        """See ``Scheduler.claim``. Waiting for the end of a run has no effect to reuse."""
+        if not isinstance(message, AwaitEnd):
+            arguments, scheduler = payload_of(message), self._scheduler
+            _, sent.note, sent.earlier = scheduler.claim(
+                task, key, target, arguments, sent.signature
+            )
+
+    def is_reused(self, key: StepKey) -> bool:
+        """True if this message gets the outcome that it had in the origin of the fork."""
+        sent = self._sent.get(key)
+        return bool(sent and sent.earlier and sent.earlier.outcome)
 
     async def send(
         self,
@@ -117,7 +127,8 @@ class Outbox:
         earlier = as_recorded(sent.earlier) if (sent := self._sent.get(key)) else None
         is_untyped = sent and sent.signature is None and self._scheduler.level >= COMPLETED_CALLS
         given, site = payload_of(message) if is_untyped else b"", call_sites.here(task.site)
-        command = Send(key, *to, message, wanted, site, identity, earlier, given)
+        note = sent.note if sent else None
+        command = Send(key, *to, message, wanted, site, identity, earlier, given, note=note)
         if sent:
             self._scheduler.note_call(key)
         # The size decides where an activation ends, which must not depend on the context.

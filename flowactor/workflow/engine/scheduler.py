@@ -8,17 +8,17 @@ commands that the code issues.
 
 import contextvars
 import enum
-import random
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from functools import partial
+from random import Random
 from typing import Any, Final
 
 from attrs import frozen
 
 from flowactor.codec.changes.kept_fields import KeptFields
 from flowactor.codec.old_wording import worded
-from flowactor.codec.payloads.context_envelope import NO_CONTEXT, Context
+from flowactor.codec.payloads.context_envelope import NO_CONTEXT, Context, encode_context
 from flowactor.errors import ReadOnlyViolation, WorkflowMisuse
 from flowactor.identity import ACTOR_VERSION, RunId, StepKey, TimerKey
 from flowactor.limits import (
@@ -32,13 +32,16 @@ from flowactor.limits import (
 from flowactor.machine.call_identities import STABLE_KEYS, digest_of
 from flowactor.machine.commands import (
     ArmTimer,
+    CallNote,
     CancelTimer,
     Command,
     ContinueAsNew,
     MarkPatch,
     MarkUndo,
 )
+from flowactor.machine.events import EarlierCall
 from flowactor.machine.level import (
+    CHECKED_RETRIES,
     CONDITIONS_ONE_BY_ONE,
     ENDLESS_LOOPS_FAIL,
     EVERY_AWAIT_IS_CHECKED,
@@ -46,16 +49,20 @@ from flowactor.machine.level import (
 )
 from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew
 from flowactor.workflow.engine import call_sites
+from flowactor.workflow.engine.call_matching import ANY_TARGET, HIDDEN_DATA
+from flowactor.workflow.engine.calls_by_arguments import CallsByArguments
 from flowactor.workflow.engine.causes import Cause
 from flowactor.workflow.engine.cleanups import handled_error, inherit_handled_error
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.disposal import close_permanently, silence_ignored_exits
-from flowactor.workflow.engine.earlier_calls import EarlierCalls
+from flowactor.workflow.engine.earlier_calls import Claim, EarlierCalls
 from flowactor.workflow.engine.outgoing import Outbox
+from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.engine.tasks import CancelStatus, Parent, Task, Wait, Yielded, suspend
 from flowactor.workflow.guards import awaits
 from flowactor.workflow.guards.awaits import ForgottenAwaits
 from flowactor.workflow.guards.skipped_cleanup import inherit_cleanup, warn_if_cleanup
+from flowactor.workflow.steps.call_data import data_digest, inputs_of
 from flowactor.workflow.steps.hooks import Hook
 
 _COMMAND_BYTES: Final = 64
@@ -132,6 +139,7 @@ class Scheduler:
             limit, so code without them is split into the same activations.
         recorded: the commands of this activation, if it is replayed.
         live: this activation happens for the first time, on the owner, so log lines are written.
+        is_inherited: the code is handling an event that the origin of this fork has handled.
         disposed: the run is being removed from memory; its code must not act any more.
         around: the hooks of the app.
         values: the ``fa.context`` of code without a task. New top-level tasks start with it.
@@ -168,6 +176,7 @@ class Scheduler:
         "handling",
         "identity",
         "info",
+        "is_inherited",
         "issued",
         "kept",
         "level",
@@ -202,7 +211,7 @@ class Scheduler:
         self.kept: KeptFields | None = None
         self.era = self.generation = 0
         self.identity = b""
-        self.earlier: EarlierCalls | None = None
+        self.earlier: EarlierCalls | CallsByArguments | None = None
         self.handling: dict[StepKey, BaseException] = {}  # see ``cleanups``
         self.cause: Cause | None = None
         self.events = self.event_bytes = 0
@@ -211,7 +220,7 @@ class Scheduler:
         self.promises: dict[str, Any] = {}
         self.variables: dict[str, Any] = {}
         self.attributes: frozenset[str] = frozenset()
-        self._random: random.Random | None = None
+        self._random: Random | None = None
         self._outbox: Outbox | None = None
         self.patches: dict[str, bool] = {}
         self.marks: tuple[MarkPatch | MarkUndo, ...] = ()
@@ -224,6 +233,7 @@ class Scheduler:
         self._pause_at = SLICE_TURNS_MAX
         self._exits_raised = 0
         self.live = False
+        self.is_inherited = False
         self.repeated_handlers: int | None = None  # see ``RunTasks.begin_new_handlers``
         self.disposed = False
         self.forgotten = ForgottenAwaits()
@@ -235,23 +245,27 @@ class Scheduler:
         self._conditions: dict[_ConditionWait, None] = {}
 
     @property
-    def random(self) -> random.Random:
+    def random(self) -> Random:
         """The caller's generator, which is created on first use because it is large. Below level 7,
         the whole run shares one.
         """
-        task, cause = self.task, (self.task or self).cause
+        return self.random_of(self.task)
+
+    def random_of(self, task: Task | None) -> Random:
+        """The generator of a task, or of code without a task."""
+        cause = (task or self).cause
         if task is not None and self.level >= STABLE_KEYS:
             serves, place = self._place_of(task)
             if place:  # it was spawned in a nursery
-                task.random = task.random or random.Random(digest_of(self.seed, serves, place))
+                task.random = task.random or Random(digest_of(self.seed, serves, place))
                 return task.random
         if cause is not None:
             if cause.random is None:
-                cause.random = random.Random(f"{self.seed}/{cause.identity.hex()}")
+                cause.random = Random(f"{self.seed}/{cause.identity.hex()}")
             return cause.random
         if self._random is None:
             era = self.generation if self.level >= STABLE_KEYS else self.era
-            self._random = random.Random(self.seed + (f"/{era}" if era else ""))
+            self._random = Random(self.seed + (f"/{era}" if era else ""))
         return self._random
 
     def identity_of(self, task: Task, key: StepKey) -> bytes:
@@ -352,6 +366,42 @@ class Scheduler:
             or self._command_bytes >= ACTIVATION_BYTES_MAX
         )
 
+    def claim(
+        self,
+        task: Task,
+        key: StepKey,
+        target: str,
+        arguments: bytes,
+        signature: Signature | None,
+        function: object = None,
+    ) -> Claim:
+        """Describe a call for a later retry. In a retry, also look for the same call of the origin.
+
+        Args:
+            task: the caller.
+            key: the key that the task has given to the call.
+            target: empty for a step, and ``ANY_TARGET`` for a child whose id is generated.
+            arguments: the encoded arguments.
+            signature: their types, if they are known.
+            function: the function of a ``compute``.
+        """
+        earlier, note = self.earlier, None
+        is_noted = self.level >= CHECKED_RETRIES and self.info.version != ACTOR_VERSION
+        if (is_noted or isinstance(earlier, EarlierCalls)) and self.recorded is None:
+            context = NO_CONTEXT if target or task.values == self.values else task.values
+            if function is not None and (digest := _captured_by(function)):
+                context = {**context, "": digest}
+            if (is_handling := handled_error() is not None) or context:
+                note = CallNote(encode_context(context) if context else b"", is_handling)
+        if isinstance(earlier, EarlierCalls):
+            return earlier.claim(
+                task, EarlierCall(-1, key, arguments, None, target), signature, note
+            )
+        given = None if target == ANY_TARGET else target
+        return Claim(
+            key, note, earlier.claim(key, given, arguments, signature) if earlier else None
+        )
+
     def note_call(self, key: StepKey) -> None:
         """Remember a step or a message if the running task is handling an error."""
         if (error := handled_error()) is not None and self.level >= REPEATED_CLEANUP:
@@ -385,6 +435,8 @@ class Scheduler:
         task = Task(body, path, parent, status, context, site, spawner.values, spawner.cause)
         self._tasks[task] = None
         self._ready.append(task)
+        if isinstance(self.earlier, EarlierCalls):
+            self.earlier.spawned(task, self.task)
         return task
 
     def wake(self, task: Task, value: Any = None, error: BaseException | None = None) -> None:
@@ -452,6 +504,11 @@ class Scheduler:
         if self.info.version == ACTOR_VERSION:
             return (self.era,)
         return (self.era, -1) if self.era else ()
+
+    @property
+    def tasks(self) -> tuple[Task, ...]:
+        """The tasks that have not ended, in the order they were spawned."""
+        return tuple(self._tasks)
 
     @property
     def open_handlers(self) -> int:
@@ -671,7 +728,7 @@ class Scheduler:
         # Without reference cycles, the memory is free at once. Otherwise the garbage collector
         # would stop the node for seconds after many runs have been closed.
         self._timers.clear()
-        self._outbox = None
+        self._outbox = self.earlier = None
         self._conditions.clear()
         self.steps.clear()
         self.handling.clear()
@@ -693,6 +750,18 @@ class Scheduler:
             raise GeneratorExit
         self._pause_at = self._turns_max = 0
         silence_ignored_exits()
+
+
+def _captured_by(function: object) -> str:
+    """A digest of the data that a function has captured. Empty if it has captured nothing."""
+    given, captured = inputs_of(function, ())
+    values = (*given, *captured, *(getattr(function, "__kwdefaults__", None) or {}).values())
+    if not values:
+        return ""
+    # Only the beginning of a captured value counts, so each is passed in a closure.
+    digests = [data_digest(lambda value=value: value, ()) for value in values]
+    is_hidden = data_digest(lambda value=object(): value, ()) in digests  # noqa: B008
+    return digest_of(*digests).hex()[:16] + HIDDEN_DATA * is_hidden
 
 
 class _TimerWait(Wait):

@@ -25,6 +25,7 @@ from flowactor.machine.start_policy import IfTaken
 from flowactor.machine.values.input_digests import digest_in_advance
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.definition import definition_of
+from flowactor.workflow.engine.call_matching import ANY_TARGET
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.engine.outgoing import Sent
 from flowactor.workflow.functions import Startable
@@ -127,7 +128,7 @@ async def _child(
     else:
         name = checked_name(given, "child (its id)")
     sent = Sent(call.signature, has_reply=not start.on_end)
-    outbox.claim(key, None if given is None else name, start, sent)
+    outbox.claim(task, key, ANY_TARGET if given is None else name, start, sent)
     if sent.earlier is not None and sent.earlier.is_reused:
         name, arguments = sent.earlier.target, sent.earlier.arguments
         digest = digest_in_advance(arguments, scheduler.level)

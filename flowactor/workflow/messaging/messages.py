@@ -87,7 +87,7 @@ async def send(
     outbox, sent = scheduler.outbox, Sent(signature, has_reply=has_reply)
     wanted = Wanted.REFUSAL if has_reply else Wanted.ANY
     key = outbox.key(task, name)
-    outbox.claim(key, to[0], message, sent)
+    outbox.claim(task, key, to[0], message, sent)
     await outbox.send(task, key, to, message, sent, wanted)
     return sent
 

@@ -52,6 +52,7 @@ from flowactor.machine.start_policy import QueuePlace
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.definition import single_step
 from flowactor.workflow.engine import call_sites
+from flowactor.workflow.engine.cleanups import handled_error
 from flowactor.workflow.engine.context import ACTIVE, current
 from flowactor.workflow.engine.earlier_calls import as_recorded
 from flowactor.workflow.engine.failures import decode_failure
@@ -882,11 +883,13 @@ async def _perform(
         raise
     if plan.retry.at_most_once:
         note_call(plan.name)
-    key = task.next_key(plan.name)
+    key, note, earlier = task.next_key(plan.name), None, None
+    if scheduler.earlier or plan.local or task.values or handled_error() is not None:
+        function = plan.function if plan.local else None
+        key, note, earlier = scheduler.claim(task, key, "", arguments, signature, function)
     site, identity = call_sites.here(task.site), scheduler.identity_of(task, key)
     size = len(arguments)
     scheduler.note_call(key)
-    earlier = scheduler.earlier.claim(key, "", arguments, signature) if scheduler.earlier else None
     if earlier:  # its checkpoints belong to these bytes
         arguments, earlier = earlier.arguments, as_recorded(earlier)
     scheduler.emit(
@@ -903,6 +906,7 @@ async def _perform(
             earlier,
             plan.place,
             plan.cleanup_ns,
+            note,
         ),
         size,
     )

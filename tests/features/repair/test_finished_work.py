@@ -149,11 +149,11 @@ async def test_before_repeats_the_later_calls(node, autojump_clock):
 
 @LONG
 async def test_other_arguments_make_another_call_and_a_warning(node, autojump_clock, caplog):
-    """A result never goes to a call with other data."""
+    """With ``matching="arguments"``, as before level 9."""
     async with node() as client:
         run = await failed(client, "a", payroll, list("ab"), True)
         await trio.sleep(1)
-        await (await run.fork()).result()
+        await (await run.fork(matching="arguments")).result()
         assert counts("ab") == [1, 2]
         assert "A call with other arguments, such as a new timestamp, runs again" in caplog.text
         assert "runs pay#1 as a new call" in caplog.text
@@ -315,7 +315,7 @@ async def test_an_older_cluster_refuses_only_retries_that_would_repeat(node, aut
     async with node(level=REUSED_CALLS - 1) as client:
         run = await failed(client, "a", payroll, list("ab"))
         with pytest.raises(fa.Refused, match=r"a retry that reuses calls .* needs level 8"):
-            await run.fork()
+            await run.fork(matching="arguments")
         await (await (await failed(client, "d", payroll, list("cd"))).fork()).result()
         assert counts(["c", "d", "debit d"]) == [1, 1, 1]
 

@@ -2,6 +2,7 @@
 
 import tempfile
 from collections import Counter
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -159,12 +160,25 @@ def required(part):
         yield from required(each)
 
 
+async def come_to_rest(client):
+    """Wait for runs and messages. Arguments never change here, so a doubtful call is new work."""
+    while True:
+        await trio.sleep(2)
+        runs = (await client.select(type=program, status=["running", "parked"]).page(100)).runs
+        if not runs:
+            return await trio.sleep(18)
+        for run in runs:
+            handle = client.get_handle(run.workflow_id)
+            is_equal = "an equal call" in (await handle.describe()).reason
+            with suppress(fa.AlreadyClosed):
+                await handle.decide("reuse" if is_equal else "rerun")
+
+
 async def retry_until_done(client, parts, way, at_once):
     """Returns the status of the last run, which is ``failed`` after a refusal."""
     run = await client.start(program, parts, id="top")
     for attempt in range(len(BROKEN) + 2):
-        await run.wait()
-        await trio.sleep(20)  # children and messages come to rest
+        await come_to_rest(client)
         if (await run.describe()).status is fa.RunStatus.COMPLETED:
             break
         BROKEN.difference_update(sorted(BROKEN)[: None if at_once else 1])
@@ -176,9 +190,9 @@ async def retry_until_done(client, parts, way, at_once):
             run = await run.fork(id=f"top-{attempt}" if way == "other id" else None)
         except fa.InvalidInput:
             break
-    status = (await run.wait()).status
-    await trio.sleep(20)
-    return status
+    if (await run.describe()).status is not fa.RunStatus.COMPLETED:
+        await come_to_rest(client)
+    return (await run.wait()).status
 
 
 def check(shapes, way, at_once):

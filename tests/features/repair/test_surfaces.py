@@ -4,11 +4,13 @@ import os
 import pty
 import subprocess
 import sys
+from contextlib import suppress
 
 import pytest
 
 import flowactor as fa
 from tests.cli.conftest import Commands
+from tests.features.repair import test_decisions as decisions
 from tests.features.repair import test_fork_sagas as sagas
 from tests.features.repair.workflows import APP, BROKEN, Line
 from tests.web.conftest import Visitor
@@ -106,6 +108,49 @@ def test_the_dashboard_forks_pauses_and_resumes(node):
         assert "Done: 2 of 2" in visitor.get(done.url).text
         assert ">paused</span>" in visitor.send_form("/run?id=held", action="pause").text
         assert "held: resumed" in visitor.send_form("/run?id=held", action="resume").text
+
+
+@pytest.mark.long
+def test_doubtful_calls_are_decided_by_command_and_on_the_page(tmp_path):
+    """Both work for one run and for many."""
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True, web="127.0.0.1:0")
+    with fa.sync.Node(decisions.APP, config) as node:
+        command, client = Commands(node.address), node.client
+
+        def asks(name, call):
+            run = client.get_handle(name)
+            for _ in range(600):
+                if run.describe().reason.startswith(f"the retry needs a decision about {call}\n"):
+                    return True
+                with suppress(fa.DeadlineExceeded):
+                    run.wait(0.02)
+            return False
+
+        BROKEN.add("a")
+        for name in ("cli", "web", "plain"):
+            client.start(decisions.invoices, list("abcd"), id=name).wait(30)
+        BROKEN.clear()
+        command.json("fork", "plain", "--matching", "arguments")
+        client.get_handle("plain").result(30)
+        command.json("fork", "cli")
+        assert asks("cli", "next_number")
+        assert not command.json("reuse", "cli", "--call", "pay")["changed"]
+        assert command.json("rerun", "cli")["changed"]
+        assert asks("cli", "next_number#1")
+        assert command.json("reuse", "--where", "id_prefix=cli", "--remaining", "--yes")["changed"]
+        with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
+            visitor.send_form("/run?id=web", action="fork")
+            assert asks("web", "next_number")
+            page = visitor.get("/run?id=web").text
+            assert ('value="next_number#0"' in page, "do-resume" in page) == (True, False)
+            visitor.send_form("/run?id=web", action="rerun", call="next_number#0")
+            assert asks("web", "next_number#1")
+            stale = visitor.send_form("/run?id=web", action="rerun", call="next_number#0")
+            assert "no such call is waiting" in stale.text
+            visitor.send_form("/apply?action=reuse&q=web", action="reuse", option="remaining")
+        for name in ("cli", "web"):
+            numbers = client.get_handle(name).result(30)
+            assert sorted(numbers, key=numbers.get) == list("bcda")
 
 
 @pytest.mark.long

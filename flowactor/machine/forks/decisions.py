@@ -1,0 +1,43 @@
+"""The reason with which a retry is parked at a doubtful call. Since level 9.
+
+The reason is the only record of the question, so the state machine reads it to check an answer.
+"""
+
+import re
+from typing import Final
+
+_ASKS: Final = "the retry needs a decision about "
+_OFFERS: Final = "Choose reuse to give it the result of "
+_KEY: Final = re.compile(r"(?:(-?\d+(?:\.-?\d+)*)/)?(.*?)(?:#\d+)?", re.DOTALL)
+
+
+def question(call: str, why: str, rival: str | None, values: str = "") -> str:
+    """The reason for parking. ``rival`` is the earlier call that can be reused, if there is one."""
+    choices = "No earlier result fits it. Choose rerun to execute it"
+    if rival:
+        choices = f"{_OFFERS}the failed run's {rival}, or rerun to execute it"
+    return f"{_ASKS}{call}\nIt has not run, because {why}.\n{choices}.{values}"
+
+
+def doubtful_call(reason: str) -> str:
+    """The call about which a parked run asks. Empty if it is parked for another reason."""
+    return reason.removeprefix(_ASKS).partition("\n")[0] if reason.startswith(_ASKS) else ""
+
+
+def parts_of(call: str) -> tuple[tuple[int, ...], str]:
+    """The task and the name in a key that ``describe_key`` has formatted."""
+    match = _KEY.fullmatch(call)
+    assert match is not None, "every part is optional"
+    return tuple(map(int, match[1].split("."))) if match[1] else (), match[2]
+
+
+def is_named(call: str, name: str) -> bool:
+    """True if ``name`` is the key of this call or the name of its step. ``pay#0`` is only the first
+    call, whose key is ``pay``.
+    """
+    return name in (call, f"{call}#0", parts_of(call)[1])
+
+
+def offers_reuse(reason: str) -> bool:
+    """True if there is an earlier result for the doubtful call."""
+    return bool(doubtful_call(reason)) and f"\n{_OFFERS}" in reason

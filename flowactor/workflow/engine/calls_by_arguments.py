@@ -1,0 +1,110 @@
+"""Matches the calls of a fork with those of its origin by their arguments alone.
+
+This is the rule of level 8, and of ``matching="arguments"``. It can give a result to another item's
+call, so other retries use ``earlier_calls``.
+
+Two calls match if they have the same step or target, and their arguments have the same meaning, as
+in a replay. Each earlier call matches once. The command then names the earlier call, and the state
+machine supplies its outcome, so the fork's history looks like any other.
+
+**Why.** Keys cannot match calls, because they count the calls of a task, and a call that now
+succeeds changes those that follow. Only the interpreter has the classes to compare arguments.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any, Final
+
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.compact_form import comparable
+from flowactor.codec.payloads.context_envelope import without_context
+from flowactor.identity import StepKey, describe_key
+from flowactor.machine.events import EarlierCall
+from flowactor.workflow.engine.signatures import Signature
+
+_Name = tuple[str, bool]
+"""The name in a call's key, and whether the call is a message."""
+
+
+class CallsByArguments:
+    """The earlier calls that a fork has not made yet.
+
+    Args:
+        calls: from the fork's first events.
+        level: the level of the run.
+        warn: writes to the run's log. Each step is mentioned at most three times.
+    """
+
+    def __init__(self, calls: Iterable[EarlierCall], level: int, warn: Callable[..., Any]) -> None:
+        self._level: Final = level
+        self._warn: Final = warn
+        self._warned: Final[set[_Name]] = set()
+        self._reused: Final[set[_Name]] = set()
+        self._finished: Final[set[StepKey]] = set()
+        self._repeated: Final[set[_Name]] = set()
+        self._unread: Final[dict[_Name, list[EarlierCall]]] = {}
+        self._by_meaning: Final[dict[_Name, dict[bytes, deque[EarlierCall]]]] = {}
+        for call in sorted(calls, key=lambda each: not each.is_reused):
+            self._unread.setdefault((call.key[1], bool(call.target)), []).append(call)
+            if call.is_reused:
+                self._finished.add(call.key)
+
+    def claim(
+        self, key: StepKey, target: str | None, arguments: bytes, signature: Signature | None
+    ) -> EarlierCall | None:
+        """Remove and return the earlier call that matches. A call whose work is reused comes first.
+
+        Args:
+            key: the key of the new call.
+            target: empty for a step, and None for a child whose id is generated.
+            arguments: the encoded arguments.
+            signature: their types, if they are known.
+        """
+        name = (key[1], target != "")
+        for call in self._unread.pop(name, ()):
+            meaning = meaning_of(call.arguments, signature, self._level)
+            self._by_meaning.setdefault(name, {}).setdefault(meaning, deque()).append(call)
+        if not (calls := self._by_meaning.get(name)):
+            return None
+        equal = calls.get(meaning_of(arguments, signature, self._level), deque())
+        for call in equal:
+            if target in (None, call.target):
+                equal.remove(call)
+                self._finished.discard(call.key)
+                if call.outcome is not None and name not in self._reused:
+                    self._reused.add(name)
+                    self._warn(
+                        "the retry does not run %s, which had finished with the same arguments",
+                        describe_key(key),
+                    )
+                return call
+        if key in self._finished and name not in self._repeated:  # the likeliest repetition
+            self._repeated.add(name)
+            self._warn_about(key, key)
+        elif name not in self._warned:
+            self._warned.add(name)
+            left = (call.key for each in calls.values() for call in each if call.is_reused)
+            if finished := next(left, None):
+                self._warn_about(key, finished)
+        return None
+
+    def _warn_about(self, key: StepKey, finished: StepKey) -> None:
+        self._warn(
+            "the retry runs %s as a new call, because its arguments or its target differ from"
+            " those of %s, which had finished. If only a value such as the current time"
+            " differs, that work is done twice",
+            *(describe_key(key), describe_key(finished)),
+        )
+
+
+def meaning_of(arguments: bytes, signature: Signature | None, level: int) -> bytes:
+    """Bytes that are equal for arguments that the current classes decode to the same values."""
+    arguments = without_context(arguments)
+    with suppress(Exception):  # user code may raise anything; the bytes then count as they are
+        if signature is not None:
+            arguments = signature.encode(*signature.decode(arguments), level=level)
+        elif arguments:
+            value = payloads.decode_payload(arguments, None, "arguments", keeps_type=True)
+            arguments = payloads.encode_exact(value, None, "arguments", level=level)
+    return comparable(arguments)

@@ -1,0 +1,246 @@
+"""Generated batch jobs fail and are retried, as runs and as scripts. A retry has the effects of a
+run that never failed, or it asks before the doubtful call.
+
+For more seeds: ``python -m tests.features.repair.test_batch_property FIRST COUNT``.
+"""
+
+import logging
+import os
+import sys
+import tempfile
+from collections import Counter
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from pathlib import Path
+
+import cbor2
+import pytest
+import trio
+import trio.testing
+
+import flowactor as fa
+from flowactor.codec.payloads.context_envelope import without_context
+from flowactor.codec.sealing import Sealer
+from flowactor.machine.replies import RunStatus
+from flowactor.protocol.requests import Ended
+from flowactor.script_journal import journal as journals
+from flowactor.script_journal import matching, retries
+from flowactor.script_journal.entries import FinishedCall
+from flowactor.workflow import definition_of
+from flowactor.workflow.engine import earlier_calls
+from flowactor.workflow.engine.call_matching import Matching
+from tests.cluster.harness import cluster
+from tests.features.repair.batch_jobs import APP, LEDGER, TASK, Batch, Job, summarize
+from tests.processes.test_script_jobs import NoSignals
+
+SEALER = Sealer(None, compress=False, token_hex=None)
+DOUBTS = []
+"""The task of each doubtful call, and the earlier call that was offered for it."""
+
+
+def watch_doubts(patch):
+    def watched(original, *args):
+        DOUBTS.append((TASK.get(), args[-1].rival))
+        return original(*args)
+
+    for module, name in ((earlier_calls, "_undecided"), (matching, "question")):
+        patch.setattr(module, name, partial(watched, getattr(module, name)))
+
+
+# -- runs -----------------------------------------------------------------------------------------
+
+
+async def settled(run):
+    while (status := (await run.describe()).status) is RunStatus.RUNNING:
+        with suppress(fa.DeadlineExceeded):
+            await run.wait(0.05)
+    return status
+
+
+async def retry_run(client, job, tally):
+    """Returns False if the job was given up."""
+    run = await client.start("batch")
+    while await settled(run) is RunStatus.FAILED:
+        assert LEDGER.broken, job
+        LEDGER.repair()
+        await trio.sleep(0.01)
+        tally["retries"] += 1
+        try:
+            run = await run.fork()
+        except (fa.InvalidInput, fa.DeterminismViolation):
+            tally["refused"] += 1
+            return False
+        tally["asked"] += await settled(run) is RunStatus.PARKED
+        while await settled(run) is RunStatus.PARKED:
+            assert not job.needs_no_decision, (job, (await run.describe()).reason)
+            task, rival = DOUBTS[-1]
+            offered = rival and rival.outcome and rival.outcome.result
+            if rival and rival.has_checkpoints:
+                offered = f"<{cbor2.loads(rival.context)['tenant']}.{task[2:]}>".encode()
+            if (choice := LEDGER.choice(task, offered)) is None:
+                await run.terminate()
+                tally["given up"] += 1
+                return False
+            assert await run.decide(choice), (await run.describe()).reason
+    return True
+
+
+def check_runs(seeds, **options):
+    tally = Counter()
+
+    async def main():
+        with tempfile.TemporaryDirectory() as folder:
+            async with cluster(Path(folder), APP, 1, seconds=3000, **options) as c:
+                for seed in seeds:
+                    LEDGER.begin(job := Job.draw(seed))
+                    is_complete = await retry_run(c.client(1), job, tally)
+                    await trio.sleep(0.2)  # signals come to rest
+                    assert is_complete or not job.needs_no_decision, job
+                    LEDGER.check(is_complete=is_complete)
+
+    with pytest.MonkeyPatch.context() as patch:
+        watch_doubts(patch)
+        trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    return tally
+
+
+# -- scripts --------------------------------------------------------------------------------------
+
+
+def finish(coroutine):
+    with pytest.raises(StopIteration) as end:
+        coroutine.send(None)
+    return end.value.value
+
+
+class Script(Batch):
+    """Makes its calls as ``fa.run`` does, with a real journal but without a node."""
+
+    ids = count(1000)
+
+    def __init__(self, journal):
+        super().__init__()
+        self.journal = journal
+
+    def key(self):
+        return f"key {next(self.ids)}"
+
+    def time(self):
+        return next(self.ids)
+
+    async def compute(self, task, _):
+        return await self.do(task, summarize, int(task.split()[1]))
+
+    async def call(self, step, *args):
+        call = fa.call(step.run, *args)
+        begun = self.journal.begin(call, definition_of(step.run).run, SEALER, reuses=True)
+        if not (finished := begun.finished):
+            name, run_id = f"id {next(self.ids)}", f"{next(self.ids):032x}"
+            self.journal.claimed(begun, name)
+            try:
+                result = cbor2.dumps(await step.function(*args))
+                ended = Ended(run_id, RunStatus.COMPLETED, result, None, "")
+            except ConnectionError:
+                ended = Ended(run_id, RunStatus.FAILED, b"", None, "")
+            finished = FinishedCall(call.name, without_context(call.arguments), name, ended)
+            self.journal.finished(begun, finished)
+            self.journal.delivered(run_id)
+        if finished.ended.status is RunStatus.FAILED:
+            raise ConnectionError
+        return cbor2.loads(finished.ended.result)
+
+
+def execute(path, patch, choice=""):
+    """Returns the error with which the script has ended."""
+    patch.setenv(retries.VARIABLE, choice)
+    journal, error = journals.ScriptJournal(path, []), None
+    try:
+        finish(Script(journal).run())
+    except (ExceptionGroup, fa.DeterminismViolation) as raised:
+        error = raised
+    patch.setattr(sys, "last_value", error, raising=False)
+    journal.close()
+    if journal._file:
+        journal._file.close()
+    return error
+
+
+def retry_script(path, patch, job, tally):
+    error = execute(path, patch)
+    while error:
+        assert LEDGER.broken, job
+        if not path.exists():  # it has failed at its first call
+            assert not LEDGER.done, job
+        LEDGER.repair()
+        error = execute(path, patch)
+        tally.update(retries=1, asked=isinstance(error, fa.DeterminismViolation))
+        for _ in range(60):
+            if not isinstance(error, fa.DeterminismViolation):
+                break
+            assert not job.needs_no_decision, (job, error)
+            task, rival = DOUBTS[-1]
+            if (choice := LEDGER.choice(task, rival and rival.outcome.result)) is None:
+                tally["given up"] += 1
+                return False
+            error = execute(path, patch, choice)
+        assert not isinstance(error, fa.DeterminismViolation), job
+    return True
+
+
+def check_scripts(seeds):
+    tally = Counter()
+    with pytest.MonkeyPatch.context() as patch, tempfile.TemporaryDirectory() as folder:
+        watch_doubts(patch)
+        patch.setattr(os, "fsync", lambda _: None)
+        patch.setattr(journals, "_signals", NoSignals)
+        patch.delattr(sys, "last_exc", raising=False)
+        for seed in seeds:
+            LEDGER.begin(job := Job.draw(seed, is_script=True))
+            LEDGER.check(is_complete=retry_script(Path(folder, f"{seed}"), patch, job, tally))
+    return tally
+
+
+# -- the tests ------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("seeds", [range(4), pytest.param(range(4, 80), marks=pytest.mark.long)])
+def test_a_retry_has_the_effects_of_a_run_that_never_failed(seeds):
+    """Or it asks first. Jobs whose calls name their item never ask."""
+    assert check_runs(seeds)["retries"] >= len(seeds)
+
+
+@pytest.mark.parametrize("seeds", [range(10), pytest.param(range(10, 150), marks=pytest.mark.long)])
+def test_a_script_has_the_effects_of_one_that_never_failed(seeds):
+    """The same jobs, without the operations that only workflows have."""
+    assert check_scripts(seeds)["retries"] >= len(seeds)
+
+
+BREAKS = {
+    "equal calls match in order": (
+        "_equal_call",
+        lambda _, __, known: next(iter(known.equal), None),
+    ),
+    "every new call belongs to the repair": ("_belongs", lambda *_: True),
+    "no call stands for a finished one": ("_rivals", lambda *_: iter(())),
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", BREAKS)
+def test_the_property_notices_a_broken_rule(name, monkeypatch):
+    """Each part of the rule is needed."""
+    monkeypatch.setattr(Matching, *BREAKS[name])
+    with pytest.raises((AssertionError, ExceptionGroup)):
+        check_runs(range(80))
+    assert LEDGER.wrong
+
+
+if __name__ == "__main__":
+    logging.disable(logging.ERROR)
+    first, size = map(int, sys.argv[1:3])
+    runs = Counter()
+    print("scripts:", dict(check_scripts(range(first, first + size))), flush=True)  # noqa: T201
+    for at in range(first, first + size, 100):
+        runs += check_runs(range(at, min(at + 100, first + size)))
+    print("runs:", dict(runs))  # noqa: T201
