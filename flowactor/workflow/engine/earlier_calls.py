@@ -160,9 +160,10 @@ class EarlierCalls:
         self._matching.take(branch.place, call)
         if call is None:
             return Claim(key, None if note == CallNote() else note)
-        if likeness is Likeness.CHOSEN:  # the origin may have used the values that would come next
-            self._states[:] = [x for x in self._states if x[0] is not branch.random()]
-            branch.random().seed(f"{self._scheduler.info.run_id}/{describe_key(key)}")
+        if likeness is Likeness.CHOSEN:
+            self._reseed(branch, key)
+            if (other := self._branches.get(call.key[0], branch)) is not branch:
+                self._reseed(other, key)
         if call.outcome is None and not call.is_handling:
             self._begin_repair(branch, call)
         if call.outcome is not None and key[1] not in self._warned:
@@ -170,6 +171,14 @@ class EarlierCalls:
             self._warn("the retry does not run %s, which had finished", describe_key(key))
         note = evolve(note, earlier=call.number, likeness=likeness)
         return Claim(key, note, None if likeness is Likeness.CHANGED else call)
+
+    def _reseed(self, branch: _Branch, key: StepKey) -> None:
+        """A call with other values was reused. It may have had the random values that this task
+        would draw next.
+        """
+        generator = branch.random()
+        self._states[:] = [each for each in self._states if each[0] is not generator]
+        generator.seed(f"{self._scheduler.info.run_id}/{branch.path}/{describe_key(key)}")
 
     def _begin_repair(self, branch: _Branch, failed: EarlierCall) -> None:
         """The error may have ended the task's spawners too."""
