@@ -29,10 +29,11 @@ class PacedBody:
         cpu_seconds, slice_seconds: its CPU time in total, and since it last waited.
         places: its function, and the ``with`` and ``try`` blocks in which it has paused.
         is_interrupted: it must pause at its gate.
+        is_favored: it runs out of turn, because it may hold a lock.
     """
 
     thread: Enrolled | None = None
-    has_ended = is_blocked = is_interrupted = _was_spared = False
+    has_ended = is_blocked = is_interrupted = is_favored = _was_spared = False
     cpu_seconds = slice_seconds = _waited = 0.0
     places: frozenset[object] = frozenset()
     _cpu_clock = _cpu_ns = _quiet_looks = 0

@@ -9,9 +9,11 @@ Most steps wait first and compute afterwards. So the number of recent starts is 
 *window* that grows while the GIL is easy to get, like the slow start of TCP. Bodies that still end
 up computing in a crowd are made to take turns (``pauses``).
 
-The pacer's thread runs only while more than ``PERMITS_MIN`` bodies are in progress. There is no
-lock here, because the engine would have to queue for it behind every thread. All shared state
-changes through atomic operations, and a race at worst grants one permit too many.
+The pacer's thread runs only while more than ``PERMITS_MIN`` bodies are in progress. Each time it
+wakes up and measures them is called a *look*.
+
+There is no lock here, because the engine would have to queue for it behind every thread. All shared
+state changes through atomic operations, and a race at worst grants one permit too many.
 
 **Rejected alternatives.** A small fixed pool would stall bodies that wait for each other. Thread
 priorities have no effect on who gets the GIL, and a longer lease would only delay failover.
@@ -206,7 +208,7 @@ class _Pacer:
                 return
 
     def _release(self) -> None:
-        """Without looks, nobody would notice that the holders only wait."""
+        """Free all permits, since only the pacer's thread notices that a holder is blocked."""
         self._pauses.release()
         self._holders.clear()
         self._recent.clear()
@@ -242,15 +244,17 @@ class _Pacer:
     def _measure_bodies(self, wait: float) -> None:
         """Also tell each body how long it has waited for the others, so that it cannot time out."""
         used = {body: x for body in list(self._pauses.awake) if (x := body.measure())}
-        total, now = sum(used.values()), monotonic()
+        now = monotonic()
         seconds, self._measured_at = now - self._measured_at, now
-        self._steps_seconds += total
+        self._steps_seconds += sum(used.values())
         if used:
             GIL_WATCH.stir()
+        used = {body: own for body, own in used.items() if body.is_computing}
         if len(used) > 1 and wait > _GIL_WAIT_SECONDS:
-            slowdown = len(used) * min(1, seconds / total)
-            for body, own in used.items() if slowdown > 1 else ():
-                body.note_wait(own * (slowdown - 1))
+            total = sum(used.values())
+            lost = max(0, len(used) * seconds - max(seconds, total))
+            for body, own in used.items():
+                body.note_wait(lost * own / total)
 
     def _update_permits(self, now: float, *, is_bearable: bool) -> None:
         is_stalled = now - max(self._ended_at, self._caught_up_at) > _STALLED_SECONDS

@@ -2,16 +2,16 @@
 
 Pacing the starts cannot help when hundreds of bodies wake up together, and neither can the switch
 interval. Beside 500 computing threads, another thread waited more than 20 s for the GIL, whether
-the interval was 5 ms or 50 ms. So bodies pause in a *gate*, a line hook that fires once:
+the interval was 5 ms or 50 ms. So bodies pause in a *gate*, a hook that fires once:
 
 - While many bodies are blocked, they get gates. Only a few may pass between two looks.
 - While more bodies compute than the node can bear, all but ``PERMITS_MIN`` get gates.
 - While the engine is stuck in a long pass, all computing bodies get gates.
 
-Nobody can tell which locks a paused body holds. So the pacer looks at the other threads instead.
-While one of them stands still and is not known to be idle, the bodies *hurry*: each runs for about
-a millisecond in turn. Those in a step, or in a ``with`` or ``try`` block, that few others are in
-go first.
+Nobody can tell which locks a paused body holds, so there are two precautions. Only a few bodies can
+hold a lock, so those in a function, or in a ``with`` or ``try`` block, that few others are in are
+*favored*: they continue out of turn. And while another thread is blocked and not known to be idle,
+the bodies *hurry*: each runs for about a millisecond in turn.
 
 **Rejected alternatives.** If the bodies always hurried, a burst would take twice as long. A time
 limit on each pause would release the whole crowd at once.
@@ -39,15 +39,17 @@ from flowactor.limits import PERMIT_SECONDS, PERMITS_MAX, PERMITS_MIN
 _UNBEARABLE_SECONDS: Final = 0.1
 """A node that waits this long for the GIL each time cannot renew its lease."""
 _WAKEUPS_MAX: Final = 8
-"""So many bodies may sleep without a gate, and so many may pass their gates between two looks."""
+"""This many bodies may sleep without a gate, or pass their gates between two looks."""
 _SWITCH_SECONDS_PER_SLEEPER: Final = 0.000005
 """The switch interval grows with a crowd that wakes up. Each body needs the GIL once to reach its
 gate, and until then it wakes up after every interval to ask for the GIL.
 """
 _CHECK_SECONDS: Final = 0.05
 _HURRY_SECONDS: Final = 5.0
-"""A thread that still stands still after this long is waiting for something else."""
+"""A thread that is still blocked after this long is waiting for something else."""
 _HURRYING: Final = 4
+_FAVORED_MAX: Final = 4
+_FAVORED_SLICE_SECONDS: Final = 0.03
 
 
 class Pauses:
@@ -90,6 +92,7 @@ class Pauses:
         if self._wakeups == 2 * _WAKEUPS_MAX and len(self.asleep) > PERMITS_MAX:
             SWITCH_INTERVAL.request(self, len(self.asleep) * _SWITCH_SECONDS_PER_SLEEPER)
         if must_pause and not body.is_spared(open_blocks(frame)):
+            body.is_favored = False
             body.set_waiting(True)
             self.paused.append(body)
             self._on_pause(body)
@@ -132,8 +135,10 @@ class Pauses:
             self._add_gates(blocked, is_interrupted=False)
         if monotonic() - self._checked_at > _CHECK_SECONDS:
             self._check_threads()
+            if self.is_hurrying or not is_engine_stuck:
+                self._favor(_FAVORED_MAX - sum(body.is_favored for body in computing))
             refresh_hooks()
-            for body in list(self.asleep) if not is_free else ():
+            for body in list(self.asleep) if wait > SWITCH_SECONDS_MAX else ():
                 if body.has_run():  # it has woken up in code that has no hook
                     self.asleep.pop(body, None)
                     self.awake[body] = None
@@ -145,6 +150,9 @@ class Pauses:
         """
         kept, running, over = 0 if self.is_hurrying else PERMITS_MIN, Counter[bool](), []
         for body in computing:
+            if body.is_favored:
+                over += [body] if body.slice_seconds > _FAVORED_SLICE_SECONDS else []
+                continue
             is_kept = running[body.needs_permit] < kept
             if body.slice_seconds > (PERMIT_SECONDS if is_kept else SWITCH_SECONDS_MAX / 2):
                 over.append(body)
@@ -163,8 +171,7 @@ class Pauses:
         """Hurry while a thread that is not paced may be waiting for a lock of a paused body."""
         frames, now = current_frames() if self.paused else {}, monotonic()
         frames.pop(get_ident(), None)
-        paused = list(self.paused)
-        for body in (*self.awake, *self.asleep, *paused):
+        for body in (*self.awake, *self.asleep, *self.paused):
             frames.pop(body.thread.hook.thread if body.thread else 0, None)
         positions = [(frame, frame.f_lasti) for frame in frames.values()]
         self._standing = {each: self._standing.get(each, now) for each in positions}
@@ -172,12 +179,16 @@ class Pauses:
             0 < now - since < _HURRY_SECONDS and not is_idle(frame)
             for (frame, _), since in self._standing.items()
         )
-        if self.is_hurrying:
-            counts = Counter(place for body in paused for place in body.places)
-            rare = {place for place, count in counts.items() if count <= _HURRYING}
-            for body in [each for each in paused if each.places & rare][-2 * _HURRYING :]:
-                body.resumed.put(None)
-                self.paused.remove(body)
+
+    def _favor(self, count: int) -> None:
+        """Resume some of the bodies that have paused where few others have."""
+        paused = list(self.paused)
+        counts = Counter(place for body in paused for place in body.places)
+        rare = {place for place, bodies in counts.items() if bodies <= _FAVORED_MAX}
+        for body in [each for each in paused if each.places & rare][: max(0, count)]:
+            body.is_favored = True
+            body.resumed.put(None)
+            self.paused.remove(body)
 
     def release(self) -> None:
         """Resume all paused bodies, and remove all gates."""
@@ -200,6 +211,6 @@ class Pauses:
                     self.asleep[body] = None
                 body.is_interrupted = is_interrupted
                 gate = partial(self._at_gate, body, not is_interrupted and is_idle(frame))
-                thread.add_gate(gate, gate_frames(frame))
+                thread.add_gate(gate, gate_frames(frame), is_running=is_interrupted)
                 if body.has_ended:
                     self.remove(body)

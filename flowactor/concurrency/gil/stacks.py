@@ -17,7 +17,9 @@ from flowactor._support.stack_frames import frames_from, top_package
 
 _ENGINE: Final = frozenset({"flowactor", "trio"})
 _LOCKING: Final = frozenset({"asyncio", "concurrent", "importlib", "logging", "queue", "threading"})
-_WAITING_FOR_WORK: Final = _ENGINE | {"asyncio", "concurrent", "selectors"}
+_WAITING_FOR_WORK: Final = _ENGINE | {"asyncio", "selectors"}
+_MARGIN_BYTES: Final = 48
+"""The code that takes and releases a lock lies just outside the block that it protects."""
 
 
 def _own_stack(innermost: FrameType) -> Iterator[FrameType]:
@@ -60,7 +62,7 @@ def open_blocks(innermost: FrameType) -> frozenset[tuple[str, int]]:
         for frame in _own_stack(innermost)
         if frame.f_code.co_exceptiontable
         for handler in _handlers(frame.f_code)
-        if handler.start <= frame.f_lasti < handler.end
+        if handler.start - _MARGIN_BYTES <= frame.f_lasti < handler.end + _MARGIN_BYTES
     )
 
 
@@ -74,7 +76,8 @@ def is_idle(innermost: FrameType) -> bool:
     for frame in frames_from(innermost):
         if top_package(frame) not in {"queue", "threading"}:
             line = linecache.getline(frame.f_code.co_filename, frame.f_lineno or 0)
-            return top_package(frame) in _WAITING_FOR_WORK or "sleep(" in line
+            is_pool = top_package(frame) == "concurrent" and frame.f_code.co_name != "run"
+            return is_pool or top_package(frame) in _WAITING_FOR_WORK or "sleep(" in line
         if frame.f_code.co_qualname.startswith(("Barrier.", "Event.", "Thread.", "_shutdown")):
             return True
     return False

@@ -10,7 +10,9 @@ import resource
 import sys
 import threading
 import time
+from _queue import Empty, SimpleQueue
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache
 from types import CodeType, FrameType
 from typing import Any, Final
@@ -25,8 +27,13 @@ OnLine = Callable[[FrameType], None]
 # The watchdog measures real threads, so it never uses a simulated clock.
 monotonic: Final = system_clock.monotonic
 process_time: Final = time.process_time
-sleep: Final = time.sleep
 _LIBC: Final = ctypes.PyDLL(None)
+
+
+def sleep(seconds: float) -> None:
+    """Like ``time.sleep``, which gevent replaces with one that opens files in each thread."""
+    with suppress(Empty):
+        SimpleQueue().get(timeout=seconds)
 
 
 def usage() -> Usage:
@@ -68,16 +75,16 @@ if sys.version_info >= (3, 12):
     _NAME: Final = "flowactor"
     _EVENTS: Final = [
         getattr(sys.monitoring.events, name)
-        for name in ("LINE", "JUMP", "CALL", "PY_START", "PY_RETURN")
+        for name in ("LINE", "JUMP", "CALL", "PY_START", "PY_RETURN", "PY_YIELD")
     ]
     _EVENT_SECONDS: Final = 0.00002
     _BURST_SECONDS: Final = 100 * _EVENT_SECONDS
     """Events belong to code, not to threads. Threads without a hook get one event in
-    ``_EVENT_SECONDS`` on average, which costs them about 2 %, and bursts of a hundred.
+    ``_EVENT_SECONDS`` on average, and bursts of a hundred. That costs them a few percent.
     """
     _ATTACHED: Final[dict[int, tuple[OnLine, list[CodeType]]]] = {}
-    _CODES: Final[dict[int, CodeType]] = {}
-    """The code that has events. It is keyed by id, because different code can be equal."""
+    _CODES: Final[dict[int, tuple[CodeType, int]]] = {}
+    """The code that has events, and which. It is keyed by id, because different code can be equal."""
     _DISABLED: Final[set[int]] = set()
     """The code in which some of them are disabled."""
     _CHANGING: Final = threading.RLock()
@@ -101,12 +108,13 @@ if sys.version_info >= (3, 12):
         _DISABLED.add(id(code))
         return sys.monitoring.DISABLE
 
-    def _enable(tool: int, code: CodeType) -> None:
+    def _enable(tool: int, code: CodeType, events: int = 0) -> None:
+        events |= _CODES.get(id(code), (code, 0))[1]
         if id(code) in _DISABLED:
             _DISABLED.discard(id(code))
             sys.monitoring.set_local_events(tool, code, 0)  # enables all events again
-        _CODES[id(code)] = code
-        sys.monitoring.set_local_events(tool, code, sum(_EVENTS))
+        _CODES[id(code)] = code, events
+        sys.monitoring.set_local_events(tool, code, events)
 
     def refresh_hooks() -> None:
         """Remove the events that no hook needs, and enable the others again."""
@@ -115,10 +123,10 @@ if sys.version_info >= (3, 12):
                 return
             needed = {id(code) for _, codes in list(_ATTACHED.values()) for code in codes}
             for key in _CODES.keys() - needed:
-                sys.monitoring.set_local_events(tool, _CODES.pop(key), 0)
+                sys.monitoring.set_local_events(tool, _CODES.pop(key)[0], 0)
                 _DISABLED.discard(key)
             for key in _DISABLED & needed:
-                _enable(tool, _CODES[key])
+                _enable(tool, _CODES[key][0])
 
     def release_tool() -> None:
         """Return flowactor's tool id, unless a hook needs it."""
@@ -151,15 +159,20 @@ if sys.version_info >= (3, 12):
             self.thread: Final = threading.get_ident()
             self._on_line: Final = on_line
 
-        def attach(self, *frames: FrameType) -> None:
-            """Start calling the hook, at least in the code of these frames of the thread."""
+        def attach(self, *frames: FrameType, is_running: bool = True, lines: bool = True) -> None:
+            """Start calling the hook, at least in the code of these frames of the thread. If it is
+            blocked, disabled events stay disabled until ``refresh_hooks``. Without ``lines``, only
+            calls, jumps and returns count, since even disabled line events slow a loop by a fifth.
+            """
+            events = sum(_EVENTS) - (0 if lines else sys.monitoring.events.LINE)
             global _may_yield
             with _CHANGING:
                 if (tool := _tool()) is not None:
                     codes = [frame.f_code for frame in frames]
-                    _ATTACHED[self.thread], _may_yield = (self._on_line, codes), True
+                    _ATTACHED[self.thread], _may_yield = (self._on_line, codes), is_running
                     for code in codes:
-                        _enable(tool, code)
+                        if is_running or id(code) not in _CODES:
+                            _enable(tool, code, events)
 
         def detach(self) -> None:
             """Let the thread run at full speed again."""
@@ -183,8 +196,8 @@ else:
     _set_trace: Final = ctypes.PYFUNCTYPE(
         ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p, ctypes.py_object
     )(("_PyEval_SetTrace", ctypes.pythonapi))
-    # A trace function in C gets its object first, and returns 0, or -1 for an exception. So does
-    # this one, for an object that is false. A callback of ctypes would swallow Ctrl-C.
+    # A trace function in C gets its object first, and returns 0, or -1 for an exception.
+    # PyObject_IsTrue fits if the object is false. A callback of ctypes would swallow Ctrl-C.
     _IS_TRUE: Final = ctypes.cast(ctypes.pythonapi.PyObject_IsTrue, ctypes.c_void_p)
 
     def refresh_hooks() -> None:
@@ -221,7 +234,7 @@ else:
             if not hasattr(_LOCAL, "lifetime"):
                 _LOCAL.lifetime = _ThreadLifetime()
 
-        def attach(self, *frames: FrameType) -> None:
+        def attach(self, *frames: FrameType, is_running: bool = True, lines: bool = True) -> None:  # noqa: ARG002
             """Start calling the hook. The frames are on the thread's stack."""
             if not (self._is_traced or frames[0].f_trace):
                 self._is_attached = True

@@ -121,10 +121,10 @@ class Enrolled:
         self._frame_id = self._offset = 0
         GIL_WATCH.enrolled[self] = None
 
-    def add_gate(self, gate: OnLine, frames: list[FrameType]) -> None:
-        """Make the thread call ``gate`` before each line, at least in these frames of its stack."""
+    def add_gate(self, gate: OnLine, frames: list[FrameType], *, is_running: bool) -> None:
+        """Make the thread call ``gate`` soon and often. For the arguments, see ``LineHook``."""
         self.gate = gate
-        self.hook.attach(*frames)
+        self.hook.attach(*frames, is_running=is_running, lines=False)
 
     def remove_gate(self) -> None:
         """Stop calling the gate."""

@@ -19,7 +19,7 @@ import pytest
 from flowactor._support.stack_frames import current_frames
 from flowactor.concurrency.gil import PACER, pauses
 from flowactor.concurrency.gil.stacks import is_idle
-from tests.concurrency.gil.paced import Bodies, until
+from tests.concurrency.gil.paced import Bodies, compute, until
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
@@ -86,6 +86,7 @@ def test_a_paused_holder_continues_when_a_thread_needs_its_lock(kind, tmp_path, 
     """The seed chooses the crowd, how the lock is held, and whether its holder waits."""
     monkeypatch.setattr(pauses, "PERMIT_SECONDS", 1e9)
     monkeypatch.setattr(pauses, "_HURRY_SECONDS", 1e9)
+    monkeypatch.setattr(pauses, "_FAVORED_MAX", 0)  # the holder looks like all other bodies
     seed = random.Random(kind)
     count, hold, waits = (
         seed.randint(40, 70),
@@ -125,6 +126,36 @@ def test_a_paused_holder_continues_when_a_thread_needs_its_lock(kind, tmp_path, 
         finally:
             go.set()
             is_needed.append(True)
+            is_served.append(True)
+
+
+def test_a_holder_continues_although_only_another_body_waits_for_it(monkeypatch):
+    """Nothing makes the bodies hurry, and the holder needs several slices."""
+    monkeypatch.setattr(pauses, "_HURRY_SECONDS", 0)
+    lock, go, is_served = threading.Lock(), threading.Event(), []
+
+    def crowd():
+        go.wait(60)
+        while not is_served:
+            pass
+
+    def holder():
+        with lock:
+            go.wait(60)
+            until(lambda: len(PACER._pauses.paused) > 30)
+            monkeypatch.setattr(pauses, "PERMIT_SECONDS", 1e9)
+            compute(0.1)
+
+    with Bodies() as bodies:
+        try:
+            bodies.start(holder)
+            until(lock.locked)
+            bodies.start(lambda: is_served.append(lock.acquire()))
+            bodies.start(crowd, 50)
+            until(lambda: len(bodies.threads) == 52)
+            go.set()
+            until(lambda: is_served, 30)
+        finally:
             is_served.append(True)
 
 

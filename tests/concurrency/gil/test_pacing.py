@@ -66,10 +66,10 @@ def test_bodies_that_wait_for_each_other_in_a_busy_loop_all_start(monkeypatch):
     assert len(started) == PERMITS_MAX + 8
 
 
-@pytest.mark.parametrize("wakes_by", ["returning", "raising"])
+@pytest.mark.parametrize("wakes_by", ["returning", "raising", "yielding"])
 def test_bodies_that_wake_together_take_turns(wakes_by):
-    """They have all started, so only their gates can hold them back. A read from a socket either
-    returns, or raises an error that only the caller of its function catches.
+    """They have all started, so only their gates can hold them back. A read from a socket returns,
+    is yielded, or raises an error that only the caller of its function catches.
     """
     count, switch_interval = 80, sys.getswitchinterval()
     ours, theirs = socket.socketpair()
@@ -77,9 +77,13 @@ def test_bodies_that_wake_together_take_turns(wakes_by):
     def read():
         return ours.recv(1)
 
+    def chunks():
+        yield ours.recv(1)
+
     def body():
+        stream = chunks()
         try:
-            read()
+            next(stream) if wakes_by == "yielding" else read()
         except ConnectionResetError:
             assert wakes_by == "raising"
         deadline = time.monotonic() + 30
