@@ -1,5 +1,7 @@
 """A retry is parked three times at a doubtful call, and a node crashes between the decisions.
 
+The calls have equal arguments, so the retry cannot tell which item an earlier result belongs to.
+
 Protects: each decision applies to the call that it names, also after the run has been replayed.
 """
 

@@ -267,6 +267,9 @@ class _Pacer:
             if body.has_ended:
                 self._holders.pop(body, None)
                 self._pauses.remove(body)
+        if self._queue and now - self._ended_at > _WINDOW_SECONDS:
+            for body in self._pauses.idle():  # enough bodies that poll look as if they computed
+                self._holders.pop(body, None)
         for body, began in list(self._recent.items()):
             if now - began > _WINDOW_SECONDS:
                 self._forget_start(body)

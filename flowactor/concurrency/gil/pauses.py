@@ -180,6 +180,13 @@ class Pauses:
             for (frame, _), since in self._standing.items()
         )
 
+    def idle(self) -> list[PacedBody]:
+        """Return the awake bodies that are in a sleep or wait for an event right now."""
+        frames = current_frames()
+        del frames[get_ident()]
+        found = ((x, x.thread and frames.get(x.thread.hook.thread)) for x in list(self.awake))
+        return [body for body, frame in found if frame and is_idle(frame)]
+
     def _favor(self, count: int) -> None:
         """Resume some of the bodies that have paused where few others have."""
         paused = list(self.paused)
