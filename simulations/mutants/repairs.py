@@ -67,7 +67,9 @@ def pause_forgets_new_owner(original: Original, live: LiveState, run: RunState) 
 
 
 @mutant(fork.arrive, rule="fork_keeps_results", workload=REPAIRS)
-def fork_repeats_steps(original: Original, live: LiveState, run: RunState, event: Any) -> None:
+def fork_repeats_steps(
+    original: Original, live: LiveState, run: RunState, event: Any, values: Any
+) -> None:
     """The steps that a fork has kept are still pending."""
     live.enqueue(run, event)
 

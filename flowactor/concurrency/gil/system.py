@@ -84,7 +84,7 @@ if sys.version_info >= (3, 12):
     """
     _ATTACHED: Final[dict[int, tuple[OnLine, list[CodeType]]]] = {}
     _CODES: Final[dict[int, tuple[CodeType, int]]] = {}
-    """The code that has events, and which. It is keyed by id, because different code can be equal."""
+    """Code and its events. It is keyed by id, because different code can be equal."""
     _DISABLED: Final[set[int]] = set()
     """The code in which some of them are disabled."""
     _CHANGING: Final = threading.RLock()

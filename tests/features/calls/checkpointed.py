@@ -1,6 +1,7 @@
 """Steps and workflows with checkpoints. ``CALLS`` lists what was really executed."""
 
 import asyncio
+import random
 
 import trio
 
@@ -49,7 +50,7 @@ async def side_by_side(word: str) -> list[str]:
 async def hoard(count: int, size: int) -> int:
     def make() -> bytes:
         CALLS.append("make")
-        return bytes(size)
+        return random.Random(len(CALLS)).randbytes(size)  # deltas would shrink equal values
 
     total = sum([len(await fa.compute("make", make)) for _ in range(count)])
     if fa.step_info().attempt == 1:
