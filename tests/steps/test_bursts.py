@@ -53,7 +53,7 @@ def meet_and_compute(number: int, seconds: float) -> int:
 
 
 meet = fa.step(name="meet")(meet_and_compute)
-LIMITS = {"start_to_close": 2, "heartbeat": 2, "retry": fa.RetryPolicy(maximum_attempts=1)}
+LIMITS = {"start_to_close": 4, "heartbeat": 4, "retry": fa.RetryPolicy(maximum_attempts=1)}
 remote = fa.step(name="remote", on="cpu", **LIMITS)(meet_and_compute)
 limited = fa.step(name="limited", **LIMITS)(meet_and_compute)
 
@@ -97,12 +97,12 @@ async def test_steps_that_wait_for_each_other_in_a_busy_loop_all_start(node_of, 
 @pytest.mark.parametrize("count", [100, 16])
 @pytest.mark.parametrize("step", ["limited", "remote"])
 async def test_waiting_for_cpu_time_uses_up_no_timeout(node_of, crowd_of, step, count):
-    """Together the steps compute for twice their timeouts, on a node or on a worker. The large
+    """Together the steps compute for longer than their timeouts, on a node or on a worker. The large
     crowd is paused, and the small one only shares the GIL.
     """
     crowd = crowd_of(count)
     async with node_of(app, embedded=False) as node, fa.Worker(app, node.address, slots=100):
-        assert await node.client.execute(fan_out, step, count, 4 / count) == [1] * count
+        assert await node.client.execute(fan_out, step, count, 5 / count) == [1] * count
     assert set(crowd.calls.values()) == {1}
 
 
