@@ -22,7 +22,14 @@ SIZE: Final = "len()"
 
 _FILLERS: Final = frozenset({"EXTENDED_ARG", "NOP", "PUSH_NULL"})
 _VARIABLES: Final = frozenset({"LOAD_FAST", "LOAD_FAST_BORROW", "LOAD_FAST_CHECK", "LOAD_DEREF"})
-_PUSHES: Final = ("LOAD_FAST", "LOAD_DEREF", "LOAD_CONST", "LOAD_SMALL_INT", "LOAD_GLOBAL")
+_PUSHES: Final = (
+    "LOAD_COMMON_CONSTANT",
+    "LOAD_CONST",
+    "LOAD_DEREF",
+    "LOAD_FAST",
+    "LOAD_GLOBAL",
+    "LOAD_SMALL_INT",
+)
 _TESTS: Final = ("TO_BOOL", "UNARY_NOT", "POP_JUMP_")
 _JUMPS: Final = frozenset({*dis.hasjrel, *dis.hasjabs})
 

@@ -224,10 +224,11 @@ def _with_ordered_sets(function: types.FunctionType) -> types.CodeType | None:
         found = [pair for pair in found if _is_same(pair[0], code)]
     if not found:
         return None
-    plain, changed = found[0]
+    # ``types.coroutine`` adds a flag, which from Python 3.15 on also changes the bytecode.
+    plain, changed = (each.replace(co_flags=code.co_flags) for each in found[0])
     if plain.co_code != code.co_code or changed.co_freevars != code.co_freevars:
         return None  # the file has changed, or something else has rewritten the code
-    return changed.replace(co_flags=code.co_flags)  # ``types.coroutine`` has added a flag
+    return changed
 
 
 def _renamed(code: types.CodeType, names: Mapping[str, str]) -> types.CodeType:
