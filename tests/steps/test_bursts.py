@@ -97,8 +97,8 @@ async def test_steps_that_wait_for_each_other_in_a_busy_loop_all_start(node_of, 
 @pytest.mark.parametrize("count", [100, 16])
 @pytest.mark.parametrize("step", ["limited", "remote"])
 async def test_waiting_for_cpu_time_uses_up_no_timeout(node_of, crowd_of, step, count):
-    """Together the steps compute for longer than their timeouts, on a node or on a worker. The large
-    crowd is paused, and the small one only shares the GIL.
+    """Together the steps compute for longer than their timeouts, on a node or on a worker. The
+    large crowd is paused, and the small one only shares the GIL.
     """
     crowd = crowd_of(count)
     async with node_of(app, embedded=False) as node, fa.Worker(app, node.address, slots=100):
