@@ -411,7 +411,8 @@ class Recovery:
                 held = {run.workflow_id for run in runs if level_awaited(run.reason)}
                 held |= {run.workflow_id for run in runs if replica.machine.hold_of(run.run_id)}
                 for run in runs:
-                    if run.workflow_id not in held:  # by a pause, or a node that was never upgraded
+                    # A pause, a node that was never upgraded or a doubt leaves its inbox unread.
+                    if run.workflow_id not in held and not doubtful_call(run.reason):
                         self._checkers.runs.check_awaited(run)
                 check_bases(replica, books.keys)
                 check_retention(replica, deleted)
