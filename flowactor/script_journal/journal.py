@@ -176,7 +176,9 @@ class ScriptJournal:
                 self._choice if earlier.doubted and earlier.doubted.number == self._calls else ""
             )
             choice = choice if reuses else "rerun"
-            match = earlier.take_in_retry(call, signature, stack, choice, is_handling=is_handling)
+            match = earlier.take_in_retry(
+                call, signature, stack, choice, number=self._calls, is_handling=is_handling
+            )
             if match is None or not match.question:
                 return match or earlier.take(call, signature)
             self._question = f"{match.question}. To start over instead, delete {self._path}"

@@ -207,9 +207,16 @@ class EarlierCalls:
         return ScriptRetry(calls, progress)
 
     def take_in_retry(
-        self, call: Call, signature: Signature, stack: Stack, choice: str, *, is_handling: bool
+        self,
+        call: Call,
+        signature: Signature,
+        stack: Stack,
+        choice: str,
+        *,
+        number: int,
+        is_handling: bool,
     ) -> Match | None:
-        """Like ``take``. None unless a call of an unfinished job has failed."""
+        """Like ``take``, for the call with this number. None unless an unfinished job failed."""
         if self._retry is None:
             return None
         given, context = without_context(call.arguments), context_of(call.arguments)
@@ -230,7 +237,7 @@ class EarlierCalls:
             equal = list(_with_input(similar, given, signature))
             self._fresh.update(name for x in equal for name in differing_names(x.context, context))
         new = EarlierCall(-1, ((), call.name, 0), call.arguments, is_handling=is_handling)
-        offered = self.doubted and self.doubted.offered
+        offered = self.doubted and self.doubted.number == number and self.doubted.offered
         answer = Answer(choice, next((at for x, at in numbers.items() if x.begun == offered), None))
         verdict = self._retry.match(new, sorted(numbers[x] for x in equal), stack, answer)
         if isinstance(verdict, Doubt):

@@ -130,6 +130,9 @@ class ScriptRetry:
             verdict = None, Likeness.EQUAL  # so far, this is another job
         if not verdict:
             judged = matching.judge(place, new, known)
+            if judged is None and answer.offered is not None:
+                # The journal has changed since the question, but that does not answer it.
+                judged = Doubt("it may stand for a finished call", self._calls[answer.offered])
             if not isinstance(judged, Doubt):
                 verdict = judged, Likeness.EQUAL if judged in known.equal else Likeness.CHANGED
             elif not (verdict := matching.resolve(place, new, known, judged, answer.to(judged))):

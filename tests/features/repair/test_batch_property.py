@@ -216,6 +216,11 @@ def test_a_script_has_the_effects_of_one_that_never_failed(seeds):
     assert check_scripts(seeds)["retries"] >= len(seeds)
 
 
+def test_a_call_that_a_script_has_asked_about_never_runs_unasked():
+    """In this job, the call before it fails again with the same running total."""
+    assert check_scripts([2479])["asked"]
+
+
 BREAKS = {
     "equal calls match in order": (
         "_equal_call",
