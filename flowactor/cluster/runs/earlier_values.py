@@ -1,8 +1,8 @@
 """Records only what is new in a run's large values. Since level 8.
 
 This covers the values that a run tends to repeat (``machine.values.repeated_values``). Most become
-deltas. A value that outlives the history must not carry a base, so it only refers to those of its
-own parts that an earlier value has too. Messages, answers, stream values and the entries of
+deltas. A value that outlives the history must not carry a base, so it refers only to the
+parts that it shares with an earlier value. Messages, answers, stream values and the entries of
 collections are stored whole. Any value in the history can be a base.
 
 Only the owner does this, and its choices are not rules: whatever it picks, every node restores the

@@ -23,7 +23,7 @@ class Differences:
 
     Attributes:
         has_dropped: a field was dropped that its class does not declare as removed.
-        kept: the dropped fields. Those of values from before level 8 are not kept: their classes
+        kept: the dropped fields. Values from before level 8 keep none, because their classes
             may have lost a field long ago.
         filled: the classes and fields for which nothing was stored, in order.
         may_have_filled: Pydantic has validated a dict, and may have called default factories.

@@ -4,8 +4,8 @@ A large value that resembles an earlier one is sealed as a delta, followed by it
 (``codec.sealing``). The base is in the history already, so the owner of the run leaves it out and
 notes where it is stored (``cluster.runs.earlier_values``). The log and the history contain only
 this short form. The state machine puts the bytes back without a key, and never decompresses them.
-A value that outlives the history has no base. It refers to those of its own bytes that an earlier
-value has too.
+A value that outlives the history has no base. It refers only to the bytes that it shares with an
+earlier value.
 
 Code that reads history rows must pass them through ``whole_row`` or ``restored``. A reference
 points at stored bytes, never at another reference, so reading a row needs only the rows it names.

@@ -1,4 +1,4 @@
-"""Matches the calls of a fork with those of its origin by their arguments alone.
+"""Matches a fork's calls with the calls of its origin by their arguments alone.
 
 This is the rule of level 8, and of ``matching="arguments"``. It can give a result to another item's
 call, so other retries use ``earlier_calls``.

@@ -114,7 +114,7 @@ class _Copies:
 
 
 class _Lookup:
-    """Performs one lookup in a collection of the run. ``uses`` are those of the item."""
+    """Performs one lookup in a collection of the run. ``uses`` says how the item is used."""
 
     def __init__(self, real: Any, part: Any, uses: tuple[str, ...]) -> None:
         self._real, self._part, self._uses = real, part, uses

@@ -28,7 +28,7 @@ def shown_parts(
     path: tuple[str | int, ...] = (),
 ) -> Iterator[list[Any]]:
     """Yield the path, the ``str`` and the ``repr`` of each part that a description has replaced.
-    ``in_message`` returns a text as the message has it, or None if the message lacks it.
+    ``in_message`` returns a string as it appears in the message, or None if it does not.
     """
     if given is stored:
         return
