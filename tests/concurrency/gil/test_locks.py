@@ -17,7 +17,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from flowactor._support.stack_frames import current_frames
-from flowactor.concurrency.gil import PACER, pauses
+from flowactor.concurrency.gil import PACER, PacedBody, pauses
 from flowactor.concurrency.gil.stacks import is_idle
 from tests.concurrency.gil.paced import Bodies, compute, until
 
@@ -115,6 +115,9 @@ def test_a_paused_holder_continues_when_a_thread_needs_its_lock(kind, tmp_path, 
             bodies.start(crowd, count)
             bodies.start(lambda: (holder.append(threading.get_ident()), hold(*handle(), work)))
             until(lambda: len(bodies.threads) > count and (holder if waits else begun))
+            # Otherwise the turns would also advance when the GIL looks free, or a permit expires.
+            monkeypatch.setattr(pauses, "SWITCH_SECONDS_MAX", 0)
+            monkeypatch.setattr(PacedBody, "needs_permit", False)
             go.set()
             with monkeypatch.context() as short_slices:
                 short_slices.setattr(pauses, "PERMIT_SECONDS", 0.005)
