@@ -2,7 +2,7 @@
 
 A script has no branches, and this process has the stack of each call. So it knows two things that a
 workflow does not: that it has made exactly the earlier calls so far, and whether a call is in the
-loop that had the failure. A doubt ends the execution, and the next one reads the decision from the
+loop that had all failures. A doubt ends the execution, and the next one reads the decision from the
 environment.
 """
 
@@ -98,7 +98,7 @@ class ScriptRetry:
         self._matching: Final = Matching(calls)
         self._place: Final = Place()
         self.is_in_step = True
-        self._failed_at: Stack = ()
+        self._failed_at: Final[set[Stack]] = set()
 
     @property
     def expected(self) -> EarlierCall | None:
@@ -119,7 +119,9 @@ class ScriptRetry:
             answer: set if the previous execution has asked about this call.
         """
         place, matching = self._place, self._matching
-        known = Evidence([self._calls[x] for x in equal], _is_in_loop(stack, self._failed_at))
+        # A repair outside this loop may have added an item to it, and so shifted its positions.
+        is_in_loop = bool(self._failed_at) and all(_is_in_loop(stack, x) for x in self._failed_at)
+        known = Evidence([self._calls[x] for x in equal], is_in_loop)
         verdict = self._next_in_step(new, known)
         if (
             not verdict
@@ -176,7 +178,9 @@ class ScriptRetry:
             # That execution may have ended in the middle of this repair.
             place.is_repairing, place.failed = True, call if progress.is_repeated else failed
         if place.failed is call:
-            self._failed_at, place.made = stack, 0
+            place.made = 0
+        if place.failed is call or progress.is_repeated:
+            self._failed_at.add(stack)
 
 
 def question(new: EarlierCall, doubt: Doubt) -> str:

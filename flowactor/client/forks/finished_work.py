@@ -94,6 +94,7 @@ class Work:
         notes = (e.command.note for e in every if e.position >= self.fork_position)
         claimed |= {note.earlier for note in notes if note}
         given = _given(run.run_id, events)
+        self._is_checked: Final = any(call.is_checked for call in given)
         self.unclaimed: Final = [c for c in given if c.number not in claimed and not c.is_kept]
 
     def _outcomes(
@@ -148,6 +149,17 @@ class Work:
             and each.position >= self.fork_position
             and not (each.command.earlier and each.command.earlier.outcome)
         ]
+
+    def has_moved(self, keys: Collection[StepKey]) -> bool:
+        """True if this run is a retry that has given one of these steps another key than the next
+        in its count. Only ``checked_calls`` lets a fork give the step that key again.
+        """
+        counts = Counter[object]()
+        for key in (each.key for each in self._every if each.is_step and self._is_checked):
+            if key in keys and key[2] != counts[key[:2]]:
+                return True
+            counts[key[:2]] = max(counts[key[:2]], key[2] + 1)
+        return False
 
     def earlier_calls(
         self, position: int, resumed: Collection[StepKey], joins: Mapping[str, RunId]

@@ -479,8 +479,11 @@ def _earlier_calls(
         if each.is_step and each.position == point.position and point.repeats
         if each.key not in work.outcomes
     ]
+    keys = {each.key for each in resumed}
+    if work.has_moved(keys):  # their checkpoints and idempotency keys belong to these keys
+        needed = (x for x in work.checked_calls(point, (), joins) if matching or x.key in keys)
+        return tuple(evolve(call, number=at) for at, call in enumerate(needed))
     if matching:
-        keys = {each.key for each in resumed}
         checked = work.checked_calls(point, keys, joins) if matching == "checked" else ()
         return checked or work.earlier_calls(point.position, keys, joins)
     calls = (work.as_earlier(each, {}) for each in resumed if each.key in work.checkpointed)

@@ -31,6 +31,7 @@ class Job:
     """A change of the code for the items after the first failure."""
     broken: list[str]
     is_fixed_at_once: bool
+    seed: int
 
     @classmethod
     def draw(cls, seed, *, is_script=False):
@@ -48,9 +49,8 @@ class Job:
         broken = [f"{item}.{chance.randrange(len(kinds))}" for item in failing]
         if chance.random() < 0.2 and (last := f"{failing[0]}.{len(kinds) - 1}") not in broken:
             broken.append(last)
-        return cls(
-            items, kinds, shape, chance.random() < 0.3, summary, fix, broken, chance.random() < 0.6
-        )
+        reports, is_fixed_at_once = chance.random() < 0.3, chance.random() < 0.6
+        return cls(items, kinds, shape, reports, summary, fix, broken, is_fixed_at_once, seed)
 
     @property
     def needs_no_decision(self):

@@ -216,9 +216,17 @@ def test_a_script_has_the_effects_of_one_that_never_failed(seeds):
     assert check_scripts(seeds)["retries"] >= len(seeds)
 
 
-def test_a_call_that_a_script_has_asked_about_never_runs_unasked():
-    """In this job, the call before it fails again with the same running total."""
-    assert check_scripts([2479])["asked"]
+@pytest.mark.parametrize(
+    ("check", "seed"),
+    [
+        pytest.param(check_scripts, 2479, id="a call fails again with the same running total"),
+        pytest.param(check_scripts, 3371, id="a repair adds an item to a loop with a failure"),
+        pytest.param(check_runs, 3804, id="a step that has got another key is retried again"),
+    ],
+)
+def test_jobs_that_once_had_wrong_effects(check, seed):
+    """Few seeds have these combinations."""
+    assert check([seed])["asked"]
 
 
 BREAKS = {
@@ -241,11 +249,22 @@ def test_the_property_notices_a_broken_rule(name, monkeypatch):
     assert LEDGER.wrong
 
 
+def campaign(check, seeds, size):
+    """Yields the seeds that fail, and then the tally of the others."""
+    tally = Counter()
+    while seeds:
+        try:
+            tally += check(seeds[:size])
+            seeds = seeds[size:]
+        except (AssertionError, ExceptionGroup):
+            yield f"FAILED: {LEDGER.job} {LEDGER.wrong}"
+            seeds = range(LEDGER.job.seed + 1, seeds.stop)
+    yield str(dict(tally))
+
+
 if __name__ == "__main__":
     logging.disable(logging.ERROR)
     first, size = map(int, sys.argv[1:3])
-    runs = Counter()
-    print("scripts:", dict(check_scripts(range(first, first + size))), flush=True)  # noqa: T201
-    for at in range(first, first + size, 100):
-        runs += check_runs(range(at, min(at + 100, first + size)))
-    print("runs:", dict(runs))  # noqa: T201
+    for each in (check_scripts, check_runs):
+        for line in campaign(each, range(first, first + size), 100):
+            print(each.__name__, line, flush=True)  # noqa: T201
