@@ -75,8 +75,8 @@ class Evidence:
 
     Attributes:
         equal: the remaining earlier calls that are equal to it, in order.
-        is_in_loop: it is made inside the innermost loop around each failed call so far. Its position
-            then says which item it belongs to.
+        is_in_loop: it is made inside the innermost loop around each failed call so far. Its
+            position then says which item it belongs to.
         has_drawn: the repair has drawn random values that an earlier call may have used.
     """
 

@@ -122,6 +122,7 @@ def test_a_paused_holder_continues_when_a_thread_needs_its_lock(kind, tmp_path, 
             with monkeypatch.context() as short_slices:
                 short_slices.setattr(pauses, "PERMIT_SECONDS", 0.005)
                 until(lambda: len(begun) > count and is_holder_paused())
+            monkeypatch.setattr(PacedBody, "is_computing", True)
             is_needed.append(True)
             request.start()
             request.join(30)
@@ -130,6 +131,8 @@ def test_a_paused_holder_continues_when_a_thread_needs_its_lock(kind, tmp_path, 
             go.set()
             is_needed.append(True)
             is_served.append(True)
+            if request.is_alive():  # closing its connection meanwhile would crash the process
+                request.join(30)
 
 
 def test_a_holder_continues_although_only_another_body_waits_for_it(monkeypatch):

@@ -9,7 +9,7 @@ import flowactor as fa
 from flowactor.machine.level import CHECKED_RETRIES
 from tests.cluster.harness import OUTSIDE
 from tests.features.repair.test_batch_property import settled
-from tests.features.repair.test_finished_work import failed, node, pay, payroll
+from tests.features.repair.test_finished_work import KEYS, failed, node, pay, payroll
 from tests.features.repair.workflows import BROKEN, counts, work
 
 __all__ = ["node"]
@@ -114,7 +114,16 @@ async def summarized(names: list[str]) -> int:
     return total
 
 
-APP = fa.App([invoices, keyed, tenants, counted, summarized, payroll])
+@fa.workflow
+async def prepared(names: list[str]) -> dict[str, str]:
+    async def one(name):
+        await work(f"prepare {name}")
+        return await pay(name)
+
+    return await each(names, one)
+
+
+APP = fa.App([prepared, invoices, keyed, tenants, counted, summarized, payroll])
 
 
 async def question(run):
@@ -248,3 +257,19 @@ async def test_inherited_events_and_reused_results_count_as_replayed(node, autoj
     async with node(APP) as client:
         await (await (await failed(client, broken, counted, list("abc"))).fork()).result()
         assert sorted(COUNTED) == ["a", "b", "c", "start"]
+
+
+@LONG
+@pytest.mark.parametrize("options", [{}, {"matching": "arguments"}, {"before": "pay#0"}])
+async def test_a_step_that_a_retry_has_moved_is_resumed_again(node, autojump_clock, options):
+    """The first retry calls ``pay#1`` before ``pay#0``, which has the checkpoint."""
+    async with node(APP) as client:
+        run = await failed(client, ["prepare a", "b"], prepared, list("ab"))
+        BROKEN.add("b")
+        await question(run := await run.fork())
+        await run.decide("rerun")
+        assert await settled(run) is fa.RunStatus.FAILED
+        BROKEN.clear()
+        assert await (await run.fork(**options)).result() == {"a": "A", "b": "B"}
+        assert counts(["debit a", "debit b", "a", "b"]) == [1] * 4
+        assert len(KEYS["b"]) == 1
