@@ -17,6 +17,7 @@ from flowactor.machine.failure_members import members_of
 from flowactor.machine.level import CHECKPOINT_POSITIONS, DELTAS
 from flowactor.protocol import outboxes
 from flowactor.protocol.run_views import RunView
+from flowactor.steps.django_connections import leave_django_connections
 from flowactor.steps.inline_calls import OUTSIDE_BODY
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.starting.calls import Call
@@ -38,6 +39,7 @@ __all__ = [
     "deliver",
     "encode_value",
     "has_stopped",
+    "leave_django_connections",
     "lineage",
     "make_delta",
     "may_store_deltas",

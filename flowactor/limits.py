@@ -610,6 +610,8 @@ CONNECTIONS_RESERVED_SHARE: Final = 0.2
 """The share of a database's connections that steps leave to others, however many of them wait."""
 CONNECTIONS_LONG_SECONDS: Final = 3.0
 """A step that has held its connection for this long may be waiting for other steps."""
+CONNECTIONS_IDLE_SECONDS: Final = 1.0
+"""After this long, all spare connections but the last ``CONNECTIONS_MIN`` are closed."""
 
 OVERLOAD_SECONDS: Final = 2.0
 """A node is overloaded once steps have been waiting this long for CPU time or for connections."""

@@ -7,7 +7,11 @@ The steps of a process take at most half of the connections that are still avail
 fifth of the server's limit alone. Both numbers come from the server, so the rule holds for any
 number of nodes, workers and web servers. With Django's pool, steps leave one connection to the rest
 of the program. A connection that has been held for a few seconds counts as another client's,
-because its step may be waiting for steps that have not connected yet.
+because its step may be waiting for steps that have not connected yet. Spare connections
+(``spare_connections``) count like those in use.
+
+A step that holds a connection and needs another one goes first. If there is no room, one such step
+at a time may exceed the limit, or else steps could each hold a connection that the other needs.
 
 Django has no hook before it connects, so ``connect`` and ``close`` of its base class are wrapped.
 Nothing here imports Django.
@@ -35,12 +39,15 @@ from flowactor._support.fork_safety import after_fork
 from flowactor.concurrency.gil.system import monotonic
 from flowactor.limits import CONNECTIONS_LONG_SECONDS, CONNECTIONS_MIN, CONNECTIONS_RESERVED_SHARE
 from flowactor.steps.jobs import Job
+from flowactor.steps.spare_connections import Session, Spares
 from flowactor.workflow import Cancelled
 from flowactor.workflow.steps.calls import current_step
 
 _POLL_SECONDS: Final = 0.5
 _READING_SECONDS: Final = 1.0
 """The server is asked again after this long, or as soon as steps need more connections."""
+_FURTHER: Final = ""
+"""The line of the waiting steps that already hold a connection."""
 _PROBE_SECONDS: Final = 2.0
 """If no step has connected for this long while others wait, one of them connects just to ask."""
 _USUAL_LIMIT: Final = 100
@@ -92,6 +99,8 @@ class _Claim:
         since: when the step began to wait, and then when it was admitted.
         may_cancel: False for the cleanup of an attempt that was over before it asked.
         is_probe: it was admitted without room, only to get a new reading.
+        is_extra: it was admitted without room, because its step holds another connection.
+        session: None if the connection cannot be passed on.
         news: wakes the step's thread.
     """
 
@@ -102,6 +111,8 @@ class _Claim:
     may_cancel: bool
     is_admitted: bool = False
     is_probe: bool = False
+    is_extra: bool = False
+    session: Session | None = None
     news: "SimpleQueue[None]" = field(factory=SimpleQueue)
 
     @property
@@ -120,6 +131,7 @@ class _Budget:
 
     def __init__(self) -> None:
         self.pool_size = 0
+        self.spares: Final = Spares()
         self.holders: Final[dict[int, _Claim]] = {}
         self.waiters: Final[dict[str, deque[_Claim]]] = {}
         self._usage = Usage(_USUAL_LIMIT, 0, 0)
@@ -138,29 +150,25 @@ class _Budget:
         claim = _Claim(weak, ref(job), job.call.name, monotonic(), not job.is_given_up)
         while True:
             try:
-                self._wait(key, claim, job)
-                connect(connection)
+                self._wait(claim, job)
+                claim.session = self.spares.connect(connection, connect)
             except BaseException:
                 self.release(connection)
                 raise
-            self._read_if_due(connection, is_due=claim.is_probe)
+            self._read_if_due(connection, claim)
             if not claim.is_probe or len(self.holders) <= self._allowed():
                 return
             connection.close()
 
-    def _wait(self, key: int, claim: _Claim, job: Job) -> None:
-        # A second connection never waits, or steps could each hold one that the other needs.
-        holders = (x for each in list(_BUDGETS.values()) for x in list(each.holders.values()))
-        if any(each.job() is job for each in holders):
-            self.holders[key] = claim
-            return
+    def _wait(self, claim: _Claim, job: Job) -> None:
+        line = _FURTHER if job in [each.job() for each in _all_holders()] else claim.step
         if self.waiters:
             job.set_waiting(True)
         with self._lock:
             if not (self.holders or self.waiters) and self._reading_age() > _READING_SECONDS:
                 self._usage = Usage(_USUAL_LIMIT, 0, 0)
             claim.is_admitted = False
-            queue = self.waiters.setdefault(claim.step, deque())
+            queue = self.waiters.setdefault(line, deque())
             (queue.appendleft if claim.is_probe else queue.append)(claim)
             self._admit()
         while not (claim.is_admitted or claim.is_cancelled):
@@ -195,7 +203,8 @@ class _Budget:
                 self._admit()
                 if self.waiters and not self.pool_size and self._reading_age() > _PROBE_SECONDS:
                     self._read_at = monotonic()
-                    self._admit_next(is_probe=True)
+                    line = _FURTHER if _FURTHER in self.waiters else next(iter(self.waiters))
+                    self._grant(line, self.waiters[line][0], is_probe=True)
         finally:
             self._polling.release()
 
@@ -208,16 +217,31 @@ class _Budget:
             self.holders.pop(id(connection), None)
             self._admit()
 
-    def _read_if_due(self, connection: Any, *, is_due: bool) -> None:
-        """Ask the server for its usage over this new connection."""
+    def keep(self, connection: Any) -> None:
+        """Take the session from Django's object as a spare, unless the steps have too many."""
+        claim = self.holders.get(id(connection))
+        if not (claim and claim.session) or self._count_open() > self._allowed():
+            return
+        if claim.session.reset(connection):
+            connection.connection = None
+            self.spares.add(claim.session)
+            if (job := claim.job()) is None or job.is_given_up:  # its node may have ended
+                self.spares.close()
+
+    def _count_open(self) -> int:
+        used = [getattr(x.connection(), "connection", None) for x in list(self.holders.values())]
+        return len(used) - used.count(None) + len(self.spares.idle)
+
+    def _read_if_due(self, connection: Any, claim: _Claim) -> None:
+        """Ask the server for its usage over the connection that a step has just got."""
+        is_new = claim.session is None or claim.session.idle_since is None
         with self._lock:
-            holders, now, allowed = list(self.holders.values()), monotonic(), self._allowed()
-            may_rise = len(holders) >= allowed > self._usage.own
-            is_due = is_due or may_rise or now - self._read_at > _READING_SECONDS
-            if self.pool_size or len(holders) < CONNECTIONS_MIN or not is_due:
+            count, now = len(self.holders), monotonic()
+            may_rise = is_new and count >= self._allowed() > self._usage.own
+            is_due = claim.is_probe or may_rise or now - self._read_at > _READING_SECONDS
+            if self.pool_size or count < CONNECTIONS_MIN or not is_due:
                 return
-            own = sum(getattr(x.connection(), "connection", None) is not None for x in holders)
-            self._read_at = now
+            own, self._read_at = self._count_open(), now
         usage = Usage(*_read_usage(connection), own)
         with self._lock:
             if self._read_at == now:  # otherwise a later reading counts
@@ -226,26 +250,41 @@ class _Budget:
 
     def _allowed(self) -> int:
         holders, long_ago = list(self.holders.values()), monotonic() - CONNECTIONS_LONG_SECONDS
-        long_held = sum(each.since < long_ago for each in holders)
+        long_held = sum([each.since < long_ago for each in holders])
         if self.pool_size:
             return self.pool_size if long_held == len(holders) else max(1, self.pool_size - 1)
         return allowed_connections(self._usage, long_held)
 
     def _admit(self) -> None:
+        for claim in list(self.waiters.get(_FURTHER, ())):
+            has_room = len(self.holders) < self._allowed()
+            extras = [each.job() for each in _all_holders() if each.is_extra]
+            if has_room or not extras or claim.job() in extras:
+                self._grant(_FURTHER, claim, is_extra=not has_room)
         while self.waiters and len(self.holders) < self._allowed():
-            self._admit_next(is_probe=False)
+            # The databases may share a server, so a step's new attempts wait for its earlier ones.
+            lines = [list(each.waiters.get(_FURTHER, ())) for each in list(_BUDGETS.values())]
+            stuck = {claim.step for line in lines for claim in line}
+            if (step := next((x for x in self.waiters if x not in stuck), None)) is None:
+                return
+            self._grant(step, self.waiters[step][0])
 
-    def _admit_next(self, *, is_probe: bool) -> None:
-        step = next(iter(self.waiters))
-        queue = self.waiters.pop(step)
-        claim = queue.popleft()
+    def _grant(
+        self, line: str, claim: _Claim, *, is_probe: bool = False, is_extra: bool = False
+    ) -> None:
+        queue = self.waiters.pop(line)
+        queue.remove(claim)
         if queue:
-            self.waiters[step] = queue
+            self.waiters[line] = queue
         if not claim.is_cancelled:
-            claim.since, claim.is_probe = monotonic(), is_probe
+            claim.since, claim.is_probe, claim.is_extra = monotonic(), is_probe, is_extra
             self.holders[id(claim.connection())] = claim
             claim.is_admitted = True
         claim.news.put(None)
+
+
+def _all_holders() -> list[_Claim]:
+    return [x for each in list(_BUDGETS.values()) for x in list(each.holders.values())]
 
 
 def _read_usage(connection: Any) -> tuple[int, int]:
@@ -289,11 +328,15 @@ def limit_connections(job: Job) -> None:
 
 
 def pass_on(connection: Any) -> None:
-    """A step has ended. Its persistent connection is closed if other steps wait for one."""
+    """A step has ended, and is about to close this connection. Keep it for the next if possible."""
     if connection.connection is not None and (budget := _BUDGETS.get(connection.alias)):
-        if budget.waiters:
-            connection.close()
-        budget.release(connection)
+        budget.keep(connection)
+
+
+def close_spare_connections() -> None:
+    """A node or a worker ends."""
+    for budget in list(_BUDGETS.values()):
+        budget.spares.close()
 
 
 def connection_waits() -> list[float]:

@@ -1,57 +1,67 @@
-"""Keeps plain steps from reusing a dead connection of Django's ORM.
+"""Keeps a plain step from inheriting anything through a connection of Django's ORM.
 
-Django keeps a connection for each thread, and checks it only before and after a request. Threads of
-steps are reused, so without the same check every retry could get the same dead connection. This
-covers any app; ``flowactor.ext.django`` does more. Nothing here imports Django.
+Django keeps a connection for each thread, and the threads of steps are reused. So a step gives up
+its connections when it ends. This covers any app; ``flowactor.ext.django`` does the same for async
+steps. Nothing here imports Django.
 """
 
 import sys
+from collections.abc import Collection
 from contextlib import suppress
 from typing import Any
 
 from flowactor.steps.connection_budget import pass_on
+from flowactor.steps.spare_connections import reset_for_the_pool
 from flowactor.workflow import StepCall
 
 
 def invoke_like_a_request(call: StepCall) -> bytes:
-    """Call a plain step. If the program uses Django, check its connections before and after."""
-    _close_old_connections()
+    """Call a plain step. If the program uses Django, the step gets its own connections."""
+    foreign = [each for each in _used_connections() if each.in_atomic_block]
     try:
         return call.invoke_plainly()
     finally:
-        _close_old_connections()
-        _leave_connections()
+        leave_django_connections(foreign)
 
 
-def _close_old_connections() -> None:
-    for connection in _own_connections():
-        with suppress(sys.modules["django.db"].Error):  # Django has dropped the connection anyway
-            connection.close_if_unusable_or_obsolete()
+def leave_django_connections(foreign: Collection[object] = (), *, may_reuse: bool = True) -> None:
+    """At the end of a step, give up this thread's connections of Django's ORM.
+
+    Args:
+        foreign: the connections to leave alone, besides those that are shared between threads.
+        may_reuse: a later step may get them after a reset, if ``CONN_MAX_AGE`` allows it.
+    """
+    for connection in _used_connections():
+        if not (connection in foreign or connection.allow_thread_sharing):
+            _give_up(connection, may_reuse=may_reuse)
 
 
-def _leave_connections() -> None:
-    for connection in _own_connections():
-        # The next step in this thread must not inherit a tenant of django-tenants.
-        if hasattr(connection, "set_schema_to_public"):
-            connection.set_schema_to_public()
-        with suppress(sys.modules["django.db"].Error):
-            pass_on(connection)
+def _give_up(connection: Any, *, may_reuse: bool) -> None:
+    """Also forget Django's object, which may hold the step's tenant or its ``atomic`` block."""
+    db = sys.modules["django.db"]
+    connection.queries_log.clear()
+    with suppress(db.Error):  # the connection is gone either way, and the step has ended
+        try:
+            if connection.connection is not None and getattr(connection, "pool", None):
+                reset_for_the_pool(connection)
+            elif may_reuse:
+                pass_on(connection)
+        finally:
+            connection.close()
+    if connection.connection is None or connection.closed_in_transaction:
+        del db.connections[connection.alias]
+    elif connection.in_atomic_block:  # Django never closes an in-memory database
+        connection.in_atomic_block = False
+        connection.savepoint_ids, connection.atomic_blocks = [], []
+        connection.rollback()
+        connection.set_autocommit(connection.settings_dict["AUTOCOMMIT"])
 
 
-def _own_connections() -> list[Any]:
+def _used_connections() -> list[Any]:
     db = sys.modules.get("django.db")
     if db is None or not hasattr(db, "close_old_connections"):  # it may be importing right now
         return []
     if not sys.modules["django.conf"].settings.configured:
         return []
-    return [each for each in _used_connections(db) if not _is_foreign(each)]
-
-
-def _used_connections(db: Any) -> Any:
     is_old = sys.modules["django"].VERSION < (4, 1)
-    return db.connections.all() if is_old else db.connections.all(initialized_only=True)
-
-
-def _is_foreign(connection: Any) -> bool:
-    """True if closing the connection would end the transaction of a test, or of another thread."""
-    return bool(connection.in_atomic_block or connection.allow_thread_sharing)
+    return list(db.connections.all() if is_old else db.connections.all(initialized_only=True))

@@ -29,7 +29,7 @@ from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.observability.events import Observer
 from flowactor.ports import Clock
 from flowactor.steps.block_watch import BlockWatch
-from flowactor.steps.connection_budget import limit_connections
+from flowactor.steps.connection_budget import close_spare_connections, limit_connections
 from flowactor.steps.external import ExternalExecutor
 from flowactor.steps.host_loop import host_loop
 from flowactor.steps.inline import InlineSteps
@@ -146,6 +146,7 @@ def open_steps(
     back = current_loop().inbox
     watch = BlockWatch(clock, own_slots, back, observer)
     with ExitStack() as closing:
+        closing.callback(close_spare_connections)
         closing.callback(watch.close)
 
         def own_loops(place: type[OwnLoops], kind: type[LoopThread]) -> OwnLoops:

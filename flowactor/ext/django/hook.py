@@ -12,9 +12,7 @@ from contextlib import (
     asynccontextmanager,
     contextmanager,
     nullcontext,
-    suppress,
 )
-from typing import Any
 
 import django
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
@@ -23,10 +21,11 @@ from django.apps import apps
 
 import flowactor as fa
 from flowactor.ext.django import under_test
+from flowactor.extending import leave_django_connections
 
 
 class OwnConnections:
-    """The hook. It ignores ``CONN_MAX_AGE``, because a step's thread may never be used again."""
+    """The hook. No connection stays with a step's thread, which may never be used again."""
 
     def __call__(
         self, call: fa.Invocation
@@ -115,33 +114,8 @@ def _borrow_connections() -> None:
 
 
 def _close_connections(foreign: Collection[object] = ()) -> None:
-    """Also forget Django's object for each connection, because it may hold the step's tenant."""
+    # The test runner cannot drop a database that has spare connections.
+    leave_django_connections(foreign, may_reuse=not under_test.is_testing())
     for connection in db.connections.all(initialized_only=True):
-        if connection in foreign:
-            continue
-        if not connection.allow_thread_sharing:  # otherwise it is borrowed from a test
-            connection.queries_log.clear()
-            with suppress(db.Error):  # the connection is gone either way, and the step has ended
-                try:
-                    _reset_for_the_pool(connection)
-                finally:
-                    connection.close()
-            if connection.connection is not None:
-                continue  # Django never closes an in-memory database
-        del db.connections[connection.alias]
-
-
-def _reset_for_the_pool(connection: Any) -> None:
-    """Undo the step's ``SET`` statements. Django's pool would pass them on to the next step."""
-    options, driver = connection.settings_dict["OPTIONS"], connection.connection
-    if driver is None or connection.vendor != "postgresql" or not options.get("pool"):
-        return
-    with connection.wrap_database_errors:
-        driver.rollback()
-        driver.autocommit = True
-        driver.execute("RESET ALL; RESET ROLE", prepare=False)
-        # Django sets these only when the pool opens a connection.
-        initial = {"TimeZone": connection.timezone_name, "role": options.get("assume_role")}
-        for name, value in initial.items():
-            if value:
-                driver.execute("SELECT set_config(%s, %s, false)", [name, value])
+        if connection.allow_thread_sharing and connection not in foreign:  # borrowed from a test
+            del db.connections[connection.alias]

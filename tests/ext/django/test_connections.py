@@ -18,7 +18,7 @@ def all_closed():
 
 
 def test_a_plain_step_leaves_no_connection_open(client, alias):
-    """This holds although ``CONN_MAX_AGE`` is set."""
+    """Its thread keeps none, although ``CONN_MAX_AGE`` is set."""
     assert [client.execute(query.run, alias) for _ in range(3)] == [False] * 3
     assert all_closed()
 

@@ -19,8 +19,8 @@ USED = "select count(*) from pg_stat_activity where datid is not null"
 MEETINGS, QUICK = [], []
 
 
-def query(text):
-    with connections["postgres"].cursor() as cursor:
+def query(text, alias="postgres"):
+    with connections[alias].cursor() as cursor:
         cursor.execute(text)
         return cursor.fetchone()[0]
 
@@ -63,7 +63,18 @@ def clean_up() -> tuple[int, int]:
         QUICK.append(query("select 'cleaned up'"))
 
 
-STEPS = {"clean_up": clean_up, "plain": plain, "async": in_asyncio, "quick": quick, "meet": meet}
+@fa.step
+def both() -> tuple[int, int]:
+    """Half of these steps take their two connections in the opposite order."""
+    QUICK.append(order := (-1) ** len(QUICK))
+    for alias in ["legacy", "postgres"][::order]:
+        used = query(f"select ({USED}), pg_sleep(0.3)", alias)
+    return fa.step_info().attempt, used
+
+
+STEPS = {each.__name__: each for each in (clean_up, plain, quick, meet, both)} | {
+    "async": in_asyncio
+}
 
 
 @fa.workflow
@@ -84,13 +95,24 @@ def start_node(databases, tmp_path):
 
 @pytest.mark.parametrize(("step", "has_hook"), [("plain", True), ("async", True), ("plain", False)])
 def test_steps_wait_for_a_connection(start_node, step, has_hook):
-    """The wait uses up neither an attempt nor the timeout. Without the hook of ``make_app``, the
-    connections are persistent.
+    """The wait uses up neither an attempt nor the timeout. After the burst, only a few spare
+    connections remain.
     """
     with start_node(has_hook=has_hook) as node:
         attempts, used = zip(*node.client.execute(fan_out, step, 200), strict=True)
+        until(lambda: query(USED) < 10)
     assert set(attempts) == {1}
     assert 20 <= max(used) <= 80
+
+
+def test_the_second_connection_of_a_step_counts(start_node, monkeypatch):
+    """Two aliases lead to one server, and the steps do not block each other for good."""
+    monkeypatch.setattr(connection_budget, "CONNECTIONS_LONG_SECONDS", 0.05)
+    monkeypatch.setitem(connections.settings, "legacy", connections.settings["postgres"])
+    with start_node() as node:
+        attempts, used = zip(*node.client.execute(fan_out, "both", 150), strict=True)
+    assert set(attempts) == {1}
+    assert max(used) <= 90
 
 
 def test_steps_that_wait_for_each_other_get_more_connections(start_node, monkeypatch):

@@ -1,0 +1,215 @@
+"""Passes a connection to PostgreSQL from one step to the next, since opening one costs more than a
+small step does.
+
+Only the driver's connection is passed on. Each attempt gets a new object of Django, which sets the
+time zone and the role and sends ``connection_created`` as usual. So nothing that is stored on that
+object, such as a tenant, can leak. The session is reset when its step ends, which releases its
+locks at once. If in doubt, it is closed.
+
+**Connections that are never passed on.** Behind a pooler, a reset could reach the session of
+another client. MySQL has no statement that resets a session. Its protocol has a command for that,
+but neither mysqlclient nor PyMySQL offers it.
+"""
+
+import math
+import select
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from copy import copy
+from threading import Lock, Thread
+from typing import Any, Final
+
+from flowactor.concurrency.gil.system import monotonic, sleep
+from flowactor.limits import CONNECTIONS_IDLE_SECONDS, CONNECTIONS_MIN
+
+_RESET_SETTINGS: Final = "RESET ALL; RESET ROLE"
+_RESET_SESSION: Final = (
+    f"SET SESSION AUTHORIZATION DEFAULT; {_RESET_SETTINGS}; CLOSE ALL; DEALLOCATE ALL; UNLISTEN *;"
+    " SELECT pg_catalog.pg_advisory_unlock_all(); DISCARD TEMP; DISCARD SEQUENCES"
+)
+"""``DISCARD ALL`` without the cached plans. Unlike that statement, it can share a round trip."""
+_DRIVER_STATE: Final = (
+    *("cursor_factory", "isolation_level", "deferrable"),
+    *("row_factory", "server_cursor_factory", "prepare_threshold", "read_only"),  # psycopg 3
+    *("_notice_handlers", "_notify_handlers", "_notifies_backlog"),
+    *("readonly", "notices", "notifies", "string_types", "binary_types"),  # psycopg 2
+)
+"""The attributes of the driver's connection that a step can change."""
+_RUNNING: Final = 1
+_SUCCEEDED: Final = (1, 2)
+"""These are libpq's numbers for the status of a transaction and of a result."""
+
+
+class Session:
+    """A driver's connection, and the state in which Django's backend has created it."""
+
+    def __init__(self, connection: Any, driver: Any, settings: object) -> None:
+        age = connection.settings_dict["CONN_MAX_AGE"]
+        self.driver: Final = driver
+        self.settings: Final = settings
+        self.isolation_level: Final = getattr(connection, "isolation_level", None)
+        self.expires: Final[float] = math.inf if age is None else monotonic() + age
+        self.idle_since: float | None = None
+        self._state: Final = {
+            x: copy(getattr(driver, x)) for x in _DRIVER_STATE if hasattr(driver, x)
+        }
+        self._adapters: Final = getattr(driver, "adapters", None)
+        self._restore()
+
+    def reset(self, connection: Any) -> bool:
+        """Undo all that a step has done with the connection. False if that is impossible."""
+        driver = self.driver
+        # The garbage collector could close an unfinished iterator's cursor during another step.
+        is_in_use = connection.in_atomic_block or getattr(connection, "_named_cursor_idx", True)
+        if is_in_use or driver is not connection.connection or monotonic() >= self.expires:
+            return False
+        with suppress(connection.Database.Error):
+            if _end_transaction(driver) and (self.idle_since is not None or is_direct(driver)):
+                self._restore()
+                is_reset = _reset(driver, _RESET_SESSION, TimeZone=connection.timezone_name)
+                self.idle_since = monotonic()
+                return is_reset
+        return False
+
+    def _restore(self) -> None:
+        for name, value in self._state.items():
+            if (current := getattr(self.driver, name)) == value:
+                continue
+            if isinstance(current, dict | list | deque):
+                current.clear()
+                (current.update if isinstance(current, dict) else current.extend)(value)
+            else:
+                setattr(self.driver, name, value)
+        if self._adapters is not None:  # this copies them only when a step registers one
+            self.driver._adapters = type(self._adapters)(self._adapters)  # noqa: SLF001
+
+    def is_usable(self) -> bool:
+        """A task is not retried, so it must not get a session that the server has ended."""
+        now = monotonic()
+        with suppress(self.driver.Error):
+            if now > (self.idle_since or 0) + CONNECTIONS_IDLE_SECONDS:
+                return now < self.expires and _execute(self.driver, "SELECT")
+            poll = select.poll()
+            poll.register(self.driver.fileno(), select.POLLIN)
+            return now < self.expires and not poll.poll(0)
+        return False
+
+
+class Spares:
+    """The idle sessions of one database. The one that was used last is taken first."""
+
+    def __init__(self) -> None:
+        self.idle: Final[list[Session]] = []
+        self._lock: Final = Lock()
+        self._is_watched = False
+
+    def connect(self, connection: Any, connect: Callable[[Any], None]) -> Session | None:
+        """Let Django connect, with a spare session if there is one. Returns the session if it may
+        be passed on.
+        """
+        sessions, open_new = list[Session](), connection.get_new_connection
+
+        def take_or_open(parameters: dict[str, Any]) -> Any:
+            settings = (dict(parameters), dict(connection.settings_dict["OPTIONS"]))
+            session = self._take(settings) or Session(connection, open_new(parameters), settings)
+            connection.isolation_level = session.isolation_level
+            sessions.append(session)
+            return session.driver
+
+        if connection.vendor != "postgresql" or connection.settings_dict["CONN_MAX_AGE"] == 0:
+            connect(connection)
+            return None
+        connection.get_new_connection = take_or_open
+        try:
+            connect(connection)
+        finally:
+            del connection.get_new_connection
+        return sessions[0]
+
+    def _take(self, settings: object) -> Session | None:
+        while True:
+            with self._lock:
+                if not self.idle:
+                    return None
+                session = self.idle.pop()
+            if session.settings == settings and session.is_usable():
+                return session
+            session.driver.close()
+
+    def add(self, session: Session) -> None:
+        """Keep a session that has been reset."""
+        with self._lock:
+            self.idle.append(session)
+            if not self._is_watched:
+                with suppress(RuntimeError):  # no more threads, so the next session tries again
+                    Thread(target=self._watch, name="flowactor connections", daemon=True).start()
+                    self._is_watched = True
+
+    def close(self) -> None:
+        """Close all sessions."""
+        with self._lock:
+            while self.idle:
+                self.idle.pop().driver.close()
+
+    def _watch(self) -> None:
+        """Close the sessions that are too old, and those that a burst has left behind."""
+        while True:
+            sleep(CONNECTIONS_IDLE_SECONDS)
+            with self._lock:
+                now = monotonic()
+                for each in list(self.idle):
+                    is_unused = now > (each.idle_since or 0) + CONNECTIONS_IDLE_SECONDS
+                    if now >= each.expires or (is_unused and len(self.idle) > CONNECTIONS_MIN):
+                        self.idle.remove(each)
+                        each.driver.close()
+                if not self.idle:
+                    self._is_watched = False
+                    return
+
+
+def reset_for_the_pool(connection: Any) -> None:
+    """Reset a connection before it returns to Django's pool, which would pass its state on."""
+    driver, options = connection.connection, connection.settings_dict["OPTIONS"]
+    # Django sets these only when the pool opens a connection.
+    initial = {"TimeZone": connection.timezone_name, "role": options.get("assume_role")}
+    with suppress(connection.Database.Error):
+        if _end_transaction(driver):
+            statements = _RESET_SESSION if is_direct(driver) else _RESET_SETTINGS
+            if _reset(driver, statements, **initial):
+                return
+    driver.close()  # the pool replaces it
+
+
+def is_direct(driver: Any) -> bool:
+    """True unless there is a pooler between a connection of psycopg and its server."""
+    with driver.cursor() as cursor:
+        cursor.execute(f"SELECT WHERE pg_catalog.pg_backend_pid() = {driver.info.backend_pid:d}")
+        return bool(cursor.rowcount == 1)
+
+
+def _end_transaction(driver: Any) -> bool:
+    """Roll back, and turn on autocommit. Returns False if a statement is still running."""
+    if (status := driver.info.transaction_status) == _RUNNING:
+        return False
+    if status or not driver.autocommit:
+        driver.rollback()
+        driver.autocommit = True
+    return not driver.info.transaction_status  # psycopg 2 overlooks a plain BEGIN
+
+
+def _reset(driver: Any, statements: str, **settings: str | None) -> bool:
+    if statements is _RESET_SESSION and hasattr(driver, "_prepared"):
+        driver._prepared.clear()  # noqa: SLF001  # psycopg 3 lists what it has prepared
+    for name, value in settings.items():
+        if value:
+            statements += "; SET {} = '{}'".format(name, value.replace("'", "''"))
+    return _execute(driver, statements)
+
+
+def _execute(driver: Any, statements: str) -> bool:
+    if hasattr(driver, "pgconn"):  # unlike a cursor of psycopg 3, this releases the GIL only once
+        return driver.pgconn.exec_(statements.encode()).status in _SUCCEEDED
+    with driver.cursor() as cursor:
+        cursor.execute(statements)
+    return True
