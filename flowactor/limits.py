@@ -54,6 +54,8 @@ on.
 """
 OWNER_LEASE_SECONDS: Final = 1.5
 """How long the leader waits for a silent node before it gives the node's runs to another owner."""
+STALLED_SECONDS: Final = 3.0
+"""A commit or a write to the log is reported as stalled after this long. It covers an election."""
 RESEND_SECONDS: Final = 1.0
 """A proposal without an outcome is proposed again after this long. Sessions and positions make the
 repetition harmless.

@@ -17,6 +17,7 @@ COPY docs/examples/orders.py docs/deploy/pod.py /app/
 ENV PATH=/srv/flowactor/bin:$PATH PYTHONHASHSEED=0 FLOWACTOR_TLS=/certs
 USER 10001
 VOLUME /data
+# With --cores N, also publish the N - 1 ports after 7400.
 EXPOSE 7400 7481
 HEALTHCHECK --start-period=60s --timeout=15s CMD ["flowactor", "health", "--connect", "127.0.0.1:7400"]
 # Arguments of "docker run" follow: --advertise, and --peers, --join or --bootstrap.

@@ -50,6 +50,7 @@ spec:
             - --app=orders:app
             - --listen=0.0.0.0:7400
             - --metrics=0.0.0.0:7481
+            - --cores=1 # match the resources below. Without a CPU limit, auto takes all CPUs of the host
             - --drain=30
             - --json
           env:
@@ -76,7 +77,7 @@ spec:
             httpGet: {path: /ready, port: metrics}
             timeoutSeconds: 10
             periodSeconds: 5
-          resources: # no limit of CPU: a throttled node misses heartbeats
+          resources: # for each core. There is no CPU limit, because a throttled node misses heartbeats
             requests: {cpu: "1", memory: 1Gi}
             limits: {memory: 1Gi}
           securityContext:

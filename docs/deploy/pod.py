@@ -9,6 +9,7 @@ import argparse
 import json
 import os
 import signal
+import socket
 import ssl
 import subprocess
 import sys
@@ -50,6 +51,14 @@ def ask(address: str, *command: str) -> dict | None:
         log(f"{' '.join(command)}: {(done.stderr or done.stdout).strip()}")
         return None
     return json.loads(done.stdout)
+
+
+def resolves(address: str) -> bool:
+    try:
+        return bool(socket.getaddrinfo(address.rpartition(":")[0], None))
+    except OSError as error:
+        log(f"waiting for the name of {address}: {error}")
+        return False
 
 
 def membership(pod: argparse.Namespace) -> list[str]:
@@ -123,6 +132,12 @@ def main() -> int:
     signals = []
     signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
     pod, others = parse_options()
+    # Without DNS, a new node would take a running cluster for a missing one, and try to found it.
+    is_new = not (pod.data / "identity.db").exists()
+    while is_new and not (resolves(pod.service) and resolves(pod.own)):
+        time.sleep(1)
+        if signals:
+            return 0
     command = ["node", *others, "--data", str(pod.data), "--advertise", pod.own, *membership(pod)]
     node = subprocess.Popen([*FLOWACTOR, *command])  # noqa: S603
     while node.poll() is None and not signals:

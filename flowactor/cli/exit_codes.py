@@ -1,8 +1,16 @@
 """The exit codes of all commands. ``docs/reference/cli.md`` lists them too."""
 
 import enum
+import errno
 
-from flowactor.errors import CallerError, FlowactorError, RunError, StorageError, WorldError
+from flowactor.errors import (
+    CallerError,
+    ConfigurationError,
+    FlowactorError,
+    RunError,
+    StorageError,
+    WorldError,
+)
 
 
 class Exit(enum.IntEnum):
@@ -14,13 +22,15 @@ class Exit(enum.IntEnum):
     USAGE = 2
     """The command line is invalid."""
     UNAVAILABLE = 3
-    """No answer in time. The outcome may be unknown; a later try may succeed."""
+    """No answer in time, so the outcome may be unknown, or no address to listen on yet. A later try
+    may succeed.
+    """
     REFUSED = 4
     """The cluster or flowactor refuses the command, and would refuse it again."""
     NODE_FAILED = 5
     """A node or the demo could not start, or failed."""
     NO_MAJORITY = 6
-    """A group has lost its majority, so the cluster serves only a part of the runs, or none."""
+    """A group cannot commit, so the cluster serves only a part of the runs, or none."""
     INTERRUPTED = 130
     """Ctrl-C, with the code that shells use."""
 
@@ -30,6 +40,8 @@ def exit_of(error: FlowactorError) -> Exit:
     match error:
         case RunError():
             return Exit.RUN_ENDED_BADLY
+        case ConfigurationError() if _lacks_address(error.__cause__):
+            return Exit.UNAVAILABLE
         case CallerError():
             return Exit.REFUSED
         case StorageError():
@@ -40,3 +52,11 @@ def exit_of(error: FlowactorError) -> Exit:
             return Exit.REFUSED
         case _:
             return Exit.NODE_FAILED
+
+
+def _lacks_address(cause: BaseException | None) -> bool:
+    """While a machine boots, it may not have its address yet, or its name may not resolve. Errors
+    of name resolution have negative numbers.
+    """
+    number = (cause.errno or 0) if isinstance(cause, OSError) else 0
+    return number == errno.EADDRNOTAVAIL or number < 0

@@ -61,6 +61,8 @@ class NodeIdentity:
         addresses: ``HOST:PORT`` of all known nodes, including this one.
         disks: the ids of their data directories; empty until the cluster is founded.
         cores: if its machine has several processes, the position of each.
+        greetings: the level and the zone that each founder had when they met; empty if this node
+            did not meet all of them.
     """
 
     cluster: ClusterId
@@ -70,6 +72,7 @@ class NodeIdentity:
     founders: tuple[NodeId, ...] = ()
     disks: Mapping[NodeId, str] = Factory(dict)
     cores: Mapping[NodeId, int] = Factory(dict)
+    greetings: tuple[tuple[int, str], ...] = ()
 
 
 def new_cluster_identity(own_address: str, peers: tuple[str, ...], disk: str) -> NodeIdentity:
@@ -114,6 +117,7 @@ def identity_facts(membership: NodeIdentity) -> dict[str, str]:
         "founders": json.dumps(membership.founders),
         "nodes": json.dumps(nodes),
         "cores": json.dumps(sorted(membership.cores.items())),
+        "greetings": json.dumps(membership.greetings),
     }
 
 
@@ -129,6 +133,7 @@ def stored_identity(identity: Identity, where: str) -> NodeIdentity:
         founders = tuple(NodeId(node) for node in json.loads(facts["founders"]))
         disk = facts["disk"]
         cores = {NodeId(node): int(index) for node, index in json.loads(facts.get("cores", "[]"))}
+        greetings = tuple((int(a), str(b)) for a, b in json.loads(facts.get("greetings", "[]")))
     except (KeyError, ValueError, TypeError) as error:
         raise StorageRefused(
             f"{where} lacks the list of nodes that its node {identity.node} knows ({error!r}): use"
@@ -142,6 +147,7 @@ def stored_identity(identity: Identity, where: str) -> NodeIdentity:
         founders,
         {node: disk for node, _, disk in nodes if disk},
         cores,
+        greetings,
     )
 
 

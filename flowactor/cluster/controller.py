@@ -71,7 +71,7 @@ class NodeController:
     Args:
         node: this node, with its ``disk`` and ``address``.
         labels: what it announces about itself, such as its zone.
-        founders: returns (id, data directory, address) of all founders; empty on other nodes, and
+        founding: returns the operation that founds the cluster; None on nodes that joined, and
             before the founders have met.
         management: the replica of the management group.
         replicas: the replicas of execution groups.
@@ -90,7 +90,7 @@ class NodeController:
         address: str,
         incarnation: str,
         labels: Mapping[str, str],
-        founders: Callable[[], tuple[tuple[NodeId, str, str], ...]],
+        founding: Callable[[], FoundCluster | None],
         management: ManagementGroup,
         replicas: Replicas,
         migrator: SlotMigrator,
@@ -105,7 +105,7 @@ class NodeController:
         self._address: Final = address
         self._incarnation: Final = incarnation
         self._labels: Final = labels
-        self._founders: Final = founders
+        self._founding: Final = founding
         self._management: Final = management
         self._replicas: Final = replicas
         self._migrator: Final = migrator
@@ -227,8 +227,8 @@ class NodeController:
         """
         if not topology.nodes:
             self._busy_groups.add(MANAGEMENT_GROUP)
-            if founders := self._founders():
-                self._propose(FoundCluster(founders))
+            if founding := self._founding():
+                self._propose(founding)
             return
         known = topology.nodes.get(self._node)
         if known is None or known.disk != self._disk or known.state.is_gone:

@@ -396,6 +396,14 @@ CHECKED_RETRIES: Final = 9
 until an operator decides. Runs record what tells their calls apart (``CallNote``).
 """
 
+HEALTH_REPORTS: Final = 9
+"""Nodes of this level report stalled groups and disks, missing processes, and the peers that they
+cannot reach. No replicated rule depends on it.
+"""
+
+AGREED_LEVEL: Final = 9
+"""Founders that all support this level begin at their common level, rather than at level 1."""
+
 
 def version_in_reply(version: int, level: int) -> str:
     """Like ``describe_version``. Replies are state, so their text depends on the level."""

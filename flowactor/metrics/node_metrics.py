@@ -120,6 +120,7 @@ class NodeMetrics:
         is_stopping: the node waits for its last steps, so it is not ready.
         is_elsewhere: the node is shared, and this process does not run it.
         has_cores: the node is one of the processes of ``--cores``.
+        core: its position among them, from 0.
         admission: counts the changes that wait or were refused.
         workers: has the connected workers, and the steps that wait for them.
     """
@@ -139,6 +140,7 @@ class NodeMetrics:
         for name in _SNAPSHOTS.values():
             self._snapshots.add(name, amount=0)
         self.is_stopping = self.is_elsewhere = self.has_cores = False
+        self.core = 0
         self.admission: Admission | None = None
         self.workers: WorkerPool | None = None
         self._expiry: Sample = {}
@@ -269,13 +271,14 @@ class NodeMetrics:
         identity, slots = parts.identity, parts.steps.slots
         replicas = list(parts.replicas.replicas.values())
         single = {
-            "flowactor_step_slots": slots.total,
             "flowactor_step_slots_taken": slots.taken,
             "flowactor_steps_waiting": slots.waiting,
             "flowactor_workflow_threads_blocked": parts.code.blocked_threads,
             "flowactor_client_connections": parts.acceptor.clients,
             "flowactor_log_written_bytes_total": parts.replicas.writer.statistics().bytes,
         }
+        if not self.core:  # the processes of a machine share its slots
+            single["flowactor_step_slots"] = slots.total
         readings: dict[str, dict[tuple[str, ...], float]] = {
             "flowactor_peer_connected": {
                 (str(peer),): int(parts.links.connected(peer)) for peer in parts.links.members()

@@ -102,6 +102,7 @@ class Assembly:
     replicas: Replicas
     router: Router
     checks: NodeChecks
+    status: ClusterStatus
     steps: StepExecutor
     workers: WorkerPool
     sealer: Sealer
@@ -171,7 +172,7 @@ class Assembly:
             if data is not None and config.core is None:
                 refuse_several_cores(data)
             marker = EncryptionMarker(data, self.sealer)
-            marker.check()
+            marker.check(is_further_process=bool(config.core and config.core.index))
             dashboard = bind_dashboard(self._app, config, observe, closing)
             probes = bind_metrics(config.metrics, closing)
             closing.callback(self._note_end)
@@ -254,6 +255,7 @@ class Assembly:
             failure=self.failure,
             sealer=self.sealer,
             peer_keys=PeerKeys(self.sealer, marker, self._observe),
+            zone=config.zone,
             has_next_ports=config.core is not None and config.core.has_next_ports,
         )
         self._clocks = WallClocks(self.node_id, world.clock, self._observe)
@@ -337,7 +339,8 @@ class Assembly:
             audits_all=self._config.audit is not None,
         )
         self.metrics.admission, self.metrics.workers = router.admission, self.workers
-        self.metrics.has_cores = self._config.core is not None
+        if self._config.core is not None:
+            self.metrics.has_cores, self.metrics.core = True, self._config.core.index
         self.metrics.attach(identity, replicas, links, acceptor, self.steps, self._code, home)
         nursery.start_soon(self.workers.run, name="workers")
         nursery.start_soon(acceptor.watch_tokens, name="tokens")
@@ -406,7 +409,7 @@ class Assembly:
             address=identity.addresses[identity.node],
             incarnation=self._incarnation,
             labels=own_labels(self._config),
-            founders=self.membership.founders,
+            founding=self.membership.founding,
             management=replicas.management,
             replicas=replicas,
             migrator=SlotMigrator(
@@ -439,6 +442,17 @@ class Assembly:
             self.node_id, replicas.management, links, controller.leaders.preferred
         )
         self.checks = NodeChecks(membership.identity.cluster, self.node_id, groups, links)
+        self.status = ClusterStatus(
+            cluster=membership.identity.cluster,
+            node=self.node_id,
+            version=release,
+            nodes=lambda: (membership.identity.addresses, membership.identity.disks),
+            connected=links.connected,
+            groups=groups,
+            housekeeping=self._app.housekeeping_types,
+            is_disk_full=lambda: replicas.writer.statistics().full,
+            missing=tuple if self._config.core is None else self._config.core.missing,
+        )
         return Router(
             node=self.node_id,
             topology=lambda: controller.topology,
@@ -446,15 +460,7 @@ class Assembly:
             management=replicas.management,
             services=self._services,
             service=self._service,
-            overview=ClusterStatus(
-                cluster=membership.identity.cluster,
-                node=self.node_id,
-                version=release,
-                nodes=lambda: (membership.identity.addresses, membership.identity.disks),
-                connected=links.connected,
-                groups=groups,
-                housekeeping=self._app.housekeeping_types,
-            ),
+            overview=self.status,
             inspector=open_inspector(
                 self.node_id,
                 release,

@@ -145,7 +145,7 @@ async def _join_machine(
                         raise Refused(_LOST_DATA.format(disk.describe())) from error
                     reason = f"node {earlier.node} had this address a moment ago"
         except (Unavailable, DeadlineExceeded):
-            reason = "the cluster does not answer"
+            reason = f"it gets no answer at {config.join[0]}, the address of its own machine"
         if reason != reported:
             observer(JoinDelayed(index + 1, reported := reason))
         await trio.sleep(RESEND_SECONDS)

@@ -70,14 +70,18 @@ class EncryptionMarker:
             new.replace(self._peers_path)
             self._saved = keys
 
-    def check(self) -> None:
-        """Raise ``ConfigurationError`` if this node used to encrypt, but would not do so now."""
-        if self._path is None or key_facts(self._sealer.ring) or not self._path.exists():
+    def check(self, *, is_further_process: bool = False) -> None:
+        """Raise ``ConfigurationError`` if this node used to encrypt, but would not do so now. With
+        ``--cores``, the marker of the first process counts for all, so there is one file to delete.
+        """
+        if self._path is None or key_facts(self._sealer.ring):
             return
-        raise ConfigurationError(
-            f"the values in {self._path.parent} are encrypted, but {_remedy(self._sealer.ring)}."
-            f" To stop encrypting new values on purpose, delete {self._path}"
-        )
+        path = self._path.parent.with_name(ENCRYPTED_FILE) if is_further_process else self._path
+        if path.exists():
+            raise ConfigurationError(
+                f"the values in {path.parent} are encrypted, but {_remedy(self._sealer.ring)}."
+                f" To stop encrypting new values on purpose, delete {path}"
+            )
 
     def update(self) -> None:
         """Create the marker if the node has a key in use, or needs one."""

@@ -25,16 +25,18 @@ from flowactor.concurrency import Promise
 from flowactor.errors import ConfigurationError, Refused, StorageError, StorageFull, StorageRefused
 from flowactor.identity import NodeId
 from flowactor.limits import RESEND_SECONDS
+from flowactor.machine.level import AGREED_LEVEL
 from flowactor.node.key_checks import PeerKeys, check_new_node
 from flowactor.node_config import World
 from flowactor.observability.events import Observer, StorageFailed
+from flowactor.placement.operations import FoundCluster
 from flowactor.placement.state import NodeState, Topology
 from flowactor.ports import Disk
 from flowactor.protocol.peer_messages import MARKS_LEVEL, Marked
 from flowactor.protocol.views import ClusterView
 from flowactor.storage import OUTDATED, Mark, remember
 from flowactor.transport.addresses import shifted
-from flowactor.transport.hello import OLD_COPY, PEER, Hello, with_facts
+from flowactor.transport.hello import OLD_COPY, PEER, Hello, facts_of, level_of, with_facts
 
 
 class Membership:
@@ -48,6 +50,7 @@ class Membership:
         failure: failing this promise stops the node with that error.
         sealer: has the keys of this node.
         peer_keys: learns which keys the other members use.
+        zone: the zone of this machine, if it has one.
         has_next_ports: see ``Core``.
 
     Attributes:
@@ -71,8 +74,11 @@ class Membership:
         failure: Promise[None],
         sealer: Sealer,
         peer_keys: PeerKeys,
+        zone: str = "",
         has_next_ports: bool = False,
     ) -> None:
+        self._zone: Final = zone
+        self._greetings: Final = {identity.node: (world.level, zone)}
         self._own_address: Final = identity.addresses[identity.node] if has_next_ports else None
         self._peer_keys: Final = peer_keys
         self.disk: Final = disk
@@ -125,6 +131,8 @@ class Membership:
             founding=self._bootstrap.digest,
         )
         extras = {"mark": self.disk_marks.own} if world.level >= MARKS_LEVEL else {}
+        if self._zone and self._topology is None:  # the other founders plan the first groups by it
+            extras["zone"] = self._zone.encode().hex()
         self._sealer.refresh()
         extras |= self._peer_keys.facts()
         return with_facts(hello, level=world.level, clock=world.clock.now_ns(), **extras)
@@ -142,6 +150,9 @@ class Membership:
     def on_greeted(self, theirs: Hello) -> None:
         """Called when another node and this one have accepted each other."""
         self._peer_keys.on_greeted(theirs, self.identity.node)
+        with suppress(ValueError):
+            zone = bytes.fromhex(facts_of(theirs).get("zone", "")).decode()
+            self._greetings[NodeId(theirs.node)] = level_of(theirs), zone
         self._bootstrap.on_greeted(theirs)
         self.disk_marks.on_greeted(theirs)
 
@@ -154,18 +165,21 @@ class Membership:
                 await self._bootstrap.done.wait()
             self._bootstrap.try_to_finish()
 
-    def founders(self) -> tuple[tuple[NodeId, str, str], ...]:
-        """Return the founders as (id, disk id, address), or nothing until all of them are known."""
+    def founding(self) -> FoundCluster | None:
+        """Return the operation that founds the cluster, or None until all founders are known."""
         identity = self.identity
-        if not self._bootstrap.done.done or not identity.disks.keys() >= {*identity.founders}:
-            return ()
-        return tuple(
-            (node, identity.disks[node], identity.addresses[node]) for node in identity.founders
-        )
+        nodes, disks, greetings = identity.founders, identity.disks, identity.greetings
+        if not (nodes and self._bootstrap.done.done and disks.keys() >= {*nodes}):
+            return None
+        founders = tuple((node, disks[node], identity.addresses[node]) for node in nodes)
+        is_known_to_all = all(level >= AGREED_LEVEL for level, _ in greetings)
+        return FoundCluster(founders, greetings if is_known_to_all else ())
 
     def _store_founders(self, disks: Mapping[NodeId, str]) -> bool:
-        """Store the disk ids of the founders. Returns whether they are durable."""
-        identity = evolve(self.identity, disks=dict(disks))
+        """Store the disk ids and greetings of the founders. Returns whether they are durable."""
+        nodes, met = self.identity.founders, self._greetings
+        greetings = tuple(met[node] for node in nodes) if met.keys() >= {*nodes} else ()
+        identity = evolve(self.identity, disks=dict(disks), greetings=greetings)
         if is_stored := self._store(identity):
             self.identity = identity
         return is_stored

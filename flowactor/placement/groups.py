@@ -39,6 +39,7 @@ from flowactor.placement.slots import (
 from flowactor.placement.state import (
     MANAGEMENT_GROUP,
     NOBODY,
+    ZONE_LABEL,
     GroupMembers,
     GroupRecord,
     GroupReport,
@@ -114,6 +115,12 @@ def found_cluster(topology: Topology, operation: FoundCluster) -> str:
         topology.nodes[node] = NodeRecord(node, disk, address, NodeState.MEMBER)
         topology.last_node = max(topology.last_node, node)
     _create_group(topology, topology.nodes)
+    if operation.greetings:
+        follow_plan(topology)  # start from small groups, which grow only as the zones allow
+        for node, (level, zone) in zip(list(topology.nodes), operation.greetings, strict=True):
+            labels = ((ZONE_LABEL, zone),) if zone else ()
+            topology.nodes[node] = evolve(topology.nodes[node], feature_level=level, labels=labels)
+        topology.feature_level = topology.common_level
     return ""
 
 

@@ -9,8 +9,9 @@ import enum
 
 from attrs import frozen
 
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId, SessionId, Slot
+from flowactor.machine.level import AGREED_LEVEL
 from flowactor.machine.operations import OpenSession
 from flowactor.placement.terms import MoveId, MovePhase, Pin
 from flowactor.security import Role
@@ -279,9 +280,13 @@ class FoundCluster:
 
     They become members of the cluster and of the first execution group, which gets all slots.
     Ignored once any node exists.
+
+    ``greetings`` has the level and the zone of each founder, in the same order. The cluster then
+    does not wait for their announcements to raise its level.
     """
 
     founders: tuple[tuple[NodeId, str, str], ...]
+    greetings: tuple[tuple[int, str], ...] = since(AGREED_LEVEL, default=())
 
 
 ManagementOperation = (

@@ -1,6 +1,6 @@
 """The fault tolerance of groups: which voters are available, and how many more may fail."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 from attrs import frozen
 
@@ -17,33 +17,37 @@ class GroupHealth:
         voters: all voters; empty if no node reported them.
         removed: voters that were removed from the cluster and will never return.
         silent: voters that do not answer.
+        blocked: voters that answer, but cannot write to their disks.
+        stalled_seconds: see ``GroupView``.
     """
 
     group: int
     voters: tuple[int, ...]
     removed: tuple[int, ...] = ()
     silent: tuple[int, ...] = ()
+    blocked: tuple[int, ...] = ()
+    stalled_seconds: int = 0
 
     @property
     def spare(self) -> int:
         """How many more voters may fail. Negative if the majority is lost."""
         majority = len(self.voters) // 2 + 1
-        return len(self.voters) - len(self.removed) - len(self.silent) - majority
+        return len(self.voters) - len((*self.removed, *self.silent, *self.blocked)) - majority
 
     @property
     def has_majority(self) -> bool:
         """True if the group can commit now."""
-        return bool(self.voters) and self.spare >= 0
+        return bool(self.voters) and not self.has_lost_majority
 
     @property
     def has_lost_majority(self) -> bool:
         """True if it is known that the group cannot commit now."""
-        return bool(self.voters) and self.spare < 0
+        return bool(self.voters) and (self.spare < 0 or self.stalled_seconds > 0)
 
     @property
     def is_fault_tolerant(self) -> bool:
         """True if the group still has a majority after one more failure."""
-        return bool(self.voters) and self.spare >= 1
+        return self.has_majority and self.spare >= 1
 
     @property
     def warning(self) -> str:
@@ -53,12 +57,17 @@ class GroupHealth:
             return ""
         if not self.voters:
             return f"{name}: no node reported its voters"
-        if not self.has_majority:
+        if self.spare < 0:
             back = "it continues when enough of them are back"
             if len(self.removed) * 2 >= len(self.voters):
                 back = "it cannot continue, because removed nodes do not return"
             return f"{name} has lost its majority: {self._missing}; {back}"
-        if self.removed or self.silent:
+        if self.stalled_seconds:
+            return (
+                f"{name} has been unable to commit for {self.stalled_seconds} s, although a"
+                " majority of its voters is running"
+            )
+        if self.removed or self.silent or self.blocked:
             return f"{name} is not fault tolerant: {self._missing}; one more failure stops it"
         count = f"{len(self.voters)} voter" + ("s" if len(self.voters) != 1 else "")
         return f"{name} is not fault tolerant: it has {count}, and needs 3 to survive a failure"
@@ -71,6 +80,7 @@ class GroupHealth:
     def _gone(self) -> Iterator[tuple[tuple[int, ...], str]]:
         yield self.removed, "was removed" if len(self.removed) == 1 else "were removed"
         yield self.silent, "is silent" if len(self.silent) == 1 else "are silent"
+        yield self.blocked, "cannot write to disk"
 
 
 def named(nodes: Sequence[int]) -> str:
@@ -82,18 +92,21 @@ def health_of_groups(view: ClusterView) -> dict[int, GroupHealth]:
     """The health of each group by id, from its own report or else its leader's last report."""
     voters = {each.group: each.voters for each in view.placements}
     voters |= {each.group: each.voters for each in view.groups if each.voters}
-    nodes: dict[int, NodeView] = {each.node: each for each in view.nodes}
-    return {group: _health(group, voters[group], nodes) for group in sorted(voters)}
-
-
-def _health(group: int, voters: Iterable[int], nodes: dict[int, NodeView]) -> GroupHealth:
-    chosen = tuple(voters)
-    return GroupHealth(
-        group,
-        chosen,
-        tuple(node for node in chosen if node not in nodes),
-        tuple(node for node in chosen if node in nodes and is_silent(nodes[node])),
-    )
+    stalls = {each.group: each.stalled_seconds for each in view.groups}
+    known = {each.node for each in view.nodes}
+    silent = {each.node for each in view.nodes if is_silent(each)}
+    blocked = {each.node for each in view.nodes if each.disk_trouble} - silent
+    return {
+        group: GroupHealth(
+            group,
+            chosen,
+            tuple(node for node in chosen if node not in known),
+            tuple(node for node in chosen if node in silent),
+            tuple(node for node in chosen if node in blocked),
+            stalls.get(group, 0),
+        )
+        for group, chosen in sorted(voters.items())
+    }
 
 
 def is_silent(view: NodeView) -> bool:

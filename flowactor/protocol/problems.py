@@ -12,9 +12,15 @@ from attrs import evolve, frozen
 from flowactor.identity import NodeId
 from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.protocol.findings import Cause, Finding
-from flowactor.protocol.group_health import GroupHealth, expects_replicas, health_of_groups, named
+from flowactor.protocol.group_health import (
+    GroupHealth,
+    expects_replicas,
+    health_of_groups,
+    is_silent,
+    named,
+)
 from flowactor.protocol.key_views import KeysView, NodeKeys
-from flowactor.protocol.views import ClusterView
+from flowactor.protocol.views import ClusterView, NodeView
 from flowactor.protocol.worker_views import Overload, WorkersView
 
 _OUTBOX_DELAY_MS_MAX: Final = 60_000
@@ -67,6 +73,8 @@ class Problem:
         "outbox_refused",
         "outbox_stalled",
         "node_overloaded",
+        "disk_stalled",
+        "process_missing",
     ]
     name: str
     count: int
@@ -83,6 +91,8 @@ def problems_of(view: ClusterView) -> tuple[Problem, ...]:
     return (
         *_of_groups(view),
         *_unchecked(view),
+        *_of_disks(view),
+        *_of_processes(view),
         *_of_zones(view),
         *of_keys,
         *found,
@@ -212,10 +222,9 @@ def _of_groups(view: ClusterView) -> Iterator[Problem]:
     for health in health_of_groups(view).values():
         name = str(health.group)
         if health.has_lost_majority:
-            advice = (
-                _repair(health, view)
-                + " If a majority is permanently lost, see `flowactor restore`."
-            )
+            advice = _repair(health, view)
+            if health.silent or health.removed:
+                advice += " If a majority is permanently lost, see `flowactor restore`."
             yield Problem("group_stopped", name, 1, health.warning, advice)
         elif health.voters and not health.is_fault_tolerant and expects_replicas(view):
             yield Problem("group_at_risk", name, 1, health.warning, _repair(health, view))
@@ -251,19 +260,63 @@ def _unchecked(view: ClusterView) -> Iterator[Problem]:
             yield Problem("group_unchecked", str(health.group), 1, summary, advice)
 
 
+def _of_disks(view: ClusterView) -> Iterator[Problem]:
+    for each in view.nodes:
+        if each.disk_trouble:
+            summary = f"node {each.node} cannot write its log: its disk is {each.disk_trouble}"
+            action = "Free some space" if each.disk_trouble == "full" else "Check the disk"
+            advice = f"{action}. The node then continues by itself, and nothing is lost."
+            yield Problem("disk_stalled", str(each.node), 1, summary, advice)
+
+
+def _of_processes(view: ClusterView) -> Iterator[Problem]:
+    """The processes of ``--cores`` that do not serve, although their machine is running."""
+    causes = {(_machine(x), number): cause for x in view.nodes for number, cause in x.missing}
+    for (machine, number), cause in sorted(causes.items()):
+        summary = f"process {number} of node {machine} is missing: {cause}"
+        advice = f"See the lines with [{number}] in the log of node {machine}."
+        yield Problem("process_missing", str(machine), 1, summary, advice)
+    unexplained = _running_machines(view).difference(machine for machine, _ in causes)
+    for each in filter(is_silent, view.nodes):
+        if (machine := _machine(each)) in unexplained:
+            summary = (
+                f"a process of node {machine} is missing: it is node {each.node}, and cannot be"
+                f" reached at {each.address}"
+            )
+            advice = (
+                "Open the port of each process to all other nodes. If it is open, the process may"
+                f" hang: see the log of node {machine}."
+            )
+            yield Problem("process_missing", str(machine), 1, summary, advice)
+
+
+def _machine(node: NodeView) -> NodeId:
+    return node.machine or node.node
+
+
+def _running_machines(view: ClusterView) -> set[NodeId]:
+    """The machine that answers is running, even if the others cannot reach it."""
+    return {_machine(x) for x in view.nodes if x.node == view.node or not is_silent(x)}
+
+
 def _repair(health: GroupHealth, view: ClusterView) -> str:
-    if not health.silent:
-        return "Add nodes with `flowactor node --join`, until the group has at least 3 voters."
-    silent = [each for each in view.nodes if each.node in health.silent]
-    advice = f"Start or reconnect {named(sorted({x.machine or x.node for x in silent}))}."
-    if any(each.machine for each in silent):
-        advice += " If it runs, check its log, and that no directory core-* is missing."
-    if health.has_majority:
-        advice += (
-            " To replace a lost node, use `flowactor members remove` and add a new one. Until then,"
+    machines = {_machine(each) for each in view.nodes if each.node in health.silent}
+    running, steps = machines & _running_machines(view), []
+    if health.blocked:
+        steps.append(f"Check the disk of {named(health.blocked)}.")
+    if running:
+        steps.append(f"Check that the others can reach every port of {named(sorted(running))}.")
+    if down := sorted(machines - running):
+        steps.append(f"Start or reconnect {named(down)}.")
+    if health.stalled_seconds and health.spare >= 0:
+        steps.append("Check that the voters can reach each other, and are not overloaded.")
+    if down and health.has_majority:
+        steps.append(
+            "To replace a lost node, use `flowactor members remove` and add a new one. Until then,"
             " do not stop another node."
         )
-    return advice
+    fallback = "Add nodes with `flowactor node --join`, until the group has at least 3 voters."
+    return " ".join(steps) or fallback
 
 
 def _combined(view: ClusterView) -> list[Finding]:

@@ -26,6 +26,7 @@ from flowactor.identity import GroupId, NodeId, RunId, SessionId
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.imported import RunDetails
 from flowactor.machine.level import (
+    HEALTH_REPORTS,
     IMPORTS,
     QUEUE_APART,
     REPEATABLE_SIGNALS,
@@ -299,9 +300,11 @@ class DescribeCluster:
 @record(214)
 @frozen
 class DescribeReplicas:
-    """Describes the replicas of one node. Sent only by nodes that collect a cluster view."""
+    """Describes the replicas of one node, and tells which nodes in ``probe`` it cannot reach."""
 
     needs = Role.NODE
+
+    probe: tuple[NodeId, ...] = since(HEALTH_REPORTS, default=())
 
 
 @record(213)
@@ -449,6 +452,8 @@ class Request:
         body = request.body
         if level < QUEUE_APART and isinstance(body, SelectRuns | StartBulk) and body.criteria.queue:
             request = evolve(self, body=evolve(body, criteria=body.criteria.by_attribute()))
+        if level < HEALTH_REPORTS and isinstance(body, DescribeReplicas):
+            request = evolve(self, body=DescribeReplicas())
         if isinstance(body, ForkRun):
             request = evolve(request, body=body.for_level(level))
         if level < UPDATE_TURNS and isinstance(body, BeginVariableUpdate | EndVariableUpdate):

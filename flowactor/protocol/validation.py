@@ -428,7 +428,7 @@ def readable_by_peer(level: int, serve: Serve) -> Serve:
         if not isinstance(answer, ReplicasView):
             return answer
         groups = tuple(without_later_fields(group, level) for group in answer.groups)
-        return attrs.evolve(answer, groups=groups)
+        return attrs.evolve(without_later_fields(answer, level), groups=groups)
 
     return serve_readable
 

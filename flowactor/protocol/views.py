@@ -35,8 +35,10 @@ class NodeView:
         machine: for a further process of ``--cores``, the node that is its first process. Otherwise
             it is 0.
         zone: the zone of its machine, if it has named one.
+        disk_trouble, missing: as in ``ReplicasView``; empty if the node was not asked.
 
-    The last seven come from the management group, and are empty while that is unavailable.
+    The fields from ``state`` to ``zone`` come from the management group, and are empty while that
+    is unavailable.
     """
 
     node: NodeId
@@ -52,6 +54,8 @@ class NodeView:
     groups: tuple[GroupId, ...] = ()
     machine: NodeId = since(8, default=0)
     zone: str = since(8, default="")
+    disk_trouble: str = since(9, default="")
+    missing: tuple[tuple[int, str], ...] = since(9, default=())
 
 
 @record(239)
@@ -70,6 +74,8 @@ class GroupView:
             how long the oldest has waited.
         findings: what is wrong in the group. ``ClusterView.problems`` puts it into words.
         outboxes: the reports of the relays, in the one group that stores them.
+        stalled_seconds: for how long it has failed to elect a leader or to commit. It is 0 below
+            ``STALLED_SECONDS``.
 
     A view of the whole cluster combines several replicas. Only ``role`` and the indexes are then
     taken from the answering node; the rest comes from the best informed replica. If the answering
@@ -93,6 +99,7 @@ class GroupView:
     waited_ms: int = since(4, default=0)
     findings: tuple[Finding, ...] = since(6, default=())
     outboxes: tuple[OutboxView, ...] = since(7, default=())
+    stalled_seconds: int = since(9, default=0)
 
 
 @record(245)
@@ -100,11 +107,19 @@ class GroupView:
 class ReplicasView:
     """The ``groups`` that have a replica on ``node``, and the ``workflows`` (type and version) that
     each node has registered in them.
+
+    Attributes:
+        disk_trouble: ``full`` or ``stalled`` if the node cannot write its log.
+        missing: the processes of its machine that do not serve, each with its number and the cause.
+        unreached: the nodes that it was asked to probe, and that did not answer.
     """
 
     node: NodeId
     groups: tuple[GroupView, ...]
     workflows: tuple[tuple[NodeId, tuple[tuple[str, int], ...]], ...]
+    disk_trouble: str = since(9, default="")
+    missing: tuple[tuple[int, str], ...] = since(9, default=())
+    unreached: tuple[NodeId, ...] = since(9, default=())
 
 
 @record(243)

@@ -276,6 +276,11 @@ class Raft:
         """As in ``status()``, but cheap enough for every step."""
         return self._state.commit
 
+    @property
+    def write_ticks(self) -> int:
+        """The age of the oldest write that is not durable yet, 0 without one."""
+        return self._state.durable.waiting_ticks(self._state.ticks)
+
     def status(self) -> Status:
         """The state of this node after the last step."""
         if self._status is None:

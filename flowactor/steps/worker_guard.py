@@ -126,6 +126,8 @@ def _main() -> None:
             os.close(descriptor)
         _guard(worker, lifeline, notice)
     os.close(lifeline)
+    with suppress(OSError):  # if memory runs out, Linux should kill the step rather than the node
+        Path("/proc/self/oom_score_adj").write_text("1000")
     sys.path[:] = sys.argv[5:]
     from flowactor.steps.worker import serve
 

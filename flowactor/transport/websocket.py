@@ -524,7 +524,7 @@ def _explain_listen(address: str, error: OSError) -> str:
     hints: dict[int | None, str] = {
         errno.EADDRINUSE: "another process uses the port: stop it, or choose another port",
         errno.EACCES: "ports below 1024 need privileges: choose a higher one",
-        errno.EADDRNOTAVAIL: "this machine does not have the address: listen on one of its own",
+        errno.EADDRNOTAVAIL: "this machine does not have the address: wait for it, or change it",
     }
     hint = hints.get(error.errno, _explain(error))
     return f"cannot listen on {address}: {hint}"

@@ -278,6 +278,8 @@ RULES: Final = (
     "declarations_follow_live_nodes",
     "values_are_sealed",
     "tolerance_is_kept",
+    "stalled_group_is_reported",
+    "founders_agree_on_their_level",
     "two_joiners",
     "voter_is_its_disk",
     "groups_rise_with_those_present",

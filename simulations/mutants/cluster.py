@@ -6,7 +6,7 @@ from typing import Any
 from attrs import evolve
 
 from flowactor.cluster.controller import NodeController
-from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.cluster.group.actor import ExecutionGroup, GroupActor
 from flowactor.cluster.group.ticking import Ticking
 from flowactor.cluster.peers import failure_detector
 from flowactor.identity import NodeId
@@ -17,6 +17,7 @@ from flowactor.machine.migration.slots import SlotState
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.replies import Rejected
 from flowactor.machine.state import RunState
+from flowactor.node.membership import Membership
 from flowactor.placement import nodes, quorum_safety, tolerance, voter_selection
 from flowactor.placement.layout import Layout
 from flowactor.placement.operations import AdmitNode
@@ -44,6 +45,7 @@ from flowactor.raft.progress import FollowerProgress
 from flowactor.raft.roles import Leader
 from flowactor.raft.state import NOBODY, RaftState
 from flowactor.simulation.checks.consensus.safety import ConsensusChecker
+from flowactor.simulation.scenario import Depth
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import (
     CHANGING_CLUSTER,
@@ -52,7 +54,7 @@ from simulations.mutants.workload import (
     SPLIT_MEMBERSHIP,
     scripted,
 )
-from simulations.scenarios import a_laggard_at_night, a_sleeping_cluster
+from simulations.scenarios import a_laggard_at_night, a_majority_cannot_write, a_sleeping_cluster
 
 IDLE_CLUSTER = scripted(a_sleeping_cluster.STORY)
 
@@ -354,3 +356,23 @@ def voter_is_added_before_the_swap(
 def one_failure_is_always_enough(original: Original, topology: Topology) -> int:
     """Groups keep three voters, whatever the setting ``failures`` says."""
     return min(int(original(topology)), 1)
+
+
+@mutant(
+    GroupActor._measure_stall,
+    rule="stalled_group_is_reported",
+    workload=evolve(scripted(a_majority_cannot_write.STORY), depth=Depth.NODE),
+)
+def stalls_are_not_measured(original: Original, group: ExecutionGroup, status: Status) -> None:
+    """A group counts as working while its voters are connected and can write."""
+
+
+@mutant(
+    Membership.founding,
+    rule="founders_agree_on_their_level",
+    test="tests/cluster/test_levels.py::test_a_slow_founder_does_not_keep_the_level_down",
+)
+def founders_forget_their_levels(original: Original, founder: Membership) -> Any:
+    """A new cluster stays at level 1 until every founder has announced itself."""
+    founding = original(founder)
+    return founding and evolve(founding, greetings=())

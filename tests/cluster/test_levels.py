@@ -99,10 +99,32 @@ async def test_the_first_runs_of_a_new_cluster_have_its_level(tmp_path, autojump
 
 
 @pytest.mark.long
-async def test_nodes_warn_if_a_founder_keeps_the_level_down(tmp_path, autojump_clock):
-    """It is cut off after the founders have met, and before it has reported its version."""
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_slow_founder_does_not_keep_the_level_down(tmp_path, autojump_clock, restarts):
+    """It is cut off right after the founders have met. The others remember its level."""
     async with trio.open_nursery() as nursery:
         c = Cluster(nursery, tmp_path, APP, 3)
+        await c.start(1, 2, 3)
+        await c.until(lambda: len(c.seen(LinkUp)) == 6, "the founders have met")
+        assert not c.node(1).controller.topology.nodes
+        if restarts:
+            c.kill(1, 2, 3)
+            await c.dead(1, 2, 3)
+            await c.start(1, 2)
+        else:
+            c.isolate(3)
+        run = await c.client(1).start(Collect.run, 3)
+        assert (await run.export()).rows[1].event.level == LEVEL
+        assert not c.seen(LevelNotRaised)
+        await c.stop()
+
+
+@pytest.mark.long
+async def test_nodes_warn_if_an_older_founder_keeps_the_level_down(tmp_path, autojump_clock):
+    """It could not read the founders' agreement, and is cut off before it reports its version."""
+    async with trio.open_nursery() as nursery:
+        c = Cluster(nursery, tmp_path, APP, 3)
+        c.members[3].level = 8
         await c.start(1, 2, 3)
         await c.until(lambda: len(c.seen(LinkUp)) == 6, "the founders have met")
         c.isolate(3)
@@ -110,5 +132,5 @@ async def test_nodes_warn_if_a_founder_keeps_the_level_down(tmp_path, autojump_c
         (warning,) = c.seen(LevelNotRaised, 1)
         assert (warning.level, levels(c)) == (1, {1})
         c.heal()
-        await c.until(lambda: levels(c) == {LEVEL}, "all nodes use the new level")
+        await c.until(lambda: levels(c) == {8}, "all nodes use the common level")
         await c.stop()

@@ -10,12 +10,14 @@ from flowactor.client.views import cluster as cluster_views
 from flowactor.cluster.api.replica_reports import merge_groups
 from flowactor.cluster.api.type_rights import TypeRights
 from flowactor.codec import records
+from flowactor.errors import StorageFull
 from flowactor.metrics.catalog import CATALOG
 from flowactor.protocol.findings import Cause, Finding
 from flowactor.protocol.requests import DescribeCluster, DescribeReplicas, Request
 from flowactor.protocol.validation import readable_at, readable_by_peer
-from flowactor.protocol.views import GroupView, ReplicasView
+from flowactor.protocol.views import ClusterView, GroupView, NodeView, ReplicasView
 from flowactor.security import Account, Role
+from flowactor.storage.log_store import LogStore
 from flowactor.workflow.steps.definition import STEP_NAMES
 from tests.cluster.conftest import _fresh_world
 from tests.cluster.harness import cluster
@@ -198,6 +200,71 @@ async def test_groups_at_risk_and_totals_of_groups(autojump_clock, tmp_path):
         c.kill(2)
         await trio.sleep(10)
         assert [kind for kind, *_ in await found(c.client(1))][:3] == ["group_stopped"] * 3
+
+
+@pytest.mark.long
+async def test_full_disks_count_against_every_group(autojump_clock, tmp_path, monkeypatch):
+    """Every node names them, also for groups that are idle, and no longer once there is space."""
+    full, persist = set(), LogStore.persist
+
+    def persist_if_there_is_space(store, writes):
+        if any(c.node(node)._assembly.replicas.writer._store is store for node in full):
+            raise StorageFull("no space left")
+        persist(store, writes)
+
+    monkeypatch.setattr(LogStore, "persist", persist_if_there_is_space)
+    async with cluster(tmp_path, app(), 3, seconds=1000) as c:
+        await trio.sleep(10)
+        for node, kind in ((1, "group_at_risk"), (2, "group_stopped")):
+            full.add(node)
+            with trio.move_on_after(5):
+                await c.client(3).variable("x", int).set(node)
+            await trio.sleep(5)
+            disks = [("disk_stalled", str(each), 1) for each in sorted(full)]
+            for asked in c.running:
+                assert await found(c.client(asked)) == [(kind, "0", 1), (kind, "1", 1), *disks]
+            assert (
+                "node 1 has a full disk"
+                in (await c.client(3).cluster.check_safe_to_stop()).reasons[0]
+            )
+        first, _, disk, _ = (await c.client(3).status()).problems
+        assert "nodes 1, 2 cannot write to disk" in first.summary
+        assert disk.summary == "node 1 cannot write its log: its disk is full"
+        full.clear()
+        await trio.sleep(5)
+        assert await found(c.client(3)) == []
+
+
+@pytest.mark.long
+async def test_a_group_whose_voters_cannot_reach_each_other(autojump_clock, tmp_path):
+    """All connections stay open. A follower that only lacks its leader reports no stopped group."""
+    async with cluster(tmp_path, app(), 3, seconds=1000) as c:
+        await trio.sleep(10)
+        leader = c.leader()
+        follower = leader % 3 + 1
+        c.silence([leader], [follower])
+        await trio.sleep(10)
+        assert "group_stopped" not in {kind for kind, *_ in await found(c.client(follower))}
+        c.heal()
+        await trio.sleep(10)
+        c.isolate(1)
+        c.isolate(2)
+        await trio.sleep(6)
+        problems = (await c.client(3).status()).problems
+        assert [(x.kind, x.name) for x in problems] == [("group_stopped", n) for n in "01"]
+        assert "has been unable to commit for" in problems[0].summary
+
+
+def test_a_machine_with_a_closed_second_port_is_not_told_to_start():
+    """The advice names the port instead, whichever machine answers."""
+    nodes = [NodeView(node, f"host{node}:7400", True, (), 0) for node in (1, 2, 3)]
+    nodes.append(NodeView(4, "host1:7401", True, (), 0, liveness="suspect", machine=1))
+    group = GroupView(1, "leader", 1, 2, 9, 9, 9, (2, 3, 4), ())
+    for asked in (1, 2):
+        at_risk, missing = ClusterView("c", asked, "", tuple(nodes), (group,), 0).problems
+        assert at_risk.advice == "Check that the others can reach every port of node 1."
+        assert (missing.kind, missing.name) == ("process_missing", "1")
+        assert missing.summary.endswith("cannot be reached at host1:7401")
 
 
 @pytest.mark.long

@@ -13,6 +13,8 @@ import trio
 from prometheus_client.parser import text_string_to_metric_families
 
 import flowactor as fa
+from flowactor.codec.sealing import Sealer
+from flowactor.node.key_checks import EncryptionMarker
 from flowactor.transport.addresses import parse_address, shifted
 from tests.processes.machines import (
     Machine,
@@ -138,6 +140,7 @@ async def test_slots_and_metrics_belong_to_the_machine(machine):
     assert all(earlier[2] <= later[1] for earlier, later in itertools.pairwise(spans))
     with urlopen(f"http://{node.ready['metrics']}/metrics") as page:  # noqa: ASYNC210
         families = {x.name: x.samples for x in text_string_to_metric_families(page.read().decode())}
+    assert [each.value for each in families["flowactor_step_slots"]] == [2]
     started = families["flowactor_step_attempts"]
     assert sum(each.value for each in started) == 20
     assert {each.labels["flowactor_core"] for each in started if each.value} == {"1", "2"}
@@ -161,7 +164,10 @@ def test_the_command_ends_if_a_process_cannot_run(machine):
         node.spawn()
         assert node.wait_end(60) == 4
     assert shifted(node.listen, 1) in node.log_text()
-    assert "process 2 exited with code 4 and cannot run" in node.log_text()
+    assert (
+        "process 2 exited with code 4 and cannot run; the node stops: cannot listen"
+        in node.log_text()
+    )
 
 
 def test_the_last_machine_cannot_leave_and_needs_all_its_directories(machine):
@@ -196,6 +202,21 @@ async def test_further_processes_wait_for_the_cluster(machine):
         node.more = ("--peers", ",".join(each.listen for each in nodes))
     await nodes[0].run(2)
     nodes[0].wait_log("JoinDelayed")
-    await nodes[1].run(1)
     async with fa.connect(nodes[0].listen) as client:
+        [missing] = [x for x in (await client.status()).problems if x.kind == "process_missing"]
+        assert missing.summary.endswith("is waiting for the other nodes")
+        await nodes[1].run(1)
         await settled(client, processes=3, groups=2, voters=2)
+        assert "process_missing" not in {each.kind for each in (await client.status()).problems}
+
+
+def test_one_marker_turns_encryption_off_for_all_processes(tmp_path):
+    """A further process refuses to start without keys exactly if the first one does."""
+    (tmp_path / "core-2").mkdir()
+    for folder in (tmp_path, tmp_path / "core-2"):
+        (folder / "encrypted").touch()
+    marker = EncryptionMarker(tmp_path / "core-2", Sealer())
+    with pytest.raises(fa.ConfigurationError, match=f"delete {tmp_path}/encrypted"):
+        marker.check(is_further_process=True)
+    (tmp_path / "encrypted").unlink()
+    marker.check(is_further_process=True)

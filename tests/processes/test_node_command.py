@@ -115,6 +115,14 @@ def test_port_in_use(refused, tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("option", ["--listen", "--metrics"])
+def test_an_address_that_may_still_come(refused, tmp_path, option):
+    """The exit code asks for a restart. This address is reserved for documentation."""
+    options = ("--listen", "127.0.0.1:0", option, "192.0.2.1:0", "--insecure", "--bootstrap")
+    assert refused(*options, "--data", str(tmp_path / "data")).code == Exit.UNAVAILABLE
+
+
+@pytest.mark.long
 def test_data_directory_of_another_node(new_node, refused, tmp_path):
     """A node that is given the directory of another says whose it is, and does not start: a log
     that answers under a wrong name could elect two leaders. Nor does a copy beside the original.

@@ -34,6 +34,7 @@ async def test_a_process_runs_steps_one_after_another(node_of):
         again, _ = await node.client.execute(ProcessId.run)
         assert answer == 7
         assert first == again != os.getpid()
+        assert Path(f"/proc/{first}/oom_score_adj").read_text() == "1000\n"  # noqa: ASYNC240
     assert not runs(first)
 
 

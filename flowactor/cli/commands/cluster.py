@@ -95,10 +95,10 @@ def status(addresses: str, security: Security, as_json: bool) -> None:
     Also shows the leader of each group, and how many entries its followers are behind. Ends with
     the problems and what to do about them: parked runs, failing schedules, stalled queues, failed
     actor messages, steps without a worker, and groups that one more failure would stop. Exit code 6
-    if a group has lost its majority.
+    if a group cannot commit, for example because it has lost its majority or its disks are full.
 
-    Works without a majority too. The node that is asked collects what the leaders of the other
-    groups know, and waits up to a second for them, so every node gives the same answer. The command
+    Works without a majority too. The node that is asked collects what the other nodes
+    know, and waits up to a second for them, so every node gives the same answer. The command
     asks all nodes in --connect, and shows the first answer that has a majority in every group.
     """
     output = Output(as_json)

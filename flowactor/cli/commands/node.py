@@ -382,7 +382,7 @@ def run_node(
         return code
 
     with early_asyncio_loop():
-        call_to_exit(body, output)
+        call_to_exit(body if supervised is None else partial(supervised.run, body), output)
 
 
 async def serve(

@@ -1,11 +1,13 @@
 """The two sides of the supervisor: the command that becomes it, and a process that it runs."""
 
+import errno
 import json
 import os
 import signal
 import socket
 import sys
 import threading
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final
@@ -16,14 +18,16 @@ from attrs import evolve
 from flowactor._support.thread_errors import keep_running
 from flowactor.cli.cores import supervisor
 from flowactor.cli.early_signals import hold_signals
+from flowactor.cli.exit_codes import Exit
+from flowactor.cli.options import only_error
 from flowactor.cli.wrapping_tools import wrapping_tool
 from flowactor.concurrency.cpu_limit import usable_cpus
-from flowactor.errors import ConfigurationError
+from flowactor.errors import ConfigurationError, FlowactorError
 from flowactor.limits import LOOK_SECONDS
 from flowactor.node import Node
 from flowactor.node.directories import core_directories, core_directory, discard_if_unused
 from flowactor.node_config import Core, NodeConfig
-from flowactor.observability.events import JoinDelayed, ObservedEvent
+from flowactor.observability.events import JoinDelayed, NodeStarted, ObservedEvent
 from flowactor.storage import IDENTITY_FILE
 from flowactor.transport.addresses import format_address, parse_address, shifted
 
@@ -113,9 +117,12 @@ class Supervised:
         self.pid: Final[int] = plan["supervisor"]
         self.number: Final[int] = plan["index"] + 1
         self._listen: Final[str] = plan["listen"]
-        self._core: Final = Core(plan["index"], plan["count"], plan["table"], has_next_ports=True)
+        self._causes: Final[int] = plan["causes"]
+        self._core: Final = Core(
+            plan["index"], plan["count"], plan["table"], has_next_ports=True, missing=self._missing
+        )
         self._link: Final = socket.socket(fileno=plan["link"])
-        for file in (plan["link"], plan["table"]):
+        for file in (plan["link"], plan["table"], plan["causes"]):
             os.set_inheritable(file, False)
         threading.Thread(
             target=keep_running, args=(self._end_with_supervisor,), name="supervisor", daemon=True
@@ -130,6 +137,26 @@ class Supervised:
         """Tell the supervisor; see ``supervisor.Process``."""
         with suppress(OSError):
             self._link.sendall(json.dumps([kind, details]).encode() + b"\n")
+
+    def run(self, body: Callable[[], Exit]) -> Exit:
+        """Call ``body``. If it raises an expected error, tell the supervisor the cause."""
+        try:
+            return body()
+        except (FlowactorError, BaseExceptionGroup) as raised:
+            error = only_error(raised) if isinstance(raised, BaseExceptionGroup) else raised
+            if isinstance(error, FlowactorError):
+                index, number = self._core.index, getattr(error.__cause__, "errno", 0)
+                is_port = index and number == errno.EADDRINUSE
+                hint = f" (--cores gives it the node's port + {index})" if is_port else ""
+                self.report("cause", f"{error}{hint}")
+            raise
+
+    def _missing(self) -> list[tuple[int, str]]:
+        with suppress(OSError, ValueError):  # the supervisor may be writing the file
+            line = os.pread(self._causes, os.fstat(self._causes).st_size, 0).partition(b"\n")[0]
+            wanted = {*range(1, self._core.count + 1)} - {self.number}
+            return [(n, cause) for n, cause in json.loads(line) if cause and n in wanted]
+        return []
 
     def own_part(self, whole: NodeConfig) -> NodeConfig:
         """Return the settings of this process. Exits if it has retired.
@@ -181,7 +208,10 @@ class Supervised:
 
     def _on_event(self, event: ObservedEvent) -> None:
         if isinstance(event, JoinDelayed):
+            self.report("cause", event.reason)
             self.report("waiting")
+        elif isinstance(event, NodeStarted):
+            self.report("cause", "")
 
 
 def _has_slots(node: Node) -> bool:

@@ -38,7 +38,7 @@ class Process:
     Attributes:
         reports: the latest details of each kind of report: ``ready`` with the lines to print,
             ``waiting`` if it cannot join yet, ``gone`` if it is no longer a member, and ``retired``
-            if it is not needed any more.
+            if it is not needed any more. ``cause`` says why it does not serve, or is empty.
     """
 
     def __init__(self, index: int, child: "subprocess.Popen[bytes]", link: socket.socket) -> None:
@@ -76,6 +76,8 @@ class Supervisor:
         self._table_file: Final = tempfile.TemporaryFile()  # noqa: SIM115  # as long as the process
         self._table_file.truncate(SHARED_BYTES * (1 + max(plan["joined"] + plan["new"])))
         self._table: Final = mmap.mmap(self._table_file.fileno(), 0)
+        self._causes_file: Final = tempfile.TemporaryFile()  # noqa: SIM115
+        self._last_ends: Final[dict[int, str]] = {}
         self._ready_lines: list[str] | None = None
         self._is_announced = False
         self._signals = 0
@@ -97,6 +99,7 @@ class Supervisor:
             links = [each.link.fileno() for each in self._running.values() if each.read_reports()]
             for source in (wakeups, *links):
                 watch.register(source, select.POLLIN)
+            self._publish_causes()
             if self._proceed():
                 continue
             if wakeups in dict(watch.poll()):
@@ -110,6 +113,7 @@ class Supervisor:
         ours, theirs = socket.socketpair()
         with theirs:
             files = {"link": theirs.fileno(), "table": self._table_file.fileno()}
+            files["causes"] = self._causes_file.fileno()
             plan = {**self._plan, **files, "index": index, "supervisor": os.getpid()}
             child = subprocess.Popen(  # noqa: S603
                 self._command,
@@ -118,6 +122,17 @@ class Supervisor:
                 process_group=0,
             )
         self._running[child.pid] = Process(index, child, ours)
+
+    def _publish_causes(self) -> None:
+        """Write down why each process does not serve, for ``status``. Unlike a message, a file
+        cannot block the supervisor.
+        """
+        causes = {
+            x.index + 1: x.reports.get("cause", self._last_ends.get(x.index, "it is starting"))
+            for x in self._running.values()
+        }
+        with suppress(OSError):
+            os.pwrite(self._causes_file.fileno(), json.dumps([*causes.items()]).encode() + b"\n", 0)
 
     def _proceed(self) -> bool:
         """Start new processes once the first one has locked the directory and serves. Then print
@@ -158,6 +173,7 @@ class Supervisor:
     def _on_end(self, process: Process, code: int) -> None:
         index, reports = process.index, process.reports
         how = f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
+        self._last_ends[index] = f"it {how}, and is restarting"
         if self._signals:
             if not self._is_decided and code > 0 and not (index and self._code):
                 self._code = code
@@ -168,8 +184,8 @@ class Supervisor:
         elif "retired" in reports:
             pass
         elif (code > 0 and "ready" not in reports) or self._fails_too_often(process, code):
-            needs = f" (--cores gives it the node's port + {index})" if index else ""
-            self._log("error", f"process {index + 1} {how} and cannot run{needs}; the node stops")
+            cause = reports.get("cause") or "see its last lines above"
+            self._log("error", f"process {index + 1} {how} and cannot run; the node stops: {cause}")
             self._give_up(code if code > 0 else _NODE_FAILED)
         else:
             self._log("warning", f"process {index + 1} {how}, and is restarted")

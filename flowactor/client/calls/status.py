@@ -15,25 +15,28 @@ from flowactor.protocol.worker_views import DescribeWorkers, WorkersView
 async def read_status(sender: RequestSender) -> ClusterView:
     """Runs in the event loop of the channel, so that all requests share one switch of threads."""
     view = expect(await sender.send_read(DescribeCluster(), 0), ClusterView)
-    if view.level >= WORKERS:
-        answers: dict[type, Answer] = {}
+    answers: dict[type, Answer] = {}
 
-        async def ask(body: DescribeKeys | DescribeWorkers) -> None:
-            answers[type(body)] = await sender.send_read(body, 0)
+    async def ask(body: DescribeCluster | DescribeKeys | DescribeWorkers) -> None:
+        answers[type(body)] = await sender.send_read(body, 0)
 
-        with single_error():
-            async with trio.open_nursery() as nursery:  # each waits for the slowest node
+    with single_error():
+        async with trio.open_nursery() as nursery:  # each waits for the slowest node
+            if view.level >= WORKERS:
                 nursery.start_soon(ask, DescribeKeys())
-                await ask(DescribeWorkers())
+                nursery.start_soon(ask, DescribeWorkers())
+            if len(view.nodes) > 1:
+                await ask(DescribeCluster(everywhere=True))
+    if view.level >= WORKERS:
         keys = expect(answers[DescribeKeys], KeysView)
         view = evolve(view, workers=expect(answers[DescribeWorkers], WorkersView), keys=keys)
+    whole = expect(answers.get(DescribeCluster, view), ClusterView)
+    stalls = {each.group: each.stalled_seconds for each in whole.groups}
     local = {each.group for each in view.groups}
-    if all(each.group in local for each in view.placements):
-        return view
-    whole = expect(await sender.send_read(DescribeCluster(everywhere=True), 0), ClusterView)
     return evolve(
         view,
         nodes=whole.nodes,
+        groups=tuple(evolve(x, stalled_seconds=stalls.get(x.group, 0)) for x in view.groups),
         runs_open=whole.runs_open,
         placements=whole.placements,
         remote_groups=tuple(each for each in whole.groups if each.group not in local),

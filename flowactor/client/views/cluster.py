@@ -74,7 +74,8 @@ def groups(view: ClusterView) -> Json:
 
 
 def node(view: NodeView) -> Json:
-    return shape(view, without=("disk",)) | {"machine": view.machine or view.node}
+    without = ("disk", "disk_trouble", "missing")
+    return shape(view, without=without) | {"machine": view.machine or view.node}
 
 
 def all_groups(view: ClusterView) -> Iterable[Json]:

@@ -15,6 +15,7 @@ from flowactor.cluster.api.replica_reports import (
 from flowactor.cluster.group.actor import GroupActor
 from flowactor.cluster.group.findings import findings_of, outboxes_of
 from flowactor.identity import BUILT_IN_TYPES, ClusterId, GroupId, NodeId, describe_version
+from flowactor.limits import STALLED_SECONDS, TICK_SECONDS
 from flowactor.machine import Machine
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RegisteredNode
@@ -43,6 +44,8 @@ class ClusterStatus:
         connected: returns whether there is a connection to a node.
         groups: returns the groups with a replica here, by id.
         housekeeping: the workflow types that do not count as open runs, besides the built-in ones.
+        is_disk_full: returns whether the last write to the log found no space.
+        missing: returns the processes of this machine that do not serve, and why.
     """
 
     def __init__(
@@ -55,7 +58,11 @@ class ClusterStatus:
         connected: Callable[[NodeId], bool],
         groups: Callable[[], Mapping[GroupId, GroupActor[Any]]],
         housekeeping: Collection[str],
+        is_disk_full: Callable[[], bool],
+        missing: Callable[[], Iterable[tuple[int, str]]],
     ) -> None:
+        self._is_disk_full: Final = is_disk_full
+        self._missing: Final = missing
         self._hidden: Final = frozenset({*housekeeping, *BUILT_IN_TYPES})
         self._cluster: Final = cluster
         self._node: Final = node
@@ -71,10 +78,13 @@ class ClusterStatus:
         for group in groups:
             for node, state in _members_of(group):
                 workflows.setdefault(node, set()).update(state.workflows)
+        is_stalled = _stalled_seconds(max(group.write_ticks for group in groups))
         return ReplicasView(
             self._node,
             tuple(_group_view(group, self._hidden) for group in groups),
             tuple((node, tuple(sorted(known))) for node, known in sorted(workflows.items())),
+            ("full" if self._is_disk_full() else "stalled") if is_stalled else "",
+            tuple(self._missing()),
         )
 
     def cluster(self, others: Iterable[ReplicasView] | None = None) -> ClusterView:
@@ -94,6 +104,7 @@ class ClusterStatus:
         addresses, disks = self._nodes()
         tolerance = tolerance_of(topology)
         settings = attrs.asdict(topology.settings) | {"failures": tolerance.wanted}
+        told = {each.node: each for each in reports}
         nodes = tuple(
             _with_topology(
                 NodeView(
@@ -106,6 +117,8 @@ class ClusterStatus:
                     ),
                     runs_owned=_runs_owned(topology, node, groups, missing),
                     disk=disks.get(node, ""),
+                    disk_trouble=told[node].disk_trouble if node in told else "",
+                    missing=told[node].missing if node in told else (),
                 ),
                 topology,
                 roles,
@@ -132,6 +145,11 @@ class ClusterStatus:
             restores=tuple(RestoreView(*each) for each in topology.restores),
             tolerance=tolerance,
         )
+
+
+def _stalled_seconds(ticks: int) -> int:
+    seconds = ticks * TICK_SECONDS
+    return int(seconds) if seconds >= STALLED_SECONDS else 0
 
 
 def _members_of(group: GroupActor[Any]) -> list[tuple[NodeId, RegisteredNode]]:
@@ -203,6 +221,7 @@ def _group_view(group: GroupActor[Any], hidden: Collection[str]) -> GroupView:
         waited_ms=outbox.waited_ns(group.clock.now_ns()) // 1_000_000 if outbox else 0,
         findings=findings_of(group.machine, group.clock.now_ns(), group.sealer) if outbox else (),
         outboxes=outboxes_of(group.machine, group.clock.now_ns(), group.sealer) if outbox else (),
+        stalled_seconds=_stalled_seconds(group.stalled_ticks),
     )
 
 

@@ -4,11 +4,13 @@ Both checks compare a replica with what its group had committed when the check b
 replica gets there in a moment however busy the group is, whereas its lag in entries is never zero.
 
 ``/ready`` uses a read barrier on this node's replicas, and ``/safe-to-stop`` asks the other voters
-for their applied index. Both run only on request, and do not wake a quiet group.
+for their applied index and lets them probe each other. Both run only on request, and do not wake a
+quiet group.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
+from itertools import combinations
 from math import inf
 from typing import Any, Final
 
@@ -169,7 +171,8 @@ class NodeChecks:
 
     async def safe_to_stop(self) -> NodeCheck:
         """Check that each group of this node has a majority of other voters that are running, have
-        caught up, and are not stopping. A vote that this node is about to get counts as its own.
+        caught up, are not stopping, and reach each other. A vote that this node is about to get
+        counts as its own.
         """
         assigned, groups = set(self._assigned()), self._groups()
         electorates = {
@@ -181,50 +184,63 @@ class NodeChecks:
         others = {node for sets in electorates.values() for voters in sets for node in voters}
         committed = {key: groups[key].progress().commit_index for key in electorates}
         obstacles: dict[NodeId, dict[GroupId, str]] = {}
+        unreached: dict[NodeId, Collection[NodeId]] = {}
+
+        async def check(peer: NodeId, shared: list[GroupId]) -> None:
+            fellows = set().union(*(voters for key in shared for voters in electorates[key]))
+            question = DescribeReplicas(tuple(sorted(fellows - {self._node, peer})))
+            unreached[peer] = await self._check_peer(peer, question, committed, obstacles[peer])
+
         async with trio.open_nursery() as nursery:
             for peer in sorted(others - {self._node}):
                 shared = [key for key, sets in electorates.items() if peer in set().union(*sets)]
                 obstacles[peer] = dict.fromkeys(shared, "does not answer")
-                nursery.start_soon(self._check_peer, peer, committed, obstacles[peer])
+                nursery.start_soon(check, peer, shared)
         problems = {
             key: problem
             for key, sets in electorates.items()
             for voters in sets
-            if (problem := _without(self._node, key, voters, obstacles))
+            if (problem := _without(self._node, key, voters, obstacles, unreached))
         }
         return self._result(problems)
 
     async def _check_peer(
-        self, peer: NodeId, committed: Mapping[GroupId, int], obstacles: dict[GroupId, str]
-    ) -> None:
-        """Remove from ``obstacles`` the groups that can rely on the peer, and describe the rest."""
-        shared = list(obstacles)
-        stopping: list[bool] = []
+        self,
+        peer: NodeId,
+        question: DescribeReplicas,
+        committed: Mapping[GroupId, int],
+        obstacles: dict[GroupId, str],
+    ) -> Collection[NodeId]:
+        """Remove from ``obstacles`` the groups that can rely on the peer, and describe the rest.
+        Returns the nodes that the peer cannot reach.
+        """
+        shared, deadline = list(obstacles), trio.current_time() + CATCH_UP_SECONDS
+        unreached: Collection[NodeId] = ()
+        unfit: list[str] = []
+
+        async def ask_if_stopping() -> None:
+            answer = await self._ask(peer, CheckReady())  # a node below level 6 cannot tell
+            if isinstance(answer, NodeCheck) and answer.is_stopping:
+                unfit.append("is stopping")
+
         with trio.move_on_after(CATCH_UP_SECONDS + 1):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._ask_if_stopping, peer, stopping)
-                await self._await_peer(peer, committed, obstacles)
-        if any(stopping):
-            obstacles.update(dict.fromkeys(shared, "is stopping"))
-
-    async def _ask_if_stopping(self, peer: NodeId, answers: list[bool]) -> None:
-        answer = await self._ask(peer, CheckReady())  # a node below level 6 cannot tell
-        answers.append(isinstance(answer, NodeCheck) and answer.is_stopping)
-
-    async def _await_peer(
-        self, peer: NodeId, committed: Mapping[GroupId, int], obstacles: dict[GroupId, str]
-    ) -> None:
-        deadline = trio.current_time() + CATCH_UP_SECONDS
-        while isinstance(report := await self._ask(peer, DescribeReplicas()), ReplicasView):
-            replicas = {each.group: each for each in report.groups}
-            for key in list(obstacles):
-                if _has_reached(replicas.get(key), committed[key]):
-                    del obstacles[key]
-                else:
-                    obstacles[key] = "has not caught up"
-            if not obstacles or trio.current_time() >= deadline:
-                return
-            await trio.sleep(_POLL_SECONDS)
+                nursery.start_soon(ask_if_stopping)
+                while isinstance(report := await self._ask(peer, question), ReplicasView):
+                    unreached, replicas = report.unreached, {x.group: x for x in report.groups}
+                    if report.disk_trouble:
+                        unfit.append(f"has a {report.disk_trouble} disk")
+                    for key in list(obstacles):
+                        if _has_reached(replicas.get(key), committed[key]):
+                            del obstacles[key]
+                        else:
+                            obstacles[key] = "has not caught up"
+                    if not obstacles or trio.current_time() >= deadline:
+                        break
+                    await trio.sleep(_POLL_SECONDS)
+        if unfit:
+            obstacles.update(dict.fromkeys(shared, unfit[0]))
+        return unreached
 
     async def _ask(self, peer: NodeId, body: Body) -> Answer | None:
         request = Request(0, int(CATCH_UP_SECONDS * 1000), SessionId(""), 0, 0, body)
@@ -243,11 +259,20 @@ def _without(
     group: GroupId,
     voters: set[NodeId],
     obstacles: Mapping[NodeId, Mapping[GroupId, str]],
+    unreached: Mapping[NodeId, Collection[NodeId]],
 ) -> str:
-    """Return why these voters have no majority without ``node``, or an empty string."""
+    """Return why these voters have no majority without ``node``, or an empty string.
+
+    All voters of that majority must reach each other. One that reaches all others is not enough,
+    because it cannot win an election if its log is shorter than theirs.
+    """
     others = sorted(voters - {node})
-    unfit = [f"node {peer} {obstacles[peer][group]}" for peer in others if group in obstacles[peer]]
-    if 2 * (len(others) - len(unfit)) > len(voters):
-        return ""
+    fit = [peer for peer in others if group not in obstacles[peer]]
+    cut = [(a, b) for a, b in combinations(fit, 2) if b in unreached[a] or a in unreached[b]]
+    for majority in combinations(fit, len(voters) // 2 + 1):
+        if not any(a in majority and b in majority for a, b in cut):
+            return ""
+    unfit = [f"node {peer} {obstacles[peer][group]}" for peer in others if peer not in fit]
+    unfit += [f"nodes {a} and {b} cannot reach each other" for a, b in cut]
     few = f"it has only {len(voters)} of the 3 voters that it needs to tolerate a stop"
     return f"would lose its majority: {', '.join(unfit) if len(voters) > 2 else few}"

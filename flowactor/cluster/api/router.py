@@ -14,7 +14,7 @@ a single leader, whereas the slot table has a fixed size.
 The path of a step, 2 of 20. Next: ``cluster.service.runs``.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Final, get_args
 
@@ -329,10 +329,10 @@ class Router:
 
     # -- the cluster ------------------------------------------------------------------------------
 
-    async def _describe_replicas(
-        self, _request: Request, _body: requests.DescribeReplicas
-    ) -> Answer:
-        return self._overview.replicas()
+    async def _describe_replicas(self, _: Request, body: requests.DescribeReplicas) -> Answer:
+        reached = {each.node for each in await self._reports(body.probe)} if body.probe else ()
+        unreached = tuple(node for node in body.probe if node not in reached)
+        return evolve(self._overview.replicas(), unreached=unreached)
 
     async def _inspect(self, request: Request, body: Inspection) -> Answer:
         nodes = [n.id for n in self._topology().nodes_in_order() if not n.state.is_gone]
@@ -348,19 +348,22 @@ class Router:
         """Describe the cluster, with the reports of other nodes if the client wants them."""
         if not body.everywhere:
             return self._overview.cluster()
+        return self._overview.cluster(await self._reports(self._informed_nodes()))
+
+    async def _reports(self, nodes: Iterable[NodeId]) -> list[ReplicasView]:
         reports: list[ReplicasView] = []
         with trio.move_on_after(_REPORTS_SECONDS):
             async with trio.open_nursery() as nursery:
-                for node in self._informed_nodes():
+                for node in nodes:
                     nursery.start_soon(self._fetch_report, node, reports)
-        return self._overview.cluster(reports)
+        return reports
 
     def _informed_nodes(self) -> list[NodeId]:
-        """Return the nodes to ask about all groups: for each group its leader, or all members if
-        the leader is unknown or cannot be reached.
+        """Return the nodes that seem alive, since each knows its own disk and processes. For each
+        group add its leader, or all members if the leader is unknown or cannot be reached.
         """
         leaders = {group.group: group.leader for group in self._overview.replicas().groups}
-        nodes: set[NodeId] = set()
+        nodes = set(filter(self._peers.is_alive, self._topology().nodes))
         for group in (MANAGEMENT_GROUP, *self._groups()):
             leader = leaders.get(group, 0)
             if leader != self._node:

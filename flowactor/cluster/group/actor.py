@@ -140,6 +140,7 @@ class GroupActor(Generic[M]):
         sealer: seals the values that this node proposes, and opens those that it reads.
         known: what this node has encoded since the last tick; see ``decode_batch``.
         kept_logs: for each backup in progress, the index above which it needs the log.
+        stalled_ticks: for how long this replica has had no leader, or has waited for a commit.
     """
 
     def __init__(
@@ -209,6 +210,7 @@ class GroupActor(Generic[M]):
         self.known: Final[dict[bytes, Advance]] = {}
         self.kept_logs: Final[dict[str, int]] = {}
         self.ticking: Final = Ticking(clock)
+        self.stalled_ticks = self._committed_at_tick = 0
 
     # -- doors ------------------------------------------------------------------------------------
 
@@ -221,6 +223,11 @@ class GroupActor(Generic[M]):
     def _leading_term(self) -> int:
         """The current term if this node leads in it, else 0."""
         return self.status.term if self.is_leader else 0
+
+    @property
+    def write_ticks(self) -> int:
+        """For how long this replica has waited for its disk."""
+        return self._driver.core.write_ticks
 
     def progress(self) -> Status:
         """The current status of the core: log indexes and, on a leader, the progress of peers."""
@@ -434,12 +441,21 @@ class GroupActor(Generic[M]):
             self._deferred_entries.batch_ended()
         if ticked:
             status, kept = self._driver.core.status(), self.kept_logs.values()
+            self._measure_stall(status)
             awaits_flush = self._snapshots.tick(status, self.applied, kept)
             self.known.clear()
             self._callbacks.tick()
             if self._flushes.take_due(for_compaction=awaits_flush):
                 self.flush()
         self._set_alarm()
+
+    def _measure_stall(self, status: Status) -> None:
+        """A learner, or a voter whose disk is stalled, still names a leader that is long gone."""
+        is_heard = status.leader and status.leader_ticks_silent < ELECTION_TICKS_MAX
+        is_idle = (self.is_leader or is_heard) and status.commit_index == status.last_index
+        is_well = is_idle or status.quiet or status.commit_index > self._committed_at_tick
+        self.stalled_ticks = 0 if is_well else self.stalled_ticks + 1
+        self._committed_at_tick = status.commit_index
 
     def _wait_for_state(self, batch: BatchInput) -> None:
         """Keep the log from outrunning the state file, whose rows would pile up in memory.

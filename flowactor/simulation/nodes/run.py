@@ -6,6 +6,7 @@ import trio
 
 from flowactor.errors import ConfigurationError
 from flowactor.simulation.changes import Reshape
+from flowactor.simulation.checks.status import StatusChecker
 from flowactor.simulation.faults import Disaster
 from flowactor.simulation.generate.limits import draw_windows
 from flowactor.simulation.nodes.clients import NodeClients
@@ -70,6 +71,7 @@ def _make(
         zones=scenario.zones,
     )
     cluster.add_workers(FleetPlan.of(scenario))
+    StatusChecker(context.checkers, runtime, cluster.serving).check()
     clients = NodeClients(
         runtime,
         nursery,

@@ -1,5 +1,8 @@
 """The checks of a rolling restart: whether a node is ready, and whether it is safe to stop."""
 
+from itertools import combinations
+from random import Random
+
 import httpx
 import pytest
 import trio
@@ -139,3 +142,31 @@ async def test_a_node_that_is_cut_off_is_not_ready(tmp_path, autojump_clock):
         c.isolate(3)
         await trio.sleep(SLOW_SECONDS)
         assert [(await probe(c, number, "/ready"))[0] for number in (1, 3)] == [200, 503]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(6))
+async def test_a_safe_stop_leaves_a_connected_majority(tmp_path, autojump_clock, seed):
+    """Random links between followers lose all messages. The leader, which reaches everybody, is
+    safe to stop exactly if a majority of the others reach each other, and they then commit.
+    """
+    random, size = Random(seed), 5 if seed else 3
+    async with cluster(tmp_path, APP, size) as c:
+        await until_ready(c, *c.running)
+        await c.until(lambda: len(c.node(c.leader()).group.status.configuration.voters) == size)
+        await trio.sleep(5)
+        leader = c.leader()
+        others = [each for each in c.running if each != leader]
+        cut = random.sample(list(combinations(others, 2)), 1 + seed % 3)
+        for pair in cut:
+            source, target = random.sample(pair, 2)
+            c.silence([source], [target])
+        majorities = combinations(others, size // 2 + 1)
+        connected = [x for x in majorities if not set(combinations(x, 2)) & set(cut)]
+        code, reasons = await probe(c, leader, "/safe-to-stop")
+        assert (code == 200) == bool(connected)
+        if connected:
+            await c.stop(leader)
+            await c.client(connected[0][0]).variable("x", int).set(1)
+        else:
+            assert "nodes {} and {} cannot reach each other".format(*cut[0]) in reasons
