@@ -5,6 +5,8 @@ takes a quarter of a second and most runs of pytest simulate nothing. ``flowacto
 is imported only for simulated tests, and ``flowactor.testing.crashes`` only for ``--crash-test``.
 """
 
+from __future__ import annotations  # an old pytest lacks some of these classes
+
 import re
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Any, NoReturn
@@ -28,7 +30,8 @@ CRASH_MARKER = (
     "crash_test(may_repeat=[], ignore=[], skip=False): for --crash-test, the calls, messages and"
     " tables that are harmless to repeat, and the columns that may differ"
 )
-_PREPARED: "pytest.StashKey[SimulatedItem]" = pytest.StashKey()
+_PREPARED = "_flowactor_simulated"
+_PYTEST_MIN = (7, 4)
 
 
 def _function(text: str) -> str:
@@ -72,6 +75,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="like --crash-test, but only at this point, as printed in a report",
     )
     group.addoption(
+        "--crash-record",
+        action="store_true",
+        help="like --crash-test, and write the findings to crash-findings.txt, so that later runs"
+        " fail only on new ones",
+    )
+    group.addoption(
         "--crash-allow-host",
         action="append",
         default=[],
@@ -87,23 +96,27 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def _tests_crashes(options: Any) -> bool:
-    names = ("crash_test", "crash_overlap", "crash_point", "crash_tasks", "crash_function")
-    return any(getattr(options, name, None) for name in names)
+    names = ("test", "overlap", "point", "tasks", "function", "record")
+    return any(getattr(options, f"crash_{name}", None) for name in names)
 
 
 def _observe(options: Any) -> None:
+    if getattr(pytest, "version_tuple", ())[:2] < _PYTEST_MIN:
+        raise pytest.UsageError(
+            f"the crash test needs pytest 7.4 or later, not {pytest.__version__}"
+        )
     from flowactor.testing.crashes import direct, observers
 
     observers.install()
     direct.install(tasks=options.crash_tasks, functions=tuple(options.crash_function))
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, None, None]:
+@pytest.hookimpl(hookwrapper=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, object, None]:
     """Observe before Django or a ``conftest.py`` can open a connection."""
     if _tests_crashes(early_config.known_args_namespace):
         _observe(early_config.known_args_namespace)
-    return (yield)
+    yield
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -208,23 +221,24 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.fixturenames.insert(0, CLOCK)
 
 
-@pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+@pytest.hookimpl(hookwrapper=True, tryfirst=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, None]:
     """Save the original test function before other plugins wrap it."""
     __tracebackhide__ = True
     if not (isinstance(item, pytest.Function) and _is_simulated(item)):
-        return (yield)
+        yield
+        return
     from flowactor.testing.plugin import SimulatedItem
 
     with SimulatedItem(item) as prepared:
-        item.stash[_PREPARED] = prepared
-        return (yield)
+        setattr(item, _PREPARED, prepared)
+        yield
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     __tracebackhide__ = True
-    prepared = pyfuncitem.stash.get(_PREPARED, None)
+    prepared: SimulatedItem | None = getattr(pyfuncitem, _PREPARED, None)
     if prepared is None:
         return None
     prepared.play()

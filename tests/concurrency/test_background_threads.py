@@ -17,7 +17,7 @@ from contextlib import asynccontextmanager, contextmanager
 from contextvars import Context
 from pathlib import Path
 from queue import SimpleQueue
-from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 import trio
@@ -42,6 +42,8 @@ from flowactor.storage.workers import ThreadWorker
 from flowactor.stores.memory import MemoryStore
 from flowactor.stores.objects import ObjectStore
 from flowactor.testing.crashes.trial import Trial
+from flowactor.testing.crashes.watchdog import Watchdog as CrashWatchdog
+from tests.concurrency.gil.paced import until
 from tests.simulation.real_steps.test_bodies import scenario_of
 
 pytestmark = pytest.mark.processes
@@ -451,8 +453,8 @@ def test_the_thread_of_a_real_step_fails_the_simulation(fail_once):
     assert "Bug" in repr(outcome.failure)
 
 
-@covers("testing/crashes/plugin.py")
-def test_the_timer_of_a_crash_test_tries_every_client():
+@covers("testing/crashes/watchdog.py")
+def test_the_watchdog_of_a_crash_test_tries_every_client(fail_once):
     """The test may be waiting for the second client."""
     asked = []
 
@@ -460,7 +462,12 @@ def test_the_timer_of_a_crash_test_tries_every_client():
         asked.append(status)
         raise Bug
 
-    Trial.give_up(SimpleNamespace(_clients=[SimpleNamespace(select=select)] * 2), 1)
+    trial = Trial()
+    trial.clients.update({mock.Mock(select=select): None for _ in range(2)})
+    trial.is_on_node = True
+    fail_once(CrashWatchdog, "_watch")
+    with CrashWatchdog(trial, -10).watching():
+        until(lambda: trial.stuck)
     assert len(asked) == 2
 
 

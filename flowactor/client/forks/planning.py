@@ -321,7 +321,8 @@ def _ending(history: Sequence[Activated], status: str) -> _Ending | None:
 def _before_sagas(history: Sequence[Activated], ending: _Ending) -> ForkPoint:
     """Move the point back until the fork does not keep any step that was later compensated."""
     found = Compensations(history).restart(ending.point.position, ending.position)
-    if found is None:
+    # A saga that began only after the failure must not make the fork keep that failure.
+    if found is None or (ending.point.redo and found[0] == ending.point.position):
         return ending.point
     position, redo = found
     return ForkPoint(position + 1, redo=redo) if redo else ForkPoint(position, repeats=True)

@@ -13,6 +13,7 @@ from contextlib import suppress
 from datetime import datetime
 from decimal import Decimal
 from enum import Enum
+from itertools import islice
 from typing import Any, Final
 
 import attrs
@@ -21,6 +22,7 @@ from attrs import frozen
 from flowactor.errors import ConfigurationError
 
 SHOWN_ROWS_MAX: Final = 3
+_PAIRED_ROWS_MAX: Final = 20
 DEPTH_MAX: Final = 20
 """Of nested values. Objects that refer to each other would never end."""
 RECENT_SECONDS: Final = 86_400
@@ -31,6 +33,8 @@ _ID: Final = re.compile(
     r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|(?<![0-9a-f])[0-9a-f]{16,}", re.IGNORECASE
 )
 _UNIX_TIME: Final = re.compile(r"(?<![\w.])\d{10}(\d{3}){0,3}(\.\d+)?(?!\w)")
+_FRAMES: Final = re.compile(r"(?<=\(most recent call last\):)((\n +(\| )? .*)+|.*?(?=\\n\S|$))")
+"""The frames of a stored traceback, also in JSON. They depend on who has called the step."""
 _KEY: Final = re.compile(r"(^|[._])(?i:id|pk)$|[a-z]I[dD]$")
 """The names of columns that usually hold numbers from a sequence."""
 
@@ -44,6 +48,8 @@ class _Cell:
 
 
 _Row = dict[str, _Cell]
+_Compared = tuple[tuple[str, str], ...]
+"""A row as (column, text) pairs."""
 State = dict[str, list[_Row] | _Cell]
 """Tables and single values by name."""
 Ignored = frozenset[tuple[str, str]]
@@ -90,6 +96,7 @@ class _Reader:
         if is_number and self._is_recent(value):
             return _Cell("<time>")
         shown = bytes(value) if isinstance(value, memoryview) else value
+        shown = without_frames(shown) if type(shown) is str else shown
         text = _TIME.sub(lambda x: self._time(x[0]), repr(shown))
         text = _UNIX_TIME.sub(lambda x: "<time>" if self._is_recent(float(x[0])) else x[0], text)
         return _Cell(text, is_number)
@@ -224,12 +231,18 @@ def describe_missing(expected: State, found: State, table: str, ignored: Ignored
     """Like ``describe_difference`` for one table, which may have any additional rows."""
     before, after = _row_counts(table, expected.get(table), found.get(table), ignored)
     missing, extra = Counter(before.keys() - after.keys()), Counter(after.keys() - before.keys())
-    return f"found {_listed(extra) or 'nothing'} instead of {_listed(missing)}" if missing else ""
+    return _replacement(missing, extra) if missing else ""
+
+
+def changed_columns(expected: State, found: State, table: str, ignored: Ignored) -> list[str]:
+    """The columns in which the changed rows of a table differ."""
+    before, after = _row_counts(table, expected.get(table), found.get(table), ignored)
+    return sorted(_changed(before - after, after - before))
 
 
 def row_texts(state: State, table: str) -> frozenset[str]:
     """The rows of a table, in the form in which they are compared."""
-    return frozenset(_row_text(table, row, frozenset()) for row in _as_rows(state.get(table)))
+    return frozenset(_text(_compared(table, x, frozenset())) for x in _as_rows(state.get(table)))
 
 
 def only_rows(state: State, table: str, texts: frozenset[str]) -> State:
@@ -237,7 +250,7 @@ def only_rows(state: State, table: str, texts: frozenset[str]) -> State:
     other = {"": _Cell("<generated>")}
     rows = _as_rows(state.get(table))
     return state | {
-        table: [x if _row_text(table, x, frozenset()) in texts else other for x in rows]
+        table: [x if _text(_compared(table, x, frozenset())) in texts else other for x in rows]
     }
 
 
@@ -252,6 +265,11 @@ def merged(state: State, name_of: Callable[[str], str]) -> State:
 def without_ids(text: str) -> str:
     """The text with a placeholder for each UUID and long hexadecimal id."""
     return _ID.sub("<id>", text)
+
+
+def without_frames(text: str) -> str:
+    """The text with only the messages of its tracebacks."""
+    return _FRAMES.sub("", text)
 
 
 def without_serials(state: State, sequences: Mapping[str, range]) -> State:
@@ -279,10 +297,10 @@ def _row_counts(
     expected: list[_Row] | _Cell | None,
     found: list[_Row] | _Cell | None,
     ignored: Ignored,
-) -> tuple[Counter[str], Counter[str]]:
+) -> tuple[Counter[_Compared], Counter[_Compared]]:
     one, other = _as_rows(expected), _as_rows(found)
     ignored |= {(table, column) for column in _renumbered(one, other)}
-    before, after = (Counter(_row_text(table, x, ignored) for x in rows) for rows in (one, other))
+    before, after = (Counter(_compared(table, x, ignored) for x in rows) for rows in (one, other))
     return before, after
 
 
@@ -316,7 +334,7 @@ def _difference(
     extra, missing = after - before, before - after
     if after.total() == before.total():
         summary = f"{name} has {_rows(extra.total(), 'different ')}"
-        return summary, f"found {_listed(extra)} instead of {_listed(missing)}"
+        return summary, _replacement(missing, extra)
     details = [
         f"{word}: {_listed(rows)}"
         for word, rows in (("extra", extra), ("missing", missing))
@@ -337,16 +355,35 @@ def _masked(cells: list[_Cell]) -> Counter[str]:
     return Counter(map(_mask, cells))
 
 
-def _row_text(table: str, row: _Row, ignored: Ignored) -> str:
-    texts = {
-        column: "<id>" if (table, column) in ignored else _mask(cell)
-        for column, cell in row.items()
-    }
-    if texts.keys() == {""}:
-        return texts[""]
-    if all(column.isdigit() for column in texts):
-        return f"({', '.join(texts.values())})"
-    return f"({', '.join(f'{column}={texts[column]}' for column in sorted(texts))})"
+def _compared(table: str, row: _Row, ignored: Ignored) -> _Compared:
+    columns = row if all(map(str.isdigit, row)) else sorted(row)
+    return tuple((x, "<id>" if (table, x) in ignored else _mask(row[x])) for x in columns)
+
+
+def _text(row: _Compared) -> str:
+    if [column for column, _ in row] == [""]:
+        return row[0][1]
+    if all(column.isdigit() for column, _ in row):
+        return f"({', '.join(text for _, text in row)})"
+    return f"({', '.join(f'{column}={text}' for column, text in row)})"
+
+
+def _changed(missing: Counter[_Compared], extra: Counter[_Compared]) -> set[str]:
+    """The columns in which a missing row differs from the most similar extra row."""
+    rows = islice(missing, _PAIRED_ROWS_MAX) if extra else ()
+    cells = (min(({*row} ^ {*other} for other in extra), key=len) for row in rows)
+    return {column for each in cells for column, _ in each}
+
+
+def _replacement(missing: Counter[_Compared], extra: Counter[_Compared]) -> str:
+    """Show only the columns that differ, unless they have no names."""
+    columns = _changed(missing, extra)
+    if columns and not any(map(str.isdigit, columns)):
+        missing, extra = (
+            Counter(tuple(x for x in row if x[0] in columns) for row in rows.elements())
+            for rows in (missing, extra)
+        )
+    return f"found {_listed(extra) or 'nothing'} instead of {_listed(missing)}"
 
 
 def _shown(entry: list[_Row] | _Cell | None) -> str:
@@ -359,7 +396,7 @@ def _rows(count: int, kind: str = "") -> str:
     return f"{count} {kind}row{'s' * (count != 1)}"
 
 
-def _listed(rows: Counter[str]) -> str:
-    texts = sorted(rows.elements())
+def _listed(rows: Counter[_Compared]) -> str:
+    texts = sorted(map(_text, rows.elements()))
     more = f" and {len(texts) - SHOWN_ROWS_MAX} more" if len(texts) > SHOWN_ROWS_MAX else ""
     return ", ".join(texts[:SHOWN_ROWS_MAX]) + more

@@ -62,6 +62,7 @@ class Call:
         keep: copies the answer before the attempt can use it up.
         has_effects: something inside it was observed, so it is more than a stand-in.
         earlier: the same call in the attempt that has crashed.
+        values: its answer, if that may be needed again.
     """
 
     attempt: Attempt
@@ -75,7 +76,7 @@ class Call:
     is_open: bool = field(default=False, init=False)
     earlier: "Call | None" = field(default=None, init=False)
     _was_repeated: bool = field(default=False, init=False)
-    _values: list[Any] = field(factory=list, init=False)
+    values: list[Any] = field(factory=list, init=False)
     _error: Exception | None = field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -91,13 +92,14 @@ class Call:
         if (earlier := self.earlier) is None or earlier.has_effects:
             return False
         if earlier.source == "fixed":
-            return bool(earlier._values or earlier._error)  # noqa: SLF001
-        return earlier.source == "live" and self.is_recognized and bool(earlier._values)  # noqa: SLF001
+            return bool(earlier.values or earlier._error)  # noqa: SLF001
+        is_known = self.is_recognized or (self.is_read and self.attempt.recorder.answers_reads)
+        return earlier.source == "live" and is_known and bool(earlier.values)
 
     def make(self, effect: AbstractContextManager[object], function: Callable[[], Any]) -> Any:
         """Call ``function`` within ``effect``, unless the answer is known."""
         __tracebackhide__ = True
-        with effect, self._open():
+        with effect, self.opened():
             return self._again() if self.is_answered else self._kept(function())
 
     async def make_async(
@@ -106,7 +108,7 @@ class Call:
         """Like ``make``. A crash would cancel concurrent calls, but a service finishes them."""
         __tracebackhide__ = True
         try:
-            with effect, self._open():
+            with effect, self.opened():
                 return self._again() if self.is_answered else self._kept(await function())
         finally:
             deadline = monotonic() + IN_FLIGHT_SECONDS
@@ -117,7 +119,8 @@ class Call:
         return any(each.is_open and each not in ENCLOSING.get() for each in self.attempt.calls)
 
     @contextmanager
-    def _open(self) -> Iterator[None]:
+    def opened(self) -> Iterator[None]:
+        """Surround what the call does."""
         token, self.is_open = ENCLOSING.set((*ENCLOSING.get(), self)), True
         try:
             yield
@@ -129,17 +132,17 @@ class Call:
             ENCLOSING.reset(token)
 
     def _kept(self, value: Any) -> Any:
-        may_repeat = self.attempt.may_repeat and self.source != "service"
+        may_repeat = (self.attempt.may_repeat or self.earlier) and self.source != "service"
         if may_repeat and not inspect.iscoroutine(value):
             with covered():
-                self._values.append(self.keep(value))
+                self.values.append(self.keep(value))
         return value
 
     def _again(self) -> Any:
         assert self.earlier is not None
         if (error := self.earlier._error) is not None:  # noqa: SLF001
             raise error
-        return self.earlier._values[0]  # noqa: SLF001
+        return self.earlier.values[0]
 
 
 def answered_by(*, is_fixed: bool) -> None:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from contextvars import ContextVar
 from random import Random
-from types import ModuleType
+from types import FunctionType
 from typing import Any, Final
 
 from flowactor._support.lazy_annotations import read_signature
@@ -39,7 +39,13 @@ from flowactor.testing.crashes.effects import (
     current_attempt,
 )
 from flowactor.testing.crashes.observers.fakes import as_argument
-from flowactor.testing.crashes.patching import replace, surround, when_imported
+from flowactor.testing.crashes.patching import (
+    copy_of,
+    redirect,
+    replace,
+    surround,
+    when_imported,
+)
 from flowactor.testing.crashes.trial import Trial
 from flowactor.testing.step_attempts import is_in_step_attempt, next_attempt, step_attempt
 from flowactor.workflow.engine.context import ACTIVE
@@ -116,16 +122,19 @@ class _DirectCall:
         self._trial.outcomes[attempt.place._replace(attempt=0)] = steady(outcome)
 
 
-def repeatable(function: Any, name: str, advice: Advice) -> Any:
+def _is_repeatable(function: Any) -> bool:
+    return getattr(function, "flowactor_repeatable", None) is function
+
+
+def repeatable(function: Any, name: str, advice: Advice | Callable[[], Advice]) -> Any:
     """Wrap a function, so that the calls of a test are crash-tested."""
-    if getattr(function, "flowactor_repeatable", None) is function:
-        return function
+    advised = advice if callable(advice) else lambda: advice
 
     def plain(*args: Any, **kwargs: Any) -> Any:
         __tracebackhide__ = True
         if (trial := _trial()) is None:
             return function(*args, **kwargs)
-        call = _DirectCall(trial, name, function, advice)
+        call = _DirectCall(trial, name, function, advised())
         while not call.has_ended:
             with call.attempt(args, kwargs) as (given, named):
                 call.result = function(*given, **named)
@@ -135,7 +144,7 @@ def repeatable(function: Any, name: str, advice: Advice) -> Any:
         __tracebackhide__ = True
         if (trial := _trial()) is None:
             return await function(*args, **kwargs)
-        call = _DirectCall(trial, name, function, advice)
+        call = _DirectCall(trial, name, function, advised())
         while not call.has_ended:
             with call.attempt(args, kwargs) as (given, named):
                 call.current.is_awaited = True
@@ -145,9 +154,8 @@ def repeatable(function: Any, name: str, advice: Advice) -> Any:
                 await await_all(call.current.before_retry)
         return call.result
 
-    is_async = (
-        looks_async(function) if advice.noun == "step" else inspect.iscoroutinefunction(function)
-    )
+    is_step = advice in (STEP, AT_MOST_ONCE)
+    is_async = looks_async(function) if is_step else inspect.iscoroutinefunction(function)
     wrapper: Any = functools.wraps(function)(awaited if is_async else plain)
     wrapper.flowactor_repeatable = wrapper
     wrapper.__signature__ = read_signature(function)  # ``getfullargspec`` does not unwrap
@@ -169,56 +177,85 @@ def _observe_steps() -> None:
         is_users = function is step._declared[0] and not _is_built_in(function)  # noqa: SLF001
         if is_internal or not is_users:
             return function
+        if _is_repeatable(function):
+            return function
         return wrap(function, step.name, AT_MOST_ONCE if plan.retry.at_most_once else STEP)
 
     def put(step: Any, function: Any) -> None:
-        is_ours = getattr(function, "flowactor_repeatable", None) is function
-        usual.fset(step, function.__wrapped__ if is_ours else function)
+        usual.fset(step, function.__wrapped__ if _is_repeatable(function) else function)
 
     Step.function = property(get, put, doc=usual.__doc__)  # type: ignore[method-assign, assignment]
 
 
 def _is_built_in(function: Any) -> bool:
-    return str(function.__module__).startswith(("flowactor.", "celery."))
+    return str(getattr(function, "__module__", "")).startswith(("flowactor.", "celery."))
 
 
 # -- Celery, Django and other systems -------------------------------------------------------------
 
 
-def _wrap_attribute(owner: Any, attribute: str, name: str, advice: Advice) -> bool:
-    """Return False if the attribute is not a function."""
-    value: Any = (inspect.getattr_static if isinstance(owner, type) else getattr)(
-        owner, attribute, None
-    )
-    kind = type(value) if isinstance(value, staticmethod | classmethod) else None
-    function = value.__func__ if kind else value
-    if not inspect.isfunction(function):
-        return False
-    if not _is_built_in(function):
-        wrapper = repeatable(function, name, advice)
-        assign = (
-            setattr if isinstance(owner, type | ModuleType) else object.__setattr__
-        )  # it may be frozen
-        assign(owner, attribute, kind(wrapper) if kind else wrapper)
-    return True
+def _make_repeatable(function: Any, name: str, advice: Advice | Callable[[], Advice]) -> None:
+    """Crash-test the calls of a function through any reference. It keeps its identity."""
+    is_lazy = inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+    is_other = is_lazy or _is_built_in(function) or _is_repeatable(function)
+    if type(function) is FunctionType and not is_other:
+        redirect(function, repeatable(copy_of(function), name, advice))
+        vars(function)["flowactor_repeatable"] = function
+
+
+def _celery_advice(acks_late: object) -> Advice:
+    return CELERY_TASK if acks_late else EARLY_CELERY_TASK
 
 
 def _observe_celery(module: Any) -> None:
+    """Several tasks may share a function, so each class gets wrappers with its name and settings.
+    A worker calls ``__call__`` if a base class defines it.
+    """
     bind = module.Task.bind.__func__
 
     def bound(cls: Any, app: Any) -> Any:
         result = bind(cls, app)  # it reads acks_late from the settings
-        advice = CELERY_TASK if cls.acks_late else EARLY_CELERY_TASK
-        _wrap_attribute(cls, "run", str(cls.name or cls.__name__).rpartition(".")[2], advice)
+        name = str(cls.name or cls.__name__).rpartition(".")[2]
+        for attribute in ("run", "__call__"):
+            value = inspect.getattr_static(cls, attribute)
+            is_static = isinstance(value, staticmethod)
+            function = value.__func__ if is_static else value
+            if (is_static or inspect.isfunction(value)) and not _is_built_in(function):
+                wrapper = repeatable(function, name, lambda: _celery_advice(cls.acks_late))
+                setattr(cls, attribute, staticmethod(wrapper) if is_static else wrapper)
         return result
 
     module.Task.bind = classmethod(bound)
 
 
+def _declaring_celery_task(declare: Callable[..., Any]) -> Callable[..., Any]:
+    """A project's own decorator or base class may keep the function, and call it directly."""
+
+    def declared(*args: Any, **options: Any) -> Any:
+        celery = sys.modules["celery"]
+        app = args[0] if args and isinstance(args[0], celery.Celery) else celery.current_app
+
+        def advice() -> Advice:
+            given = options.get("acks_late", getattr(options.get("base"), "acks_late", None))
+            return _celery_advice(app.conf.task_acks_late if given is None else given)
+
+        def noted(function: Any) -> Any:
+            name = str(options.get("name") or getattr(function, "__name__", ""))
+            _make_repeatable(function, name.rpartition(".")[2], advice)
+            return function
+
+        if args and args[-1] is not app:
+            return declare(*args[:-1], noted(args[-1]), **options)
+        decorate = declare(*args, **options)
+        return lambda function: decorate(noted(function))
+
+    return declared
+
+
 def _creating_django_task(check: Callable[[Any], None]) -> Callable[[Any], None]:
     def created(task: Any) -> None:
         check(task)
-        _wrap_attribute(task, "func", task.func.__name__, DJANGO_TASK)
+        _make_repeatable(task.func, task.func.__name__, DJANGO_TASK)
 
     return created
 
@@ -242,9 +279,11 @@ def _of_django(attempt: Attempt, _: Any, result: Any) -> AbstractContextManager[
 
 
 def _observe_function(target: str, module: Any) -> None:
-    *parents, attribute = (path := target.partition(":")[2]).split(".")
-    owner = functools.reduce(lambda found, name: getattr(found, name, None), parents, module)
-    if not _wrap_attribute(owner, attribute, path, FUNCTION):
+    path = target.partition(":")[2]
+    found = functools.reduce(lambda x, name: getattr(x, name, None), path.split("."), module)
+    function = found.__func__ if inspect.ismethod(found) else found
+    _make_repeatable(function, path, FUNCTION)
+    if type(function) is not FunctionType:
         raise InvalidInput(
             f"--crash-function {target}: {module.__name__} has no function {path}. If a decorator"
             f" has replaced it with an object, name the attribute with the function, such as"
@@ -260,6 +299,8 @@ def install(*, tasks: bool, functions: Collection[str]) -> None:
         when_imported(target.partition(":")[0], functools.partial(_observe_function, target))
     if tasks:
         when_imported("celery.app.task", _observe_celery)
+        replace("celery.app.base:Celery.task", _declaring_celery_task)
+        replace("celery.app:shared_task", _declaring_celery_task)
         surround("celery.app.task:Task.apply", _of_celery)
         for package in ("django.tasks", "django_tasks"):
             replace(f"{package}.base:Task.__post_init__", _creating_django_task)

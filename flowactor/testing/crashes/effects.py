@@ -74,9 +74,11 @@ class Recorder(Protocol):
 
     Attributes:
         real_code: the names of supposed stand-ins that have turned out to have effects inside.
+        answers_reads: repeated reads get their earlier answers, even from live stand-ins.
     """
 
     real_code: set[str]
+    answers_reads: bool
 
     def earlier_calls(self, attempt: "Attempt") -> Sequence[Any]:
         """The ``answers.Call`` objects of the attempt that this one replaces or overlaps."""
@@ -110,6 +112,8 @@ class Attempt:
         has_ended: its body has returned. Threads that it has left behind are no longer observed.
         on_death, after_death, at_end: observers add functions to call when it dies, when the body
             of a dead attempt returns, and when any body returns.
+        locks: functions that release the locks which outlive a process. With a true argument, they
+            release only a lock that expires. They return whether it is gone.
         before_body, before_retry: async functions, for an attempt that ``is_awaited``. It may
             share connections and sessions with the test.
     """
@@ -125,6 +129,7 @@ class Attempt:
         self.on_death: Final[list[Callable[[], object]]] = []
         self.after_death: Final[list[Callable[[], object]]] = []
         self.at_end: Final[list[Callable[[], object]]] = []
+        self.locks: Final[list[Callable[[bool], bool]]] = []
         self.before_body: Final[list[Callable[[], Awaitable[object]]]] = []
         self.before_retry: Final[list[Callable[[], Awaitable[object]]]] = []
         self._unfinished: tuple[Effect, str] | None = None

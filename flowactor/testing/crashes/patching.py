@@ -7,14 +7,17 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
-from types import ModuleType
-from typing import Any, Final
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, Final, cast
 
 from flowactor.errors import InvalidInput
 from flowactor.testing.crashes.effects import Attempt, Effect, covered, current_attempt
 
 Surround = Callable[..., AbstractContextManager[object]]
 """Takes the attempt and the arguments of a call, and returns what surrounds the call."""
+
+
+_COPIED: Final = (*functools.WRAPPER_ASSIGNMENTS, "__kwdefaults__")
 
 
 class _Imports(MetaPathFinder):
@@ -102,25 +105,56 @@ def replace(target: str, wrap: Callable[[Any], Any], *, is_optional: bool = Fals
     when_imported(name, patch)
 
 
+def surrounded(original: Callable[..., Any], manager: Surround) -> Callable[..., Any]:
+    """A plain or async function that is executed within ``manager`` inside steps."""
+
+    def plain(*args: Any, **kwargs: Any) -> Any:
+        if (attempt := current_attempt()) is None:
+            return original(*args, **kwargs)
+        with manager(attempt, *args, **kwargs):
+            return original(*args, **kwargs)
+
+    async def awaited(*args: Any, **kwargs: Any) -> Any:
+        if (attempt := current_attempt()) is None:
+            return await original(*args, **kwargs)
+        with manager(attempt, *args, **kwargs):
+            return await original(*args, **kwargs)
+
+    return awaited if inspect.iscoroutinefunction(original) else plain
+
+
 def surround(target: str, manager: Surround, *, is_optional: bool = False) -> None:
-    """Inside steps, execute a plain or async function within ``manager``."""
+    """Replace a function with its ``surrounded`` version."""
+    replace(target, lambda original: surrounded(original, manager), is_optional=is_optional)
 
-    def wrap(original: Callable[..., Any]) -> Callable[..., Any]:
-        def plain(*args: Any, **kwargs: Any) -> Any:
-            if (attempt := current_attempt()) is None:
-                return original(*args, **kwargs)
-            with manager(attempt, *args, **kwargs):
-                return original(*args, **kwargs)
 
-        async def awaited(*args: Any, **kwargs: Any) -> Any:
-            if (attempt := current_attempt()) is None:
-                return await original(*args, **kwargs)
-            with manager(attempt, *args, **kwargs):
-                return await original(*args, **kwargs)
+def copy_of(function: FunctionType) -> FunctionType:
+    """A function that keeps this one's behavior after ``redirect``."""
+    parts = function.__code__, function.__globals__, None, function.__defaults__
+    copy = functools.update_wrapper(FunctionType(*parts, function.__closure__), function, _COPIED)
+    del vars(copy)["__wrapped__"]
+    vars(copy).update(vars(function))
+    return cast("FunctionType", copy)
 
-        return awaited if inspect.iscoroutinefunction(original) else plain
 
-    replace(target, wrap, is_optional=is_optional)
+def redirect(function: FunctionType, wrapper: Callable[..., Any]) -> None:
+    """Make a function call ``wrapper`` instead. Replacing it would miss the registries and closures
+    that hold it already. Python accepts only code with as many free variables as before.
+    """
+    free = ", ".join(function.__code__.co_freevars)
+    prefix, wait = ("async", "await") if inspect.iscoroutinefunction(wrapper) else ("", "")
+    source = (
+        f"def outer({free}):\n"
+        f"    {f'{prefix} def'.strip()} call(*_args, _flowactor_wrapper, **_kwargs):\n"
+        f"        __tracebackhide__ = True or [{free}]\n"
+        f"        return {wait} _flowactor_wrapper(*_args, **_kwargs)\n"
+    )
+    code = compile(source, "<crash test>", "exec")
+    for _ in ("outer", "call"):
+        code = next(each for each in code.co_consts if isinstance(each, CodeType))
+    function.__code__ = code.replace(co_name=function.__name__)
+    function.__kwdefaults__ = (function.__kwdefaults__ or {}) | {"_flowactor_wrapper": wrapper}
+    vars(function).update(vars(wrapper))
 
 
 def cover(*targets: str) -> None:

@@ -2,7 +2,6 @@
 
 import os
 import shlex
-import threading
 import traceback
 import warnings
 from collections import Counter
@@ -12,32 +11,29 @@ from typing import Any, Final
 
 import pytest
 from _pytest.runner import runtestprotocol  # the usual way in which plugins repeat a test
-from attrs import define, field, fields_dict, frozen
+from attrs import field, fields_dict, frozen
 
 from flowactor.cluster.attempts.step_probe import PROBES
 from flowactor.concurrency.system_clock import monotonic
-from flowactor.testing.crashes import verdicts
+from flowactor.testing.crashes import findings, verdicts
+from flowactor.testing.crashes.findings import Finding, KnownFindings
 from flowactor.testing.crashes.hosts import HOSTS
 from flowactor.testing.crashes.observers import django, fakes, unobservable_libraries
 from flowactor.testing.crashes.patching import replace
 from flowactor.testing.crashes.sources import is_test_file
+from flowactor.testing.crashes.summary import LEFT_OUT, NO_POINT, NO_STEP, Result, Summary, relative
 from flowactor.testing.crashes.trial import Point, Trial
+from flowactor.testing.crashes.watchdog import Watchdog
 
 POINTS_PER_LINE: Final = 4
 """Of a loop, only the first iterations and the last one are tested."""
 CONFIRMATIONS: Final = 3
 """How often a crash is repeated if it has only changed a value."""
-WAIT_SECONDS: Final = 15
-WAIT_FACTOR: Final = 5
-"""A repetition may take ``WAIT_SECONDS`` plus this many times as long as the test itself."""
 _SUBTESTS: Final = (
     "unittest.case:TestCase.subTest",
     "_pytest.subtests:Subtests.test",
     "pytest_subtests.plugin:SubTests.test",
 )
-_NO_STEP: Final = "ran no step"
-_NO_POINT: Final = "had no crash point"
-_LEFT_OUT: Final = "left out"
 _LITTER: Final = (ResourceWarning, RuntimeWarning, pytest.PytestUnraisableExceptionWarning)
 
 
@@ -66,17 +62,6 @@ class _Options:
         )
 
 
-@define
-class _Result:
-    """The findings of the crash test in one test."""
-
-    faults: list[str] = field(factory=list)
-    notes: list[str] = field(factory=list)
-    steps: set[str] = field(factory=set)
-    points: Counter[str] = field(factory=Counter)
-    listing: list[str] = field(factory=list)
-
-
 class CrashTest:
     """The hooks."""
 
@@ -84,7 +69,8 @@ class CrashTest:
         self._config: Final = config
         self._trial: Trial | None = None
         self._timeout: Any = None
-        self._total: Final = _Result()
+        self._known: Final = KnownFindings(config.rootpath)
+        config.pluginmanager.register(Summary(config, self._known), "flowactor-crash-summary")
         self._reported: Final[dict[object, str]] = {}
         for target in _SUBTESTS:
             replace(target, _unless_repeated, is_optional=True)
@@ -103,14 +89,13 @@ class CrashTest:
             self._harmless = _Options.of(item).may_repeat
         reports = self._play(item, first := Trial(harmless=self._harmless))
         if all(each.passed and not hasattr(each, "wasxfail") for each in reports):
-            result = _Result(points=Counter([_NO_STEP]))
+            result = Result(points={NO_STEP: 1})
             if first.steps:
                 result = self._examine(item, first, monotonic() - started)
             call: Any = next((each for each in reports if each.when == "call"), reports[0])
-            if result.faults:
-                call.outcome, call.longrepr = "failed", self._relative("\n\n".join(result.faults))
-            lists = sorted(result.steps), result.notes, result.listing
-            call.crash_test = dict(result.points), *lists  # xdist sends only plain values
+            if text := self._failure(result):
+                call.outcome, call.longrepr = "failed", relative(self._config, text)
+            result.attach(call)
         state = item.session._setupstate  # noqa: SLF001  # the wider fixtures have been kept so far
         ending = pytest.CallInfo.from_call(lambda: state.teardown_exact(nextitem), "teardown")
         if ending.excinfo is not None:
@@ -119,6 +104,17 @@ class CrashTest:
             item.ihook.pytest_runtest_logreport(report=report)
         item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
         return True
+
+    def _failure(self, result: Result) -> str:
+        """The reports that fail the test, with lost work first. One point always shows its own."""
+        option, pairs = self._config.option, zip(result.findings, result.reports, strict=True)
+        return "\n\n".join(
+            text
+            for each, text in sorted(pairs, key=lambda x: findings.KINDS.index(x[0].kind))
+            if each.kind != findings.NOTE
+            if option.crash_point
+            or not (self._known.has(each) or (option.crash_record and each.keys))
+        )
 
     def _play(self, item: Any, trial: Trial) -> list[pytest.TestReport]:
         """Execute the test with new function-scoped fixtures."""
@@ -138,26 +134,33 @@ class CrashTest:
         return reports
 
     def _repeat(
-        self, item: pytest.Item, first: Trial, seconds: float, targets: Collection[Point] = ()
+        self,
+        item: pytest.Item,
+        first: Trial,
+        seconds: float,
+        targets: Collection[Point] = (),
+        *,
+        answers_reads: bool = False,
     ) -> Trial:
         trial, cached = Trial(targets, first, self._harmless), django.cached_keys()
-        limit = WAIT_SECONDS + WAIT_FACTOR * seconds
-        watchdog = threading.Timer(limit, trial.give_up, (limit,))
+        trial.answers_reads = answers_reads
         if (timeout := self._timeout) is not None:  # each repetition gets the whole time
             item.config.hook.pytest_timeout_cancel_timer(item=item)
             item.config.hook.pytest_timeout_set_timer(item=item, settings=timeout)
         HOSTS.is_repetition = True
-        watchdog.start()
         try:
-            with warnings.catch_warnings():
+            with warnings.catch_warnings(), Watchdog(trial, seconds).watching():
                 if targets:  # a dead attempt neither closes its files nor awaits its coroutines
                     for kind in _LITTER:
                         warnings.simplefilter("ignore", kind)
                 self._play(item, trial)
         finally:
             django.forget_keys(cached)
-            watchdog.cancel()
             HOSTS.is_repetition = False
+        if trial.has_timed_out:
+            trial.error = trial.stuck
+        if targets and trial.error and not trial.struck and not HOSTS.remote:
+            raise verdicts.NotRepeatableError(f"it fails before its crash point: {trial.error}")
         return trial
 
     @pytest.hookimpl(optionalhook=True, tryfirst=True)
@@ -170,16 +173,15 @@ class CrashTest:
         """Forget it, because the next test may have none."""
         self._timeout = None
 
-    @pytest.hookimpl(wrapper=True)
-    def pytest_fixture_setup(self, fixturedef: Any) -> Generator[None, object, object]:
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_fixture_setup(self, fixturedef: Any) -> Generator[None, object, None]:
         """Leave the direct calls alone that a repetition of the test would not make."""
         if (trial := self._trial) is None or fixturedef.scope == "function":
-            return (yield)
+            yield
+            return
         before, trial.is_in_wide_fixture = trial.is_in_wide_fixture, True
-        try:
-            return (yield)
-        finally:
-            trial.is_in_wide_fixture = before
+        yield
+        trial.is_in_wide_fixture = before
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_makereport(self, call: pytest.CallInfo[None]) -> None:
@@ -189,32 +191,37 @@ class CrashTest:
             lines = (each.line or "" for each in frames if is_test_file(each.filename))
             self._trial.statement = " ".join(lines)
 
-    @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_call(self) -> Generator[None, None, None]:
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_call(self) -> Generator[None, object, None]:
         """Read the stores before the fixtures clean up."""
-        try:
-            return (yield)
-        finally:
-            if self._trial is not None:
-                self._trial.read_stores()
+        yield
+        if self._trial is not None:
+            self._trial.read_stores()
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_teardown(self) -> None:
+        """A lock that a dead attempt has left must not stop the fixtures, or later tests."""
+        if self._trial is not None:
+            self._trial.release_locks(only_expiring=False)
 
     # -- choosing the trials ----------------------------------------------------------------------
 
-    def _examine(self, item: pytest.Item, first: Trial, seconds: float) -> _Result:
-        result = _Result()
+    def _examine(self, item: pytest.Item, first: Trial, seconds: float) -> Result:
         try:
             options = _Options.of(item)
         except TypeError as error:
-            known = ", ".join(fields_dict(_Options))
-            return _Result([f"@pytest.mark.crash_test accepts {known}: {error}"])
-        left_out = _Result(points=Counter([_LEFT_OUT]))
+            text = f"@pytest.mark.crash_test accepts {', '.join(fields_dict(_Options))}: {error}"
+            finding = Finding(findings.UNTESTED, text, [], item.nodeid)
+            return Result([finding], [text], is_complete=False)
         if options.skip:
-            return left_out
+            return Result(points={LEFT_OUT: 1})
         if not first.points:
-            return _Result(notes=[*first.notes], points=Counter([_NO_POINT]))
+            return Result(notes=[*first.notes], points={NO_POINT: 1})
         if hasattr(getattr(item, "obj", None), "hypothesis"):
-            left_out.notes.append(f"{item.nodeid} was left out, because Hypothesis varies it")
-            return left_out
+            return Result(
+                own_notes=["left out, because Hypothesis varies it"], points={LEFT_OUT: 1}
+            )
+        result = Result(is_complete=not self._config.option.crash_point)
         if fakes.find_fake_classes() and not HOSTS.remote:  # a step has only now imported a fake
             again = self._repeat(item, first, seconds)
             first = first if again.error else again
@@ -236,16 +243,15 @@ class CrashTest:
                 f" repeated\n  If that is a test server, pass --crash-allow-host {host}"
             )
         if refusal and first.is_on_node:
-            result.faults.insert(0, refusal)
+            key = findings.key_of(findings.UNTESTED, item.nodeid)
+            result.findings.append(Finding(findings.UNTESTED, item.nodeid, [key], item.nodeid))
+            result.reports.append(refusal)
         elif refusal:  # a unit test is not to blame for that
-            result.points[_LEFT_OUT] = 1
+            result.count(LEFT_OUT)
             judge.notes.append(refusal.removeprefix("not crash-tested, because "))
-        result.notes += [
-            *first.notes,
-            *judge.uncertain,
-            *unobservable_libraries(),
-            *(f"{item.nodeid}: {each}" for each in judge.notes),
-        ]
+        result.is_complete &= not refusal
+        result.notes += [*first.notes, *judge.uncertain, *unobservable_libraries()]
+        result.own_notes += judge.notes
         return result
 
     def _crash(
@@ -254,13 +260,11 @@ class CrashTest:
         first: Trial,
         judge: verdicts.Judge,
         seconds: float,
-        result: _Result,
+        result: Result,
     ) -> None:
         names, wanted = _names_of(first.points), self._config.getoption("crash_point")
         points = [x for x in first.points if names[x] == wanted] if wanted else self._chosen(first)
-        result.points["skipped in loops"] = (
-            0 if wanted else len(self._eligible(first)) - len(points)
-        )
+        result.count("skipped in loops", 0 if wanted else len(self._eligible(first)) - len(points))
         if not points:
             return
         # Steps without effects rarely go wrong, so they are first crashed all in one trial.
@@ -273,33 +277,37 @@ class CrashTest:
             if judge.symptoms(trial) or len(trial.struck) < len(ends):
                 points += ends
             else:
-                result.points["tested"] += len(ends)
-                result.steps.update(each.place.step for each in ends)
+                result.count("tested", len(ends))
+                result.steps += (each.place.step for each in ends)
                 result.notes += trial.notes
                 result.listing += [_listed(item, first, x, names[x], "ok") for x in ends]
         if points and not has_learned:
             judge.learn(self._repeat(item, first, seconds))
-        reported: set[tuple[str, str]] = set()
+        reported: set[object] = set()
         for point in points:
             if HOSTS.remote:
                 return
             trial = self._repeat(item, first, seconds, [point])
             symptoms = judge.symptoms(trial)
-            result.points["tested" if trial.struck else "not reached again"] += 1
+            result.count("tested" if trial.struck else "not reached again")
             result.notes += trial.notes
             if not trial.struck or HOSTS.remote:
                 result.listing.append(_listed(item, first, point, names[point], "not reached"))
                 continue
-            step, line = point.place.step, trial.struck[point].line
-            result.steps.add(step)
-            is_new = (step, line) not in reported and not _subjects(step, symptoms) <= reported
+            result.steps.append(point.place.step)
+            is_new = verdicts.is_new(trial, symptoms, reported)
             if is_new and all(each.is_doubtful for each in symptoms):
                 symptoms = self._confirmed(item, first, trial, judge, seconds)
-            verdict = "FAILED" if symptoms else "ok"
+            elif is_new and judge.may_count_reads(trial, symptoms):
+                again = self._repeat(item, first, seconds, [point], answers_reads=True)
+                symptoms = symptoms if judge.symptoms(again) or not again.struck else []
+            kind = verdicts.kind_of(trial, symptoms)
+            verdict = {"": "ok", findings.NOTE: "noted"}.get(kind, "FAILED")
             result.listing.append(_listed(item, first, point, names[point], verdict))
             if is_new and symptoms:
-                result.faults.append(self._report(item, trial, names[point], symptoms))
-                reported |= {*_subjects(step, symptoms), (step, "test"), (step, line)}
+                verdicts.mark_reported(trial, symptoms, reported)
+                result.findings.append(finding := verdicts.finding_of(trial, symptoms, item.nodeid))
+                result.reports.append(self._report(item, trial, names[point], symptoms, finding))
 
     def _confirmed(
         self, item: pytest.Item, first: Trial, trial: Trial, judge: verdicts.Judge, seconds: float
@@ -321,16 +329,18 @@ class CrashTest:
         return judge.differences(trial)
 
     def _report(
-        self, item: pytest.Item, trial: Trial, name: str, symptoms: list[verdicts.Symptom]
+        self,
+        item: pytest.Item,
+        trial: Trial,
+        name: str,
+        symptoms: list[verdicts.Symptom],
+        finding: Finding,
     ) -> str:
-        [(point, site)] = trial.struck.items()
         text = verdicts.report(trial, symptoms, self._command(item, name))
         if self._config.getoption("crash_point"):
             return f"{text}\n\n{trial.traceback}".strip()
-        title = verdicts.title_of(trial, point, site)
-        fault = title, _subjects(point.place.step, symptoms)
-        where = self._reported.setdefault(fault, item.nodeid)
-        return text if where == item.nodeid else f"{title}\n  the same fault as in {where}"
+        where = self._reported.setdefault((finding.title, *finding.keys), item.nodeid)
+        return text if where == item.nodeid else f"{finding.title}\n  the same fault as in {where}"
 
     def _eligible(self, first: Trial) -> list[Point]:
         overlaps = self._config.getoption("crash_overlap")
@@ -353,40 +363,6 @@ class CrashTest:
         test += "".join(item.nodeid.partition("::")[1:])
         return shlex.join(["pytest", test, "--crash-test", *options, "--crash-point", name])
 
-    # -- the summary ------------------------------------------------------------------------------
-
-    def _relative(self, text: str) -> str:
-        return text.replace(f"{self._config.invocation_params.dir}/", "")
-
-    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        """Add up the tests, which may have run in other processes."""
-        points, steps, notes, listing = getattr(report, "crash_test", ({}, (), (), ()))
-        self._total.listing += listing
-        self._total.steps.update(steps)
-        self._total.points.update(points)
-        self._total.notes += notes
-
-    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
-        """Say what was tested, and what was not."""
-        total = self._total
-        terminalreporter.section("crash test")
-        for line in total.listing if self._config.get_verbosity() > 0 else ():
-            terminalreporter.line(self._relative(line))
-        for target in self._config.getoption("crash_function"):
-            if target.partition(":")[2] not in total.steps:
-                total.notes.append(f"{target} was not crashed in any test")
-        for note in dict.fromkeys(total.notes):
-            terminalreporter.line(f"not checked: {self._relative(note)}", yellow=True)
-        tested = f"{_counted(total.points['tested'], 'crash point')} tested"
-        of_tests = [x for x in (_LEFT_OUT, _NO_POINT, _NO_STEP) if total.points[x]]
-        others = [x for x in +total.points if x not in ("tested", *of_tests)]
-        parts = [
-            f"{tested} in {_counted(len(total.steps), 'step')}",
-            *(f"{total.points[what]} {what}" for what in others),
-            *(f"{_counted(total.points[what], 'test')} {what}" for what in of_tests),
-        ]
-        terminalreporter.line(", ".join(parts), yellow=not total.points["tested"])
-
 
 def _unless_repeated(subtest: Callable[..., Any]) -> Callable[..., Any]:
     """Pytest reports a subtest at once. In a repetition, it must fail only that repetition."""
@@ -408,11 +384,3 @@ def _names_of(points: Sequence[Point] | dict[Point, Any]) -> dict[Point, str]:
         counts[prefix] += 1
         names[point] = f"{prefix}{counts[prefix]}"
     return names
-
-
-def _subjects(step: str, symptoms: list[verdicts.Symptom]) -> frozenset[tuple[str, str]]:
-    return frozenset((step, each.subject) for each in symptoms if each.subject)
-
-
-def _counted(count: int, noun: str) -> str:
-    return f"{count} {noun}{'s' * (count != 1)}"

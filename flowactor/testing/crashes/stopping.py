@@ -17,6 +17,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from itertools import takewhile
 from types import FrameType
 from typing import Any, Final
 
@@ -25,6 +26,8 @@ from flowactor.testing.crashes.effects import (
     UNOBSERVED,
     Attempt,
     Crash,
+    begins_step,
+    callers,
     covered,
     current_attempt,
     is_users_task,
@@ -98,8 +101,24 @@ def _stop(frame: FrameType, event: str, function: Any) -> None:
         name = called_name(caller).rpartition(".")[2]
     is_call = bool(name) or callee in ("__setitem__", "__delitem__")
     if is_call and name not in _CLEANUP and callee not in _IMPLICIT_CLEANUP:
+        if _is_helping_cleanup(caller):
+            return
         _HOOK.has_raised = True
         raise Crash
+
+
+def _is_helping_cleanup(caller: FrameType) -> bool:
+    """True if a library is cleaning up, and has called back into the test suite, or is handling the
+    crash. A library that stopped halfway would stay broken for later tests.
+    """
+    if not is_test_file(caller.f_code.co_filename) and not isinstance(sys.exception(), Crash):
+        return False
+    for frame in takewhile(lambda each: not begins_step(each), callers()):
+        code, is_generic = frame.f_code, frame.f_globals.get("__name__") == "contextlib"
+        is_cleanup = code.co_name in _CLEANUP or code.co_name in _IMPLICIT_CLEANUP
+        if is_cleanup and not is_generic and not is_users_file(code.co_filename):
+            return True
+    return False
 
 
 def _enters_other_code(frame: FrameType, caller: FrameType) -> bool:

@@ -1,6 +1,5 @@
 """One execution of a test, without a fault or with a fault at one point."""
 
-import asyncio
 import inspect
 import sys
 import threading
@@ -15,12 +14,10 @@ from typing import Any, Final, Literal, NamedTuple
 import trio
 from attrs import evolve, frozen
 
-from flowactor._support.thread_errors import log_thread_error
 from flowactor.cluster.attempts.step_probe import CRASHED, ProbedStep, RunBody
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.errors import ConfigurationError, FlowactorError
 from flowactor.machine.failures import Failure
-from flowactor.machine.replies import RunStatus
 from flowactor.simulation.real_steps.states import State, read_state, without_ids
 from flowactor.steps import Outcome
 from flowactor.testing.crashes.advice import AT_MOST_ONCE, STEP, Advice
@@ -29,12 +26,15 @@ from flowactor.testing.crashes.effects import (
     IS_COVERED,
     ON_BEGIN,
     Attempt,
+    Crash,
     Effect,
     Store,
+    covered,
     observing,
 )
 from flowactor.testing.crashes.observers.fakes import find_fake_classes, find_fakes
 from flowactor.testing.crashes.sources import add_to_app
+from flowactor.testing.crashes.stand_ins import plain
 from flowactor.testing.crashes.stopping import stopped_when_dead, tasks_stopped_when_dead
 from flowactor.workflow import StepCall, StepInfo
 from flowactor.workflow.engine.signatures import looks_async
@@ -113,6 +113,9 @@ class Trial:
         outcomes: how each direct call has ended.
         is_on_node: a node has run a step, so there are not only direct calls.
         is_in_wide_fixture: a fixture is being set up that repetitions do not set up again.
+        alive: the attempts whose bodies are executing.
+        clients: those of the nodes that have run steps.
+        has_timed_out: the watchdog has given up, so no attempt may begin.
         error, statement: why the test has failed, if it has, and the source of that statement.
     """
 
@@ -130,6 +133,10 @@ class Trial:
         self.outcomes: Final[dict[Place, str]] = {}
         self.real_code: set[str] = clean.real_code if clean else set()
         self.is_on_node = self.is_in_wide_fixture = self._has_fakes = False
+        self.has_timed_out = self.has_left_lock = self.answers_reads = False
+        self.alive: Final[dict[Attempt, None]] = {}
+        self.clients: Final[dict[Any, None]] = {}
+        self._attempts: Final[list[Attempt]] = []
         self.stuck = self.error = self.statement = self.traceback = ""
         self.state: State = {}
         self.contents: State = {}
@@ -150,7 +157,6 @@ class Trial:
         self._abandon: Final[dict[Hashable, Callable[[], object]]] = {}
         self._held: Attempt | None = None
         self._overtaken: Final = threading.Event()
-        self._clients: Final[dict[Any, None]] = {}
         self._lock: Final = threading.RLock()
 
     # -- for the engine ---------------------------------------------------------------------------
@@ -175,7 +181,7 @@ class Trial:
         if step.is_at_most_once:
             self._at_most_once.add(place)
         if info.client is not None:
-            self._clients[info.client()] = None
+            self.clients[info.client()] = None
         if where := step.elsewhere:
             self.note(f"{attempt.line}: step `{call.name}` runs {where}, which cannot be observed")
         else:
@@ -240,13 +246,18 @@ class Trial:
             call, self.steps[name] = self._counts[name], advice
             self._counts[name] += 1
         for number in count(1):
+            if self.has_timed_out:
+                raise Crash
             attempt = self._attempt_at(Place(name, ("", name), call, number), function)
             attempt.is_direct = True
             yield attempt
+            if advice.never_repeated:  # the next call comes much later
+                self.release_locks(only_expiring=True)
 
     def _attempt_at(self, place: Place, function: Any) -> Attempt:
         attempt = Attempt(self, place.step, place)
         attempt.line = _definition(function) or place.step
+        self._attempts.append(attempt)
         add_to_app(attempt.line.rpartition(":")[0])
         attempt.may_repeat = any(
             x.place == place or (x.kind == "overlap" and _call_at(x.place) == _call_at(place))
@@ -259,7 +270,7 @@ class Trial:
     @contextmanager
     def living(self, attempt: Attempt, function: Any) -> Iterator[None]:
         """Surround the body of an attempt, and its hooks."""
-        attempt.thread = threading.get_ident()
+        attempt.thread, self.alive[attempt] = threading.get_ident(), None
         is_threaded = attempt.may_repeat and attempt.place in self._threaded
         tokens = IS_COVERED.set(False), ENCLOSING.set(())  # an eager task runs inside another
         try:
@@ -281,6 +292,7 @@ class Trial:
                 finally:
                     attempt.end()
         finally:
+            del self.alive[attempt]
             IS_COVERED.reset(tokens[0])
             ENCLOSING.reset(tokens[1])
 
@@ -294,6 +306,8 @@ class Trial:
 
     def record(self, attempt: Attempt, effect: Effect, line: str) -> bool:
         """See ``Recorder``."""
+        if attempt.has_ended:  # a thread has outlived it, and may outlive the test
+            return False
         if threading.get_ident() != attempt.thread:
             self._threaded.add(attempt.place)
         if effect.unchecked:
@@ -371,23 +385,50 @@ class Trial:
             with suppress(ConfigurationError):  # it is nested too deeply
                 self.contents |= read_state(what, list(filter(None, rows)), now_seconds)
 
-    def give_up(self, seconds: float) -> None:
-        """End all runs, because the test is still waiting for them. Called in another thread."""
+    def release_locks(self, *, only_expiring: bool) -> None:
+        """Release the locks that dead attempts hold in other services."""
+        for attempt in list(self._attempts):
+            for release in list(attempt.locks) if attempt.is_dead else ():
+                self.has_left_lock = True
+                with suppress(Exception), covered():  # the test may have stopped its server
+                    if release(only_expiring):
+                        attempt.locks.remove(release)
 
-        async def terminate(client: Any) -> None:
-            async for run in client.select(status=RunStatus.RUNNING):
-                self.stuck = (
-                    self.stuck
-                    or f"a run of `{run.workflow_type}` was still waiting after {seconds:.0f} s"
-                )
-                await client.get_handle(run.workflow_id).terminate("the crash test has timed out")
+    def abandon(self, attempt: Attempt) -> None:
+        """Let the node continue without the thread of this attempt."""
+        self._abandon.get(attempt.place, lambda: None)()
 
-        for client in list(self._clients):
-            try:
-                with suppress(FlowactorError):
-                    asyncio.run(terminate(client))
-            except Exception as error:  # noqa: BLE001  # the test may wait for another client
-                log_thread_error(error)
+    def prevented(self) -> list[Site]:
+        """The effects that the dead attempt would still have had."""
+        places = {point.place for point in self.struck}
+        usual = self._clean._effects(places.__contains__) if self._clean else []  # noqa: SLF001
+        return _without(usual, self._effects(places.__contains__))
+
+    def skipped(self) -> list[Site]:
+        """The prevented effects that the retry did not have either."""
+        places = {point.place for point in self.struck}
+        calls = set(map(_call_at, places))
+        later = self._effects(lambda x: x not in places and _call_at(x) in calls)
+        return _without(self.prevented(), later)
+
+    def _effects(self, is_wanted: Callable[[Place], bool]) -> list[Site]:
+        points = self.points.items()
+        return [site for x, site in points if x.kind == "effect" and is_wanted(x.place)]
+
+    def has_only_reread(self) -> bool:
+        """True if a retry has repeated reads of live stand-ins, and got the same answers."""
+        calls = (call for attempt in self._attempts for call in attempt.calls if call.is_read)
+        pairs = [(x, x.earlier) for x in calls if x.earlier and x.earlier.source == "live"]
+        return bool(pairs) and all(plain(x.values) == plain(y.values) for x, y in pairs)
+
+
+def _without(sites: list[Site], others: list[Site]) -> list[Site]:
+    """The rest of a description may have a generated name, so only its first word counts."""
+    counts, left = Counter((x.what.split()[0], x.line) for x in others), []
+    for site in sites:
+        counts[key := (site.what.split()[0], site.line)] -= 1
+        left += [site] * (counts[key] < 0)
+    return left
 
 
 def _call_at(place: Place) -> Place:

@@ -10,10 +10,17 @@ from typing import Final
 from attrs import evolve, frozen
 
 from flowactor.simulation.real_steps import states
+from flowactor.testing.crashes import findings
 from flowactor.testing.crashes.advice import STEP, Advice, ignore
 from flowactor.testing.crashes.effects import Uncertain
-from flowactor.testing.crashes.observers.files import GeneratedFiles, is_leftover
-from flowactor.testing.crashes.trial import Point, Sent, Site, Trial
+from flowactor.testing.crashes.observers.files import (
+    GeneratedFiles,
+    is_file,
+    is_leftover,
+    removals,
+    without_name,
+)
+from flowactor.testing.crashes.trial import Sent, Site, Trial
 
 SYMPTOMS_SHOWN_MAX: Final = 4
 _FIX_OF_WAITING: Final = (
@@ -21,9 +28,12 @@ _FIX_OF_WAITING: Final = (
 )
 _COUNTS_WORK: Final = re.compile(
     r"(?i)caplog|capsys|capfd|assert_?(no_?)?logs|\.(output|records|stdout)\b|num_?queries"
-    r"|queries executed|Expected to perform|no logs of level"
+    r"|queries executed|Expected to perform|no logs of level|elapsed|duration"
 )
-"""Assertions about logs and the number of queries, which every retry changes."""
+"""Assertions about logs, the number of queries and the time taken, which every retry changes."""
+
+_COUNTS_CALLS: Final = re.compile(r"called|awaited|call_(count|args)|_call\b|calls\b")
+_TEST: Final = "the test's assertions"
 
 _Describe = Callable[[states.State, states.State], str]
 
@@ -37,6 +47,7 @@ class Symptom:
         text, fixes: for the report.
         is_doubtful: only a value differs, which may also come from a clock or from chance.
         is_surplus: a message was repeated, which is a fault however the test went on.
+        is_loss: work is missing. Otherwise the damage comes from work that was repeated.
     """
 
     subject: str
@@ -44,6 +55,7 @@ class Symptom:
     fixes: tuple[str, ...] = ()
     is_doubtful: bool = False
     is_surplus: bool = False
+    is_loss: bool = False
 
 
 class NotRepeatableError(Exception):
@@ -73,6 +85,7 @@ class Judge:
         self._unsteady: Final[set[str]] = set()
         self._uncounted: Final[set[str]] = set()
         self._growing: dict[str, int] = {}
+        self._removals = _removals(first)
         self._ignored = frozenset(
             (table, column)
             for table, column in states.columns_of(first.state) | states.columns_of(first.contents)
@@ -100,6 +113,7 @@ class Judge:
                 )
             self._uncounted.add(what)
         self._learn_stores(second.state)
+        self._removals &= _removals(second)
         self._ignored = self._ignored.union(
             *states.varying_columns(first.contents, second.contents)
         )
@@ -131,28 +145,50 @@ class Judge:
         trial, in order.
         """
         found = [*self._messages(trial), *self._growth(trial), *self.differences(trial)]
+        subjects = {each.subject for each in found}
+        found += (each for each in self._kept_files(trial) if each.subject not in subjects)
         self._previous = trial.state
         if any(site.is_at_most_once for site in trial.struck.values()):
             # It may have had its effect or not, and its workflow gets an error.
-            is_waiting = trial.stuck.startswith("a run")
-            return [Symptom("stuck", trial.stuck, (_FIX_OF_WAITING,))] if is_waiting else []
+            waits = Symptom("the wait", trial.stuck, (_FIX_OF_WAITING,), is_loss=True)
+            return [waits] if trial.has_timed_out else []
         advice, surplus = _advice(trial), [each for each in found if each.is_surplus]
         outcome = self._other_outcome(trial)
         stuck = trial.stuck or (outcome if advice is STEP and "` then raises" in outcome else "")
+        skips = bool(trial.skipped())
         if stuck:  # whatever is missing is only a consequence
-            return [*surplus, Symptom("stuck", stuck, advice.for_failure())]
+            fixes = advice.for_failure(is_waiting=trial.has_timed_out)
+            is_loss = skips or trial.has_timed_out
+            return [*surplus, Symptom("the retry", stuck, fixes, is_loss=is_loss)]
         counts_work = not trial.is_on_node and _COUNTS_WORK.search(trial.statement + trial.error)
-        if trial.error and ((outcome and advice is not STEP) or counts_work):
+        misses_call = skips and _COUNTS_CALLS.search(trial.statement + trial.error)
+        if trial.error and ((outcome and advice is not STEP) or counts_work) and not misses_call:
             # Nobody may ever see a task's result. The test may have stopped before other calls.
             found = found if trial.outcomes.keys() >= self._first.outcomes.keys() else surplus
             if not found:
-                reason = "it counts logs or queries" if counts_work else outcome
+                reason = "it counts logs, queries or time" if counts_work else outcome
                 reason = re.sub("` then returns .*", "` then returns another value", reason)
                 self.notes.append(f"after a crash, the test stops early, because {reason}")
         elif trial.error:
-            fixes = () if found else (advice.for_result(),)
-            found.append(Symptom("" if found else "test", f"the test failed: {trial.error}", fixes))
+            text, is_loss = f"the test failed: {trial.error}", skips and not _has_loss(found)
+            if found and not (is_loss and misses_call):
+                found.append(Symptom("", text))
+            else:
+                fixes = self._for_loss(trial) if is_loss else (advice.for_result(),)
+                found.append(Symptom(_TEST, text, fixes, is_loss=is_loss))
         return self._by_cause(trial, found)
+
+    def may_count_reads(self, trial: Trial, symptoms: list[Symptom]) -> bool:
+        """True if the test may have failed only because a stand-in records the retry's reads."""
+        is_only_test = [(each.subject, each.is_loss) for each in symptoms] == [(_TEST, False)]
+        return is_only_test and trial.has_only_reread() and not self._other_outcome(trial)
+
+    def _for_loss(self, trial: Trial) -> tuple[str, ...]:
+        skipped = {site.what for site in trial.skipped()}
+        effects = (x.effect for x in self._first.sent if x.effect.what in skipped)
+        unsafe = (x for x in effects if x.key is None and not isinstance(x, Uncertain))
+        message = next((each for each in unsafe if not self._is_harmless(each.what)), None)
+        return _advice(trial).for_loss(_cause(trial), message, has_lock=trial.has_left_lock)
 
     def _other_outcome(self, trial: Trial) -> str:
         """Describe how the retry of a direct call has ended, if that is not as usual."""
@@ -171,13 +207,17 @@ class Judge:
         return self._by_cause(trial, [*self._stores(trial), *self._contents(trial)])
 
     def _by_cause(self, trial: Trial, symptoms: list[Symptom]) -> list[Symptom]:
-        """Put the crashed step's own messages and stores first. Only their fixes fit."""
+        """Put losses first, and then the crashed step's messages and stores, whose fixes fit."""
         steps = {point.place.step for point in trial.struck}
         touched = trial.touched | self._first.touched
         subjects = {self._files.name_of(subject) for step, subject in touched if step in steps}
         own = [each for each in symptoms if each.subject in subjects]
         others = [each for each in symptoms if each.subject not in subjects]
-        return [*own, *(evolve(each, fixes=()) for each in others)] if own else others
+        if own:
+            others = [
+                x if x.is_loss and not _has_loss(own) else evolve(x, fixes=()) for x in others
+            ]
+        return sorted([*own, *others], key=lambda each: not each.is_loss)
 
     def _describe(
         self, describe: _Describe, trial: Trial, name: str, *compared: states.State
@@ -217,8 +257,8 @@ class Judge:
                 ] = None
                 continue
             text = f"{line}: {_sent(what, found[what])} instead of {expected[what]}"
-            fixes = advice.for_loss(_cause(trial)) if is_lost else advice.for_repetition(effect)
-            yield Symptom(what, text, fixes, is_surplus=not is_lost)
+            fixes = self._for_loss(trial) if is_lost else advice.for_repetition(effect)
+            yield Symptom(what, text, fixes, is_surplus=not is_lost, is_loss=is_lost)
 
     def _contents(self, trial: Trial) -> Iterator[Symptom]:
         first = self._first
@@ -227,29 +267,73 @@ class Judge:
             describe = partial(states.describe_missing, table=what, ignored=self._ignored)
             text = self._describe(describe, trial, what, first.contents, trial.contents)
             if text and found[what] == expected[what]:
-                fixes = _advice(trial).for_result(), ignore(f"{what}.*")
-                yield Symptom(what, f"{what} has other content; {text}", fixes, is_doubtful=True)
+                columns = states.changed_columns(
+                    first.contents, trial.contents, what, self._ignored
+                )
+                fixes = _advice(trial).for_result(), ignore([f"{what}.{x}" for x in columns])
+                is_loss = self._has_moved_on(trial) or any(x.what == what for x in trial.skipped())
+                text = f"{what} has other content; {text}"
+                fixes = self._for_loss(trial) if is_loss else fixes
+                yield Symptom(what, text, fixes, is_doubtful=True, is_loss=is_loss)
+
+    def _has_moved_on(self, trial: Trial) -> bool:
+        """True if the dead attempt has taken an item that it did not finish, and the retry has
+        taken another.
+        """
+        expected, found = self._comparable(self._first.state), self._comparable(trial.state)
+        has_fewer = any(states.size_of(found, x) < states.size_of(expected, x) for x in expected)
+        return has_fewer and bool(trial.prevented()) and not trial.skipped()
 
     def _growth(self, trial: Trial) -> Iterator[Symptom]:
         previous, state = self._files.masked(self._previous), self._files.masked(trial.state)
         for name, expected in sorted(self._growing.items()):
             found = states.size_of(state, name) - states.size_of(previous, name)
             if found < expected or (found > expected and not self._is_harmless(name)):
-                text = f"{name} gained {found} rows instead of {expected}"
-                fixes = _advice(trial).for_store(name, found - expected, _cause(trial))
-                yield Symptom(name, text, fixes)
+                text, is_loss = (
+                    f"{name} gained {found} rows instead of {expected}",
+                    found < expected,
+                )
+                fixes = self._for_loss(trial) if is_loss else _advice(trial).for_store(name, 1)
+                yield Symptom(name, text, fixes, is_loss=is_loss)
 
     def _stores(self, trial: Trial) -> Iterator[Symptom]:
+        """A difference is a loss only if the retry has skipped an effect, or has moved on."""
         expected, found = self._comparable(self._first.state), self._comparable(trial.state)
+        skipped, advice = trial.skipped(), _advice(trial)
         for name in sorted(expected.keys() | found.keys()):
             gain = states.size_of(found, name) - states.size_of(expected, name)
             one, other = ({name: each.get(name, [])} for each in (expected, found))
             describe = partial(states.describe_difference, ignored=self._ignored)
             text = self._describe(describe, trial, name, one, other)
-            is_excused = gain >= 0 and self._is_harmless(name)
-            if text and not is_excused and not is_leftover(name, expected):
-                fixes = _advice(trial).for_store(name, gain, _cause(trial))
-                yield Symptom(name, text, fixes, is_doubtful=not gain)
+            if not text or is_leftover(name, expected):
+                continue
+            is_hit = any(name.removeprefix("the file ") in site.what for site in skipped)
+            is_loss = is_hit or (bool(skipped) and gain <= 0)
+            is_loss |= not gain and self._has_moved_on(trial)
+            lacks_rows = bool(states.describe_missing(one, other, name, self._ignored))
+            if self._is_harmless(name) and not (is_loss and (gain < 0 or (is_hit and lacks_rows))):
+                continue
+            if is_file(name) and gain <= 0 and _cause(trial).startswith(("opening", "writing")):
+                fixes = advice.for_half_file()
+            elif is_loss:
+                fixes = self._for_loss(trial)
+            else:
+                columns = () if gain else states.changed_columns(one, other, name, self._ignored)
+                fixes = advice.for_store(name, gain, columns)
+            yield Symptom(name, text, fixes, is_doubtful=not gain, is_loss=is_loss)
+
+    def _kept_files(self, trial: Trial) -> Iterator[Symptom]:
+        """A file that the trial has not touched is not among its stores."""
+        for name in self._removals - _removals(trial):
+            yield Symptom(name, f"{name} is not removed", self._for_loss(trial), is_loss=True)
+
+
+def _removals(trial: Trial) -> Counter[str]:
+    return removals([site.what for x, site in trial.points.items() if x.kind == "effect"])
+
+
+def _has_loss(symptoms: list[Symptom]) -> bool:
+    return any(each.is_loss for each in symptoms)
 
 
 def _advice(trial: Trial) -> Advice:
@@ -282,9 +366,76 @@ def _times(count: int) -> str:
     return "1 time" if count == 1 else f"{count} times"
 
 
-def title_of(trial: Trial, point: Point, site: Site) -> str:
-    """Say which fault has struck where."""
-    step = f"{trial.steps[point.place.step].noun} `{point.place.step}`"
+# -- findings -------------------------------------------------------------------------------------
+
+
+def _marks(trial: Trial, symptoms: list[Symptom]) -> set[object]:
+    [point] = trial.struck
+    marks = {(point.place.step, x.is_loss, x.subject) for x in symptoms if x.subject}
+    return {*marks, *(site.line for site in trial.skipped() if _has_loss(symptoms))}
+
+
+def is_new(trial: Trial, symptoms: list[Symptom], reported: set[object]) -> bool:
+    """False if another crash point of this test has shown the fault. A loss is new if it skips
+    another line, whatever else has gone wrong in its table.
+    """
+    [(point, site)] = trial.struck.items()
+    is_same_line = (point.place.step, site.line) in reported and not _has_loss(symptoms)
+    return not is_same_line and not _marks(trial, symptoms) <= reported
+
+
+def mark_reported(trial: Trial, symptoms: list[Symptom], reported: set[object]) -> None:
+    """Prepare ``reported`` for ``is_new``."""
+    [(point, site)] = trial.struck.items()
+    step = point.place.step
+    reported |= {*_marks(trial, symptoms), (step, _has_loss(symptoms), _TEST), (step, site.line)}
+
+
+def kind_of(trial: Trial, symptoms: list[Symptom]) -> str:
+    """One of ``findings.KINDS``, or empty without symptoms."""
+    if _has_loss(symptoms):
+        return findings.LOST
+    if not symptoms:
+        return ""
+    return findings.NOTE if _advice(trial).never_repeated else findings.REPEATED
+
+
+def _possible(trial: Trial, symptoms: list[Symptom]) -> list[Symptom]:
+    """Leave out the repetitions that the project's settings rule out."""
+    return [each for each in symptoms if each.is_loss or not _advice(trial).never_repeated]
+
+
+def finding_of(trial: Trial, symptoms: list[Symptom], test: str) -> findings.Finding:
+    """The line for the summary, and the keys for the file of known findings."""
+    [(point, site)] = trial.struck.items()
+    advice, kind = _advice(trial), kind_of(trial, symptoms)
+    step = f"{advice.noun} `{point.place.step}`"
+    if kind == findings.NOTE:
+        rest = _listed([site, *trial.prevented()] if point.kind == "effect" else [])
+        title = (
+            f"{step} {advice.never_repeated}. A crash can lose {rest or 'its work'}. If it ran"
+            f" again: {symptoms[0].text}"
+        )
+        return findings.Finding(kind, title, [], test)
+    keys = [
+        findings.key_of(findings.LOST, f"{step} after {without_name(site.what)}: {each.subject}")
+        if each.is_loss
+        else findings.key_of(findings.REPEATED, f"{step}: {each.subject}")
+        for each in _possible(trial, symptoms)
+        if each.subject
+    ]
+    return findings.Finding(kind, _title(trial), keys, test)
+
+
+def _listed(sites: list[Site]) -> str:
+    names = [*dict.fromkeys(f"{x.what} ({x.line.partition(', called')[0]})" for x in sites)]
+    more = len(names) - states.SHOWN_ROWS_MAX
+    return ", ".join(names[: states.SHOWN_ROWS_MAX]) + f" and {more} more" * (more > 0)
+
+
+def _title(trial: Trial) -> str:
+    [(point, site)] = trial.struck.items()
+    step = f"{_advice(trial).noun} `{point.place.step}`"
     if point.kind == "overlap":
         return f"overlap in {step}: a second attempt ran before {site.what} ({site.line})"
     return f"crash in {step} after {site.what} ({site.line})"
@@ -292,16 +443,19 @@ def title_of(trial: Trial, point: Point, site: Site) -> str:
 
 def report(trial: Trial, symptoms: list[Symptom], command: str) -> str:
     """Describe the fault of a trial, how to fix it, and how to see it again."""
-    [(point, site)] = trial.struck.items()
+    [point], advice, symptoms = trial.struck, _advice(trial), _possible(trial, symptoms)
     fixes = next((each.fixes for each in symptoms if each.fixes), ())
     if point.kind == "overlap":
         fixes = ("let the database decide: use a unique constraint, a row lock or `once`",)
     hidden = len(symptoms) - SYMPTOMS_SHOWN_MAX
+    skipped = _listed(trial.skipped()) if _has_loss(symptoms) else ""
+    caveat = f"this {advice.noun} {advice.never_repeated}. Another call does not help either"
     lines = [
         *(each.text for each in symptoms[:SYMPTOMS_SHOWN_MAX]),
         *[f"and {hidden} more"] * (hidden > 0),
+        *[f"the retry skips {skipped}"] * bool(skipped),
         *(f"{'or:' if index else 'fix:':4} {fix}" for index, fix in enumerate(fixes)),
-        *(f"note: {each}" for each in [_advice(trial).caveat] if each),
+        *[f"note: {caveat}"] * bool(advice.never_repeated),
         f"to repeat it: {command}",
     ]
-    return "\n  ".join((title_of(trial, point, site), *lines))
+    return "\n  ".join((_title(trial), *lines))

@@ -312,6 +312,9 @@ class Matching:
             return False
         if failed.has_work and not place.is_at_start:
             return False
+        owners = (self._with_value.get(x, ()) for x in values_of(new) - values_of(failed))
+        if not place.is_at_start and any(len(each) == 1 for each in owners):
+            return False  # it may have drawn the random value of another call
         after = Place(failed.key[0], failed.number)
         if self._belongs(new, failed, after, self.next_call(after)):
             return True

@@ -27,7 +27,7 @@ def test_http_and_email(crash_test):
     assert note.endswith("`look_up` sends POST /orders/_search, which is assumed to only read")
     assert "POST /late was sent 0 times" in result.failed["test_gather[bug]"]
     assert "count=0" in result.failed["test_content[bug-json]"]
-    assert "an email has other content; found (subject=" in result.failed["test_content[bug-email]"]
+    assert "an email has other content; found (" in result.failed["test_content[bug-email]"]
     title, damage, fix, repeat = result.failed["test_http[bug-requests]"].splitlines()
     line = r"test_messages.py:\d+"
     assert re.fullmatch(
@@ -50,14 +50,13 @@ def test_sql(crash_test, postgres):
     """Each driver, with serial keys that are never reset. Only an overlap finds the race."""
     url = postgres.url.replace("+psycopg", "")
     result = crash_test("--crash-overlap", app="databases", POSTGRES_URL=url)
-    *skipped, direct, other_driver, hidden = check(result, ["test_select_then_insert[race]"])
-    assert len(skipped) == 4
-    assert all("done differs after a crash only in numbers that" in note for note in skipped)
+    direct, other_driver, skipped, hidden = sorted(check(result, ["test_select_then_insert[race]"]))
+    assert "and 3 other tests: done differs after a crash only in numbers that" in skipped
     assert "opens a connection without sqlite3.connect" in direct
     assert "opens a connection with apsw" in other_driver
     assert hidden.startswith("the table secrets was not compared")
     reports = [text for name, text in result.failed.items() if "debit" in name]
-    assert "found (cents=80, number='<id>') instead of (cents=90," in reports[0]
+    assert "found (cents=80) instead of (cents=90)" in reports[0]
     assert any("the same fault as in test_databases.py::test_debit" in text for text in reports)
     assert "accounts has 1 different row" in result.failed["test_stored_function[bug]"]
     race = result.failed["test_select_then_insert[race]"]
@@ -80,14 +79,14 @@ def test_files_and_limits(crash_test):
     """Whatever is not tested is reported."""
     result = crash_test("--crash-test", "--crash-allow-host", "203.0.113.6", app="files")
     notes = check(result, ["test_host[remote]", "test_unrepeatable"])
-    assert [re.sub(r"^test_files.py:\d+: step (`\w+` \w+ \w+).*", r"\1", x) for x in notes] == [
+    assert {re.sub(r"^test_files.py:\d+: step (`\w+` \w+ \w+).*", r"\1", x) for x in notes} == {
         "broker writes to a socket in a thread or task of its own, which belongs to no step",
         f"test_files.py::test_race: the file winner {ONLY_ONCE}",
         "`append` runs sh",
         "`speak` writes to",
         "`in_pool` runs another",
         "`elsewhere` runs in",
-    ]
+    }
     assert "after opening orders.csv" in result.failed["test_half_written_file[bug]"]
     assert "then fails with FileNotFoundError" in result.failed["test_removal[bug]"]
     assert "pass --crash-allow-host 203.0.113.5" in result.failed["test_host[remote]"]
@@ -108,10 +107,11 @@ def test_stand_ins_and_direct_calls(crash_test, postgres):
     result = crash_test(
         "--crash-test", "-v", app="stand_ins", plugins=["asyncio"], POSTGRES_URL=postgres.url
     )
-    plain, in_mock, in_transaction = check(result, ["test_result"])
-    assert "after a crash, frobnicate() is repeated, and its name does not tell" in plain
-    assert "after a crash, gateway.frobnicate() is repeated" in in_mock
-    assert in_transaction.endswith("so its rows were not compared")
+    notes = "\n".join(check(result, ["test_result"]))
+    assert notes.count("\n") == 2
+    assert "after a crash, frobnicate() is repeated, and its name does not tell" in notes
+    assert "after a crash, gateway.frobnicate() is repeated" in notes
+    assert "so its rows were not compared" in notes
     assert result.failed["test_result"].startswith("crash in step `first_time`")
     charge = result.failed["test_autospec_on_a_node[bug]"]
     assert "gateway.charge() was called 2 times instead of 1" in charge
@@ -134,7 +134,6 @@ def test_tasks_of_other_systems(crash_test):
     assert "the test is not repeatable" in unrepeatable
     assert not re.search(r"fa\.|@once|\bstep\b", "".join(result.failed.values()))
     assert "turn acks_late off" in result.failed["test_task[bug-call]"]
-    assert "this task has acks_late off" in result.failed["test_nested[bug]"]
     assert "crash in task `store` after the commit" in result.failed["test_nested[bug]"]
     assert "1 test left out, 1 test ran no step" in result.output
     repeat = result.failed["test_task[bug-function]"].partition(": pytest ")[2]
@@ -160,3 +159,62 @@ def test():
     result = crash_test()
     assert (result.names, result.failed) == (["test"], {})
     assert "crash test" not in result.output
+
+
+def test_the_flag_harms_no_suite(crash_test, redis_port):
+    """Locks, threads, transactions and registries. Each bug is a loss or a wait."""
+    result = crash_test(
+        *("--crash-tasks", "--crash-function", "test_harm:nightly"),
+        app="harm",
+        REDIS_PORT=str(redis_port),
+    )
+    broken = "\n".join(check(result))
+    assert "test_broken_repetition: the test is not repeatable: it fails before its crash" in broken
+    waits = r"task `tally` was still waiting after \d+ s, at test_harm.py:\d+: "
+    assert re.search(waits, result.failed["test_redis_lock[bug]"])
+    assert "the file scan.pdf is not removed" in result.failed["test_kept_file[bug]"]
+    assert "owes 40" in result.failed["test_loss_beside_a_repetition[bug]"]
+    assert "removed further rows" in result.failed["test_next_batch[bug]"]
+    assert "note: task `greet` has acks_late off" in result.output
+    assert "A crash can lose courier.send() (test_harm.py:" in result.output
+    kinds = re.findall(r"^(lost|repeated|note): ", result.output, re.MULTILINE)
+    assert kinds == sorted(kinds, key=["lost", "repeated", "note"].index)
+
+
+def test_following_any_advice_makes_the_test_pass(crash_test, redis_port):
+    """Each parameter of a test is a phrase of its bug's report, and the test then follows it."""
+    result = crash_test("--crash-tasks", app="advice", REDIS_PORT=str(redis_port))
+    check(result)
+    for name in result.names:
+        test, _, phrase = name.removesuffix("]").partition("[")
+        assert phrase == "bug" or phrase in result.failed[f"{test}[bug]"]
+
+
+JOB = """
+def bill(bank):
+    bank.{}()
+    bank.{}()
+"""
+
+
+def test_known_findings(crash_test, tmp_path):
+    """They survive moved lines and new tests, also under pytest-xdist. Others still fail."""
+    job, file = tmp_path / "job.py", tmp_path / "crash-findings.txt"
+    test = "from unittest import mock\nfrom job import bill\ndef test_{}(): bill(mock.Mock())\n"
+    (tmp_path / "test_one.py").write_text(test.format("one"))
+    job.write_text(JOB.format("charge", "refund"))
+    assert not crash_test(
+        "--crash-function=job:bill", "--crash-record", "-n1", plugins=["xdist"]
+    ).failed
+    assert file.read_text().splitlines()[1:] == [
+        f"repeated: function `bill`: bank.{name}()\ttest_one.py::test_one"
+        for name in ("charge", "refund")
+    ]
+    (tmp_path / "test_two.py").write_text(test.format("two"))
+    job.write_text("\n\n" + JOB.format("charge", "send"))
+    result = crash_test("--crash-function=job:bill")
+    assert "bank.send() was called 2 times" in result.failed["test_one"]
+    assert "after bank.charge()" not in result.output
+    assert "no longer occurs: repeated: function `bill`: bank.refund()\n" in result.output
+    assert not crash_test("--crash-function=job:bill", "--crash-record", "test_two.py").failed
+    assert len(file.read_text().splitlines()) == 4  # the other test has not run

@@ -216,17 +216,20 @@ def test_a_script_has_the_effects_of_one_that_never_failed(seeds):
     assert check_scripts(seeds)["retries"] >= len(seeds)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("check", "seed"),
     [
         pytest.param(check_scripts, 2479, id="a call fails again with the same running total"),
         pytest.param(check_scripts, 3371, id="a repair adds an item to a loop with a failure"),
         pytest.param(check_runs, 3804, id="a step that has got another key is retried again"),
+        pytest.param(check_runs, 4407, id="a rerun call fails, and draws another's random value"),
+        pytest.param(check_runs, 4991, id="a saga begins in the activation of a failure"),
     ],
 )
 def test_jobs_that_once_had_wrong_effects(check, seed):
     """Few seeds have these combinations."""
-    assert check([seed])["asked"]
+    assert check([seed])["retries"]
 
 
 BREAKS = {

@@ -86,8 +86,8 @@ CASES = {
         "book",
         2,
         "crash",
-        "shows has 1 different row after a crash in `release`; found (free_seats=102,"
-        " name='Hamlet') instead of (free_seats=100, name='Hamlet')",
+        "shows has 1 different row after a crash in `release`; found (free_seats=102) instead of"
+        " (free_seats=100)",
     ),
 }
 each_case = pytest.mark.parametrize("case", CASES.values(), ids=CASES.keys())

@@ -1,40 +1,75 @@
-"""Django's test backend for email, and the transaction of a ``TestCase``.
+"""Django's email backends, its cache in memory, and the transaction of a ``TestCase``.
 
 In that transaction, steps never really commit. A write outside ``atomic`` counts as a commit there,
 and so does the end of the step's outermost ``atomic`` block.
 """
 
+import inspect
 import sys
-from collections.abc import Iterator
+import threading
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager
-from functools import partial
+from functools import partial, wraps
 from importlib import import_module
 from typing import Any, Final
 
 from flowactor.testing.crashes.answers import Call, steady
-from flowactor.testing.crashes.effects import Attempt
+from flowactor.testing.crashes.effects import Attempt, Crash, Effect
 from flowactor.testing.crashes.observers import sql
 from flowactor.testing.crashes.observers.smtp import EMAIL, an_email
-from flowactor.testing.crashes.patching import surround
+from flowactor.testing.crashes.patching import surround, surrounded, when_imported
 
 _CACHES: Final = "django.core.cache.backends.locmem"
 
 
 @contextmanager
-def _sending(attempt: Attempt, _backend: Any, messages: Any) -> Iterator[None]:
-    """An email that may be repeated reaches the outbox only once, so the test can count it."""
+def _sending(attempt: Attempt, _backend: Any, *args: Any, **kwargs: Any) -> Iterator[None]:
+    """Any backend sends email, unless it has observed effects of its own, such as SMTP traffic or a
+    row in a queue.
+    """
+    attempt.check()
+    with (call := Call(attempt, None, "service")).opened():
+        yield
+    for effect in () if call.has_effects else _emails(*args, *kwargs.values()):
+        if attempt.recorder.record(attempt, effect, attempt.here()):
+            attempt.die()
+
+
+@contextmanager
+def _keeping(attempt: Attempt, _backend: Any, *args: Any, **kwargs: Any) -> Iterator[None]:
+    """For the backends that only keep or print email. An email that may be repeated reaches the
+    outbox only once, so the test can count it.
+    """
     with ExitStack() as stack:
         attempt.before_write(EMAIL)
         calls = []
-        for each in messages:
-            effect = an_email(", ".join(map(str, each.to)), each.subject, each.body)
+        for effect in _emails(*args, *kwargs.values()):
             calls.append(Call(attempt, steady(repr(effect.content)), "service"))
             stack.enter_context(attempt.happening(effect))
+        outbox = getattr(import_module("django.core.mail"), "outbox", [])
+        before = len(outbox)
         yield
-        if calls and attempt.recorder.is_harmless(EMAIL):
-            outbox = import_module("django.core.mail").outbox
-            sent = zip(outbox[-len(calls) :], calls, strict=False)
-            outbox[-len(calls) :] = [email for email, call in sent if call.earlier is None]
+        if attempt.recorder.is_harmless(EMAIL):
+            sent = zip(outbox[before:], calls, strict=False)
+            outbox[before:] = [email for email, call in sent if call.earlier is None]
+
+
+def _emails(messages: Any, *_: Any) -> list[Effect]:
+    if not isinstance(messages, Collection):  # reading an iterator would use it up
+        return [Effect(EMAIL, is_message=True)]
+    return [an_email(", ".join(map(str, each.to)), each.subject, each.body) for each in messages]
+
+
+def _observe_backends(module: Any) -> None:
+    def observe(cls: Any) -> None:
+        if inspect.isfunction(send := vars(cls).get("send_messages")):
+            name = cls.__module__.removeprefix("django.core.mail.backends.")
+            manager = _keeping if name in ("locmem", "dummy", "console") else _sending
+            cls.send_messages = wraps(send)(surrounded(send, manager))
+
+    module.BaseEmailBackend.__init_subclass__ = classmethod(observe)
+    for cls in module.BaseEmailBackend.__subclasses__():
+        observe(cls)
 
 
 def _is_in_test_case(connection: Any) -> bool:
@@ -51,16 +86,46 @@ def _using(attempt: Attempt, connection: Any) -> Iterator[None]:
 
 
 @contextmanager
-def _entering(_attempt: Attempt, block: Any) -> Iterator[None]:
+def _entering(attempt: Attempt, block: Any) -> Iterator[None]:
     """Without a savepoint, the block could neither be seen nor be rolled back."""
     wanted = block.savepoint
-    block.savepoint |= _is_in_test_case(
-        import_module("django.db.transaction").get_connection(block.using)
-    )
+    connection = import_module("django.db.transaction").get_connection(block.using)
+    block.savepoint |= _is_in_test_case(connection)
+    leave = partial(_leave, block, connection, [*connection.atomic_blocks], _depth(connection))
     try:
         yield
     finally:
         block.savepoint = wanted
+    if attempt.may_repeat and attempt.thread == threading.get_ident():
+        attempt.after_death.append(leave)
+
+
+def _depth(connection: Any) -> int:
+    return len(connection.savepoint_ids) + bool(connection.in_atomic_block)
+
+
+def _leave(block: Any, connection: Any, outer: list[Any], depth: int) -> None:
+    """Close what a dead attempt has left open, wherever it has stopped."""
+    while _depth(connection) > depth:
+        connection.atomic_blocks[:] = [*outer, block]
+        block.__exit__(Crash, Crash(), None)
+        connection.atomic_blocks[:] = outer
+
+
+@contextmanager
+def _adding(attempt: Attempt, cache: Any, key: Any, *args: Any, **kwargs: Any) -> Iterator[None]:
+    """A key that is added only if it does not exist counts as a lock."""
+    version = kwargs.get("version", args[2] if args[2:] else None)
+
+    def release(only_expiring: bool) -> bool:
+        if only_expiring and cache._expire_info.get(cache.make_key(key, version), 0) is None:  # noqa: SLF001
+            return False
+        cache.delete(key, version)
+        return True
+
+    if attempt.may_repeat and not cache.has_key(key, version):
+        attempt.locks.append(release)
+    yield
 
 
 def cached_keys() -> set[tuple[str, str]]:
@@ -81,6 +146,7 @@ def _caches() -> dict[str, Any]:
 
 def install() -> None:
     """Register the patches."""
-    surround("django.core.mail.backends.locmem:EmailBackend.send_messages", _sending)
+    when_imported("django.core.mail.backends.base", _observe_backends)
+    surround(f"{_CACHES}:LocMemCache.add", _adding)
     surround("django.db.backends.base.base:BaseDatabaseWrapper.cursor", _using)
     surround("django.db.transaction:Atomic.__enter__", _entering)

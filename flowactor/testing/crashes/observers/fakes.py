@@ -111,7 +111,14 @@ def _observed(function: Any, name: str) -> Any:
         __tracebackhide__ = True
         if (begun := begin(args, kwargs)) is None:
             return function(*args, **kwargs)
-        return begun[0].make(begun[1], lambda: function(*args, **kwargs))
+        calls = getattr(function, "calls", None)  # a recorder, such as those of pretend
+        if begun[0].earlier is None or type(calls) is not list:
+            return begun[0].make(begun[1], lambda: function(*args, **kwargs))
+        count = len(calls)
+        try:
+            return begun[0].make(begun[1], lambda: function(*args, **kwargs))
+        finally:
+            del calls[count:]
 
     async def awaited(*args: Any, **kwargs: Any) -> Any:
         __tracebackhide__ = True

@@ -3,9 +3,11 @@
 import os
 import re
 import sys
-from collections.abc import Callable, Mapping
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from itertools import islice
 from pathlib import Path
 from typing import Any, Final
@@ -26,6 +28,7 @@ from flowactor.testing.crashes.sources import is_users_file
 
 _PREFIX: Final = "the file "
 _TEXT_BYTES_MAX: Final = 1 << 20
+_EVENTS: Final = ("open", "os.", "tempfile.", "fcntl.")
 _VERBS: Final = {
     "os.remove": "removing",
     "os.mkdir": "creating",
@@ -45,6 +48,7 @@ _CREATIONS: Final = {
     "os.link": "linking a file to",
     "os.symlink": "linking a file to",
 }
+_EFFECT: Final = re.compile(r"(opening|writing|removing|creating|truncating|\w+ a file to) (.*)")
 _TEMPORARY: Final[dict[Path, Attempt]] = {}
 """The files and directories that ``tempfile`` has created, and the attempts that asked for them."""
 _CREATED: Final[set[Path]] = set()
@@ -61,6 +65,18 @@ def is_file(table: str) -> bool:
 def is_leftover(table: str, expected: Mapping[str, Any]) -> bool:
     """True for a file with a generated name that a step normally renames or removes."""
     return is_file(table) and "*" in table and expected.get(table) == []
+
+
+def removals(effects: Sequence[str]) -> Counter[str]:
+    """The tables of the files that these effects remove, but have not made."""
+    found = [each.groups() for each in map(_EFFECT.fullmatch, effects) if each]
+    made = {name for verb, name in found if verb != "removing"}
+    return Counter(_PREFIX + name for _, name in found if name not in made)
+
+
+def without_name(effect: str) -> str:
+    """Describe an effect without the name of its file, which may be generated."""
+    return f"{effect.split(maxsplit=1)[0]} a file" if _EFFECT.fullmatch(effect) else effect
 
 
 class GeneratedFiles:
@@ -114,7 +130,8 @@ def _read(path: Path) -> dict[str, list[dict[str, Any]]]:
         size = path.stat().st_size
         text = path.read_text("utf-8", "replace") if 0 < size <= _TEXT_BYTES_MAX else "\0"
         is_text = "\0" not in text and "\ufffd" not in text
-        rows = [{"line": line} for line in text.splitlines()] if is_text else [{"bytes": size}]
+        lines = states.without_frames(text).splitlines()
+        rows = [{"line": line} for line in lines] if is_text else [{"bytes": size}]
     return {_PREFIX + _name_of(path): rows}
 
 
@@ -142,9 +159,12 @@ def _is_own_business() -> bool:
 
 
 def _audit(event: str, args: tuple[Any, ...]) -> None:
-    if not event.startswith(("open", "os.", "tempfile.")) or (attempt := current_attempt()) is None:
+    if not event.startswith(_EVENTS) or (attempt := current_attempt()) is None:
         return
-    if event in ("tempfile.mkstemp", "tempfile.mkdtemp"):
+    if event in ("fcntl.flock", "fcntl.lockf", "fcntl.fcntl"):
+        with suppress(OSError):
+            attempt.after_death.append(partial(_unlock, args[0], os.fstat(args[0])))
+    elif event in ("tempfile.mkstemp", "tempfile.mkdtemp"):
         _TEMPORARY[Path(os.fsdecode(args[0])).absolute()] = attempt
     elif event == "open" and args[2] & (os.O_WRONLY | os.O_RDWR):
         is_folder = not isinstance(args[0], int) and Path(os.fsdecode(args[0])).is_dir()
@@ -158,12 +178,20 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
             for path in source.rglob("*") if source.is_dir() else ():
                 attempt.recorder.watch(attempt, _store(target / path.relative_to(source)))
     elif event in _VERBS and (effect := _effect(_VERBS[event], args[0])):
-        is_idle = event == "os.mkdir" and Path(os.fsdecode(args[0])).exists()
         is_in_other_folder = event != "os.truncate" and args[-1] != -1  # as in shutil.rmtree
+        is_idle = not is_in_other_folder and os.path.lexists(args[0]) == (event == "os.mkdir")
         if not is_idle:
             attempt.happens(Effect(effect.what) if is_in_other_folder else effect)
             if event == "os.mkdir":
                 _CREATED.add(Path(os.fsdecode(args[0])).absolute())
+
+
+def _unlock(descriptor: int, status: os.stat_result) -> None:
+    """The system frees the locks of a dead process. The number may now be another file's."""
+    if os.path.samestat(status, os.fstat(descriptor)):
+        fcntl = import_module("fcntl")
+        fcntl.flock(descriptor, fcntl.LOCK_UN)
+        fcntl.lockf(descriptor, fcntl.LOCK_UN)
 
 
 def _silence(reference: Callable[[], Any]) -> None:

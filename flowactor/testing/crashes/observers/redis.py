@@ -1,13 +1,14 @@
 """redis-py: the plain and the async client, and their pipelines."""
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from importlib import import_module
 from typing import Any, Final
 
-from flowactor.testing.crashes.effects import Effect, Store
-from flowactor.testing.crashes.patching import cover, observe
+from flowactor.testing.crashes.effects import Attempt, Effect, Store, covered
+from flowactor.testing.crashes.patching import cover, observe, surround
 
 _READS: Final = re.compile(
     r"[HM]?GET(ALL|BIT|RANGE)?|H?(EXISTS|KEYS|VALS|STRLEN)|[HLX]LEN|[HSZ]?SCAN|[SZ]CARD|P?TTL|TYPE"
@@ -30,17 +31,37 @@ def _commands(client: Any, commands: Sequence[Sequence[Any]]) -> Effect | None:
     return Effect(what, "PUBLISH" in writes, store=Store(("redis", place), partial(_read, pool)))
 
 
-def _read(pool: Any) -> dict[str, list[dict[str, Any]]]:
+def _connect(pool: Any) -> Any:
     """Use a new connection, which needs no event loop and does not decode."""
     redis, given = import_module("redis"), pool.connection_kwargs
     options = {name: given[name] for name in _OPTIONS if name in given}
     if hasattr(pool, "sentinel_manager"):  # it has no host, and the default is another server
         raise LookupError("the address of a Redis server behind Sentinel is not known")
     if "server" in given:  # fakeredis
-        client = import_module("fakeredis").FakeRedis(server=given["server"], **options)
-    else:
-        client = redis.Redis(unix_socket_path=given.get("path"), **options)
-    with client:
+        return import_module("fakeredis").FakeRedis(server=given["server"], **options)
+    return redis.Redis(unix_socket_path=given.get("path"), **options)
+
+
+@contextmanager
+def _locking(attempt: Attempt, client: Any, *args: Any, **_: Any) -> Iterator[None]:
+    """A key that is set only if it does not exist counts as a lock."""
+    if attempt.may_repeat and (args[0] == "SETNX" or (args[0] == "SET" and "NX" in args[3:])):
+        with covered(), suppress(Exception), _connect(client.connection_pool) as own:
+            if not own.exists(args[1]):
+                attempt.locks.append(partial(_release, client.connection_pool, args[1]))
+    yield
+
+
+def _release(pool: Any, key: Any, only_expiring: bool) -> bool:
+    with _connect(pool) as client:
+        if only_expiring and client.pttl(key) == -1:
+            return False
+        client.delete(key)
+    return True
+
+
+def _read(pool: Any) -> dict[str, list[dict[str, Any]]]:
+    with _connect(pool) as client:
         return {
             "Redis": [row for key in client.scan_iter(count=1000) for row in _rows(client, key)]
         }
@@ -89,6 +110,7 @@ def install() -> None:
     """Register the patches."""
     for module in ("redis.client", "redis.asyncio.client"):
         observe(f"{module}:Redis.execute_command", _command)
+        surround(f"{module}:Redis.execute_command", _locking)
         observe(f"{module}:Pipeline.immediate_execute_command", _command)
         observe(f"{module}:Pipeline.execute", _pipeline)
         cover(f"{module}:Pipeline.reset", f"{module}:PubSub.execute_command")

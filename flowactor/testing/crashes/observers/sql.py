@@ -31,7 +31,10 @@ _BUILT_IN: Final = re.compile(
     r"(?i)(?!pg_notify)pg_\w+|current_\w+|set_config|version|now|cast|exists|unnest|generate_series"
 )
 """Functions that change no data. Drivers call some of them only on new connections."""
-_TABLE: Final = re.compile(r"(?i)\b(?:into|update|from|table|copy)\s+(?:\"?\w+\"?\.)?\"?(\w+)")
+_TABLE: Final = re.compile(
+    r'(?i)\b(?:into|update|from|table|copy)\s+(?:if\s+(?:not\s+)?exists\s+)?(?:"?\w+"?\.)?"?(\w+)'
+)
+_SESSION_LOCK: Final = re.compile(r"(?i)\bpg_(try_)?advisory_lock")
 OWN_TABLES: Final = ("flowactor_", "sqlite_", "django_migrations", "alembic_version")
 """The beginnings of the names of tables that are not compared."""
 
@@ -143,6 +146,8 @@ def statements(attempt: Attempt, connection: Connection, text: str) -> Iterator[
     writes = [each for each in parts if _is_write(each, connection)]
     sql = writes[0] if writes and len(parts) > 1 else parts[-1]
     work = attempt.kept(id(connection.raw), lambda: _Transaction(attempt, connection))
+    if _SESSION_LOCK.search(text):  # it ends with the session, after the rollback
+        attempt.after_death.insert(0, lambda: connection.undo("SELECT pg_advisory_unlock_all()"))
     if _is_write(sql, connection):
         commits = _write(attempt, work, sql) or parts[-1].lower() == "commit"
     else:

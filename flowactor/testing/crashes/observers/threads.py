@@ -31,6 +31,25 @@ def _submitting(submit: Callable[..., Any]) -> Callable[..., Any]:
     return observed
 
 
+def _applying(apply: Callable[..., Any]) -> Callable[..., Any]:
+    """A thread of ``multiprocessing``'s pool survives only an ``Exception``."""
+
+    def observed(pool: Any, func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        if (attempt := current_attempt()) is None:
+            return apply(pool, func, *args, **kwargs)
+
+        def call(*given: Any, **named: Any) -> Any:
+            try:
+                with observing(attempt), _stopped(attempt):
+                    return func(*given, **named)
+            except Crash:
+                raise RuntimeError("the crash test has ended this attempt") from None
+
+        return apply(pool, call, *args, **kwargs)
+
+    return observed
+
+
 def _starting(start: Callable[..., Any]) -> Callable[..., Any]:
     def observed(thread: Thread) -> None:
         if (attempt := current_attempt()) is not None and not thread.name.startswith("flowactor"):
@@ -49,4 +68,6 @@ def _starting(start: Callable[..., Any]) -> Callable[..., Any]:
 def install() -> None:
     """Register the patches."""
     replace("concurrent.futures.thread:ThreadPoolExecutor.submit", _submitting)
+    for name in ("apply_async", "_map_async", "imap", "imap_unordered"):
+        replace(f"multiprocessing.pool:ThreadPool.{name}", _applying)
     replace("threading:Thread.start", _starting)

@@ -21,7 +21,7 @@ from django.core.cache import cache  # noqa: E402
 from django_tasks import task  # noqa: E402
 
 app = celery.Celery(broker="memory://")
-app.conf.task_always_eager = True
+app.conf.task_always_eager = app.conf.task_acks_late = True
 EXECUTIONS = itertools.count()
 
 

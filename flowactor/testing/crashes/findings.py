@@ -1,0 +1,87 @@
+"""Ranks findings, and keeps the file of those that a project already knows.
+
+Each line of the file has a key and, after a tab, a test that shows the finding. A key names the
+step and the damage, but no line and no test, so it survives edits and new tests of a known fault.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+import pytest
+from attrs import frozen
+
+FILE: Final = "crash-findings.txt"
+LOST: Final = "lost"
+REPEATED: Final = "repeated"
+UNTESTED: Final = "untested"
+NOTE: Final = "note"
+"""It cannot happen with the project's settings, so it does not fail a test."""
+KINDS: Final = (LOST, REPEATED, UNTESTED, NOTE)
+_HEADER: Final = "# Known findings of flowactor's crash test. Update them with --crash-record.\n"
+
+
+@frozen
+class Finding:
+    """One report, with its first line as the ``title``. It is new if any of its keys is."""
+
+    kind: str
+    title: str
+    keys: list[str]
+    test: str
+
+
+def key_of(kind: str, what: str) -> str:
+    """A key on one line."""
+    return " ".join(f"{kind}: {what}".split())
+
+
+class KnownFindings:
+    """The entries of the file in a directory, as the test of each key."""
+
+    def __init__(self, root: Path) -> None:
+        self.path: Final = root / FILE
+        self._tests: Final[dict[str, str]] = {}
+        try:
+            lines = self.path.read_text("utf-8-sig").splitlines() if self.path.exists() else []
+        except (OSError, UnicodeError) as error:
+            raise pytest.UsageError(f"{self.path} cannot be read as UTF-8: {error}") from None
+        for number, line in enumerate(lines, 1):
+            key, _, test = line.strip().partition("\t")
+            if test and key.partition(":")[0] in KINDS:
+                self._tests[key] = test
+            elif key and not key.startswith("#"):
+                raise pytest.UsageError(
+                    f"{self.path}:{number}: this is not a finding, a tab and a test. Correct the"
+                    " line, or delete the file and run pytest with --crash-record"
+                )
+
+    def has(self, finding: Finding) -> bool:
+        """True if the finding does not fail its test."""
+        return bool(finding.keys) and all(key in self._tests for key in finding.keys)
+
+    def gone(self, found: Iterable[Finding], was_examined: Callable[[str], bool]) -> list[str]:
+        """The keys that have not occurred, although their tests were examined."""
+        keys = {key for each in found for key in each.keys}
+        return [x for x, test in self._tests.items() if x not in keys and was_examined(test)]
+
+    def write(self, found: Iterable[Finding], gone: Iterable[str]) -> int:
+        """Replace the file, but keep the entries of other tests. Returns the number of entries."""
+        for key in gone:
+            del self._tests[key]
+        for each in sorted(found, key=lambda x: x.test, reverse=True):
+            self._tests.update(dict.fromkeys(each.keys, each.test))
+        lines = (f"{key}\t{test}\n" for key, test in sorted(self._tests.items()))
+        self.path.write_text(_HEADER + "".join(lines), "utf-8")
+        return len(self._tests)
+
+
+def ranked(found: Iterable[Finding]) -> Iterator[Finding]:
+    """Lost work comes first. A finding that several tests have is yielded once, and so is the
+    note about a task.
+    """
+    seen: set[str] = set()
+    for each in sorted(found, key=lambda x: (KINDS.index(x.kind), x.test)):
+        if not seen.issuperset(keys := each.keys or [each.title.partition(". ")[0]]):
+            seen.update(keys)
+            yield each

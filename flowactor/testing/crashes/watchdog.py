@@ -1,0 +1,128 @@
+"""Limits the time of a repetition, and says where it has waited."""
+
+import asyncio
+import signal
+import sys
+import threading
+import traceback
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Any, Final
+
+from flowactor._support.stack_frames import current_frames
+from flowactor._support.thread_errors import keep_running, log_thread_error
+from flowactor.concurrency.system_clock import monotonic
+from flowactor.errors import FlowactorError
+from flowactor.machine.replies import RunStatus
+from flowactor.testing.crashes.effects import Crash, callers, current_attempt
+from flowactor.testing.crashes.sources import is_users_file
+from flowactor.testing.crashes.trial import Trial
+
+WAIT_SECONDS: Final = 15
+WAIT_FACTOR: Final = 5
+"""A repetition may take ``WAIT_SECONDS`` plus this many times as long as the test itself."""
+PATIENCE_SECONDS: Final = 1.5
+"""An attempt that lasts this much longer after a crash than the whole test is assumed to wait."""
+_INSIST_SECONDS: Final = 5
+_LOOK_SECONDS: Final = 0.25
+_SIGNAL: Final = getattr(signal, "SIGURG", None)  # pytest-timeout has SIGALRM
+_PHASES: Final = ("pytest_runtest_setup", "pytest_runtest_call", "pytest_runtest_teardown")
+
+
+class Watchdog:
+    """Watches one repetition of a test that usually takes ``seconds``."""
+
+    def __init__(self, trial: Trial, seconds: float) -> None:
+        self._trial: Final = trial
+        self._patience: Final = PATIENCE_SECONDS + seconds
+        self._limit: Final = WAIT_SECONDS + WAIT_FACTOR * seconds
+        self._deadline = monotonic() + self._limit
+        self._calm_at = monotonic()
+        self._rounds = 0
+        self._thread: Final = threading.current_thread()
+        self._has_signal: Final = _SIGNAL is not None and self._thread is threading.main_thread()
+        self._done: Final = threading.Event()
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Surround the repetition, in the thread that executes it."""
+        with ExitStack() as stack:
+            if self._has_signal:
+                usual = signal.signal(signal.SIGURG, self._on_signal)
+                stack.callback(signal.signal, signal.SIGURG, usual or signal.SIG_DFL)
+            threading.Thread(target=keep_running, args=(self._watch,), daemon=True).start()
+            stack.callback(self._done.set)
+            yield
+
+    def _watch(self) -> None:
+        while not self._done.wait(_LOOK_SECONDS):
+            if monotonic() > self._deadline:
+                self._deadline, self._rounds = monotonic() + _INSIST_SECONDS, self._rounds + 1
+                self._give_up()
+            elif not self._trial.struck:
+                self._calm_at = monotonic()
+            elif monotonic() - self._calm_at > self._patience:
+                self._calm_at = monotonic()
+                self._end_waits()
+
+    def _end_waits(self) -> None:
+        """A dead attempt may wait for a thread that has died with it, and a retry for a lock."""
+        for attempt in list(self._trial.alive):
+            if attempt.is_dead:
+                self._trial.abandon(attempt)
+                self._interrupt()
+            else:
+                self._trial.release_locks(only_expiring=True)
+
+    def _give_up(self) -> None:
+        """End the attempts and the runs, and then the test itself, again and again."""
+        trial = self._trial
+        trial.has_timed_out, attempts = True, list(trial.alive)
+        who = f"{trial.steps[attempts[-1].step].noun} `{attempts[-1].step}`" if attempts else ""
+        where = _where(attempts[-1].thread if attempts else self._thread.ident or 0)
+        for attempt in attempts:
+            attempt.is_dead = True
+        waiting = f"was still waiting after {self._limit:.0f} s"
+        trial.stuck = trial.stuck or (who and f"{who} {waiting}{where}")
+        for name in open_runs_terminated(list(trial.clients)):
+            trial.stuck = trial.stuck or f"a run of `{name}` {waiting}"
+        trial.stuck = trial.stuck or f"the test {waiting}{where}"
+        if self._rounds > 1 or not trial.is_on_node:
+            self._interrupt()
+        if self._rounds == 3 and sys.__stderr__:  # native code may ignore signals
+            sys.__stderr__.write(f"\nthe crash test cannot end a repetition: {trial.stuck}\n")
+
+    def _interrupt(self) -> None:
+        if self._has_signal and self._thread.ident:
+            signal.pthread_kill(self._thread.ident, signal.SIGURG)
+
+    def _on_signal(self, *_: object) -> None:
+        __tracebackhide__ = True
+        attempt = current_attempt()
+        is_dead = attempt is not None and attempt.is_dead and not attempt.is_awaited
+        if (is_dead or self._rounds) and any(x.f_code.co_name in _PHASES for x in callers()):
+            raise Crash
+
+
+def _where(thread: int) -> str:
+    frame = current_frames().get(thread)
+    stack = traceback.extract_stack(frame) if frame else []
+    own = [each for each in stack if is_users_file(each.filename) and each.name != "<module>"]
+    return f", at {own[-1].filename}:{own[-1].lineno}: {own[-1].line}" if own else ""
+
+
+def open_runs_terminated(clients: Iterable[Any]) -> Iterator[str]:
+    """Terminate the runs that these clients can see, and yield their workflow types."""
+
+    async def find(client: Any) -> list[Any]:
+        return [run async for run in client.select(status=RunStatus.RUNNING)]
+
+    for client in clients:
+        try:
+            with suppress(FlowactorError):
+                for run in asyncio.run(find(client)):
+                    yield run.workflow_type
+                    handle = client.get_handle(run.workflow_id)
+                    asyncio.run(handle.terminate("the crash test has timed out"))
+        except Exception as error:  # noqa: BLE001  # the test may wait for another client
+            log_thread_error(error)
