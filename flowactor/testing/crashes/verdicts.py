@@ -270,10 +270,10 @@ class Judge:
                 columns = states.changed_columns(
                     first.contents, trial.contents, what, self._ignored
                 )
-                fixes = _advice(trial).for_result(), ignore([f"{what}.{x}" for x in columns])
+                usual = _advice(trial).for_result(), ignore([f"{what}.{x}" for x in columns])
                 is_loss = self._has_moved_on(trial) or any(x.what == what for x in trial.skipped())
                 text = f"{what} has other content; {text}"
-                fixes = self._for_loss(trial) if is_loss else fixes
+                fixes = self._for_loss(trial) if is_loss else usual
                 yield Symptom(what, text, fixes, is_doubtful=True, is_loss=is_loss)
 
     def _has_moved_on(self, trial: Trial) -> bool:
