@@ -19,6 +19,7 @@ from trio._core import _run
 
 from flowactor._support.lazy_names import import_everything
 from flowactor.web.rendering import RUN_PAGE_COMPILED
+from tests import old_click  # noqa: F401
 from tests.processes.warm import warm_starter
 from tests.soak import is_soak
 
