@@ -128,6 +128,13 @@ def wait_until_safe(pod: argparse.Namespace) -> None:
         time.sleep(2)
 
 
+def reap_orphans(node: subprocess.Popen) -> None:
+    """As the first process of its container, this one inherits what steps leave behind."""
+    flags = os.WEXITED | os.WNOHANG | os.WNOWAIT
+    while (ended := os.waitid(os.P_ALL, 0, flags)) and ended.si_pid != node.pid:
+        os.waitpid(ended.si_pid, 0)
+
+
 def main() -> int:
     signals = []
     signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
@@ -141,6 +148,7 @@ def main() -> int:
     command = ["node", *others, "--data", str(pod.data), "--advertise", pod.own, *membership(pod)]
     node = subprocess.Popen([*FLOWACTOR, *command])  # noqa: S603
     while node.poll() is None and not signals:
+        reap_orphans(node)
         time.sleep(0.1)
     if signals and is_scaled_away(pod):
         leave(pod, node)

@@ -8,6 +8,7 @@ import signal
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from types import FrameType
 from typing import Final
 
@@ -28,11 +29,11 @@ def release_signals() -> None:
 
 
 @contextmanager
-def ended_by_signals() -> Iterator[None]:
+def ended_by_signals(code: int = Exit.OK) -> Iterator[None]:
     """While the block imports users' code, a signal ends the process at once: nothing has begun.
     After the block, signals are held.
     """
-    handlers = {number: signal.signal(number, _end) for number in SIGNALS}
+    handlers = {number: signal.signal(number, partial(_end, code)) for number in SIGNALS}
     release_signals()
     try:
         yield
@@ -64,5 +65,5 @@ def reset_signals_in_forks() -> None:
     os.register_at_fork(before=before, after_in_parent=after, after_in_child=in_child)
 
 
-def _end(_number: int, _frame: FrameType | None) -> None:
-    os._exit(Exit.OK)  # an exception could be caught by what is imported
+def _end(code: int, _number: int, _frame: FrameType | None) -> None:
+    os._exit(code)  # an exception could be caught by what is imported

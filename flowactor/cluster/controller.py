@@ -23,6 +23,7 @@ from flowactor.identity import GroupId, NodeId
 from flowactor.limits import NANOSECONDS, RESEND_SECONDS, SETTLED_SECONDS, TICK_SECONDS
 from flowactor.machine import Machine, MigrationPhase
 from flowactor.placement.level_hold import to_announce
+from flowactor.placement.nodes import peers_to_reach
 from flowactor.placement.operations import AnnounceMember, FoundCluster, ReportGroup
 from flowactor.placement.reconciler import (
     AdvanceMigration,
@@ -37,7 +38,14 @@ from flowactor.placement.reconciler import (
     steps_for_management_leader,
     steps_for_node,
 )
-from flowactor.placement.state import CORE_LABEL, MACHINE_LABEL, MANAGEMENT_GROUP, Topology
+from flowactor.placement.state import (
+    CORE_LABEL,
+    MACHINE_LABEL,
+    MANAGEMENT_GROUP,
+    RETIRED_LABEL,
+    NodeState,
+    Topology,
+)
 from flowactor.placement.state import GroupMembers as Members
 from flowactor.placement.terms import MoveId
 from flowactor.ports import Clock
@@ -241,6 +249,9 @@ class NodeController:
         is_news = announced != (self._incarnation, level, labels)
         if is_news or (self._management.is_leader and may_rise):
             self._busy_groups.add(MANAGEMENT_GROUP)
+            is_new = known.state is NodeState.JOINING and RETIRED_LABEL not in self._labels
+            if is_new and not all(map(self._connected, peers_to_reach(topology, known))):
+                return  # as a member, it would get votes that some of its peers cannot count
             is_upgrade = known.announcements and level > known.feature_level
             if is_upgrade and self._management.applied < self._management.progress().last_index:
                 return  # the rest of the log may hold the level

@@ -2,7 +2,8 @@
 
 All tasks of a node run in one nursery, which ends with the node. The stages are:
 
-1. The data directory is opened and the address is bound.
+1. The data directory is opened, the address is bound, and the app's lifespan is entered. If any of
+   this fails, the cluster has not heard of the node.
 2. The directory identifies the node. A new one is set up from the configuration or by a seed node.
 3. The log and the state are recovered. Then the peer connections, groups and open runs start.
 4. At shutdown, other nodes take over leadership and runs if they can. Then the tasks are cancelled,
@@ -178,12 +179,17 @@ class Assembly:
             closing.callback(self._note_end)
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
-                await self._identify(nursery, disk, marker)
-                marker.update()
-                closing.callback(marker.update)  # a key may have come into use a moment ago
-                self._open_executors(nursery, host, closing)
+                serve = world.transport.serve
+                self.address = await nursery.start(serve, config.listen, self._accept)
+                self._open_steps(nursery, host, closing)
                 if self._app.lifespan is not None and resources is not None:
                     await self.steps.open_resources(self._app.lifespan, resources, nursery)
+                if config.core is not None and config.core.wait is not None:
+                    await config.core.wait()
+                await self._identify(disk, marker)
+                marker.update()
+                closing.callback(marker.update)  # a key may have come into use a moment ago
+                self._open_code(nursery, closing)
                 self._recorder = closing.enter_context(open_recorder(disk))
                 home = self._assemble(nursery, closing)
                 if self.sealer.is_on:
@@ -242,10 +248,9 @@ class Assembly:
 
     # -- creating the parts -----------------------------------------------------------------------
 
-    async def _identify(self, nursery: trio.Nursery, disk: Disk, marker: EncryptionMarker) -> None:
-        """Bind the address, and find out which member of which cluster this node is."""
+    async def _identify(self, disk: Disk, marker: EncryptionMarker) -> None:
+        """Find out which member of which cluster this node is."""
         config, world = self._config, self._world
-        self.address = await nursery.start(world.transport.serve, config.listen, self._accept)
         self.membership = Membership(
             disk,
             await identify_node(disk, config, world, self.address, self._observe, self.sealer.ring),
@@ -260,10 +265,10 @@ class Assembly:
         )
         self._clocks = WallClocks(self.node_id, world.clock, self._observe)
 
-    def _open_executors(
+    def _open_steps(
         self, nursery: trio.Nursery, host: EventLoop | None, closing: ExitStack
     ) -> None:
-        """Create the parts that run users' code: step bodies and workflows."""
+        """Create the part that runs step bodies."""
         config, clock, observe = self._config, self._world.clock, self._observe
         if not config.gil_watch:
             closing.enter_context(GIL_WATCH.switched_off())
@@ -282,7 +287,11 @@ class Assembly:
             self._app.executors,
         )
         self.steps = self.metrics.measured(closing.enter_context(steps))
-        code = self._world.code(nursery, clock, config.code_limits, observe)
+
+    def _open_code(self, nursery: trio.Nursery, closing: ExitStack) -> None:
+        """Create the parts that run workflow code, and that offer steps to workers."""
+        config, observe = self._config, self._observe
+        code = self._world.code(nursery, self._world.clock, config.code_limits, observe)
         self._code = closing.enter_context(code)
         self._logs = RecentLogs(self.node_id)
         self.workers = WorkerPool(

@@ -1,13 +1,39 @@
-"""The subdirectories in which the further processes of ``--cores`` keep their data."""
+"""The subdirectories in which the further processes of ``--cores`` keep their data.
 
+Operators move these directories by hand, and may put them in the wrong place. So a start checks
+them all before it changes any, and a process deletes only its own files, one by one, once its
+identity says that the cluster has removed it.
+"""
+
+import os
 import re
-import shutil
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
+from typing import Final
 
-from flowactor.cluster.bootstrap import stored_identity
-from flowactor.errors import ConfigurationError
-from flowactor.storage import DirectoryDisk, is_joining, read_identity
+from flowactor.cluster.attempts import flight_recorder
+from flowactor.cluster.bootstrap import NodeIdentity, check_usable, stored_identity
+from flowactor.cluster.stored_group import open_group
+from flowactor.errors import ConfigurationError, Refused
+from flowactor.placement.quorum_safety import quorum_at_risk
+from flowactor.placement.state import MANAGEMENT_GROUP
+from flowactor.storage import IDENTITY_FILE, MARKS_FILE, DirectoryDisk, read_identity
+from flowactor.storage.directory import ENCRYPTED_FILE, LOCK_FILE, PEER_KEYS_FILE
+from flowactor.storage.file_names import LOG_FILE, is_file_of_group
+from flowactor.storage.identity_file import JOINING_FILE
+
+LOST_DATA: Final = (
+    "{} has lost its data, and some runs have too few other replicas. Put the directory back, or"
+    " start the other machines. If the data is gone for good, restore a backup, or run `flowactor"
+    " restore --partial` on the data directory, which gives up those runs"
+)
+_OWN_FILES: Final = (
+    *(flight_recorder.FILE, MARKS_FILE, ENCRYPTED_FILE, PEER_KEYS_FILE, f"{PEER_KEYS_FILE}.new"),
+    *(JOINING_FILE, f"{LOG_FILE}-wal", f"{LOG_FILE}-journal", LOG_FILE, IDENTITY_FILE),
+)
+"""In the order of their deletion, which follows that of the groups' files. So an interrupted
+deletion can be continued.
+"""
 
 
 def core_directory(data: Path, index: int) -> Path:
@@ -16,9 +42,19 @@ def core_directory(data: Path, index: int) -> Path:
 
 
 def core_directories(data: Path) -> dict[int, Path]:
-    """Return the directories of further processes that exist, by index and in order."""
+    """Return the directories of further processes that are in use, by index and in order."""
     named = ((re.fullmatch(r"core-([2-9]|[1-9]\d+)", x.name), x) for x in data.glob("core-*"))
-    return dict(sorted((int(name[1]) - 1, path) for name, path in named if name and path.is_dir()))
+    return dict(sorted((int(name[1]) - 1, path) for name, path in named if name and is_used(path)))
+
+
+def is_used(data: Path) -> bool:
+    """True if a directory has files of a node, or may have them because it cannot be read."""
+    return data.is_dir() and (not os.access(data, os.R_OK) or bool(_own_files(data)))
+
+
+def _own_files(data: Path) -> list[str]:
+    names = [path.name for path in data.iterdir() if path.is_file()]
+    return [*filter(is_file_of_group, names), *(name for name in _OWN_FILES if name in names)]
 
 
 def is_member(data: Path) -> bool:
@@ -27,19 +63,72 @@ def is_member(data: Path) -> bool:
     Raises:
         StorageError: the directory is in use, or cannot be read.
     """
+    identity = _identity(data)
+    return identity is not None and identity.node in identity.addresses
+
+
+def _identity(data: Path) -> NodeIdentity | None:
+    if not is_used(data):
+        return None
     with closing(DirectoryDisk(data)) as disk:
         stored = read_identity(disk)
-    return stored is not None and stored.node in stored_identity(stored, str(data)).addresses
+    return None if stored is None else stored_identity(stored, str(data))
 
 
-def discard_if_unused(data: Path) -> None:
-    """Delete the directory of a further process, unless the cluster may count on it."""
-    discarded = data.with_suffix(".left")
-    shutil.rmtree(discarded, ignore_errors=True)
-    if data.exists() and not is_member(data):
+def discard_if_removed(data: Path) -> None:
+    """Delete the files of a further process that is no longer a member. Other files stay."""
+    if (identity := _identity(data)) and identity.node not in identity.addresses:
         with closing(DirectoryDisk(data)) as disk:
-            if read_identity(disk) is not None or not is_joining(disk):
-                shutil.rmtree(data.rename(discarded))  # a crash must not leave half a directory
+            for name in (*_own_files(data), LOCK_FILE):
+                disk.remove(name)
+        with suppress(OSError):
+            data.rmdir()
+
+
+def check_directories(data: Path) -> None:
+    """Check that the directories of a machine's processes belong together. Changes nothing.
+
+    Raises:
+        ConfigurationError: one of them is in the wrong place.
+        Refused: the machine was removed, or it is the only one and lacks some of its data.
+        StorageError: one of them is in use, or cannot be read.
+    """
+    for nested in data.glob(f"core-*/*/{IDENTITY_FILE}"):
+        if not is_used(outer := nested.parent.parent):
+            raise ConfigurationError(
+                f"{nested.parent} is one level too deep: move its files to {outer}"
+            )
+    further, first = core_directories(data), _identity(data)
+    if first is None:
+        if further:
+            raise ConfigurationError(
+                f"{data} has the data of further processes, but not of the first one: restore"
+                " the whole directory, or start with an empty one"
+            )
+        return
+    members = set()
+    for index, path in {0: data, **further}.items():
+        own = _identity(path)
+        if own is None or (index and own.node not in own.addresses):
+            continue
+        with closing(DirectoryDisk(path)) as disk:
+            if stored := read_identity(disk):
+                check_usable(stored, own, disk.describe())
+        places = own.cores.get(first.node), own.cores.get(own.node)
+        is_in_place = places == (0, index) if own.cores else not (index and own.founders)
+        if own.cluster != first.cluster or not is_in_place:
+            raise ConfigurationError(
+                f"{path} has the data of node {own.node} of cluster {own.cluster}, which is not"
+                f" process {index + 1} of this machine: move it to where it belongs"
+            )
+        members.add(own.node)
+    # Only a machine that is the whole cluster is sure to know the latest topology.
+    if members < first.addresses.keys() <= first.cores.keys():
+        with closing(DirectoryDisk(data)) as disk, open_group(disk, MANAGEMENT_GROUP) as group:
+            topology = group.machine.topology
+        for node in topology.processes_of(first.node):
+            if node.id not in members and quorum_at_risk(topology, node.id):
+                raise Refused(LOST_DATA.format(core_directory(data, node.core).absolute()))
 
 
 def refuse_several_cores(data: Path) -> None:

@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
-from typing import Final
 
 import trio
 from attrs import evolve
@@ -23,6 +22,7 @@ from flowactor.errors import ConfigurationError, DeadlineExceeded, Refused, Unav
 from flowactor.identity import ClusterId
 from flowactor.limits import CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS, RESEND_SECONDS
 from flowactor.machine.level import MACHINES
+from flowactor.node.directories import LOST_DATA
 from flowactor.node.key_checks import check_new_node
 from flowactor.node_config import NodeConfig, World
 from flowactor.observability.events import JoinDelayed, JoinIgnored, Observer
@@ -41,12 +41,6 @@ from flowactor.security.keys import KeyRing
 from flowactor.storage import forget_disk_id, keep_disk_id, open_identity, read_identity, remember
 from flowactor.transport.addresses import reachable, shifted
 from flowactor.transport.hello import Hello
-
-_LOST_DATA: Final = (
-    "{} has lost its data, and some runs have too few other replicas. Put the directory back, or"
-    " start the other machines. If the data is gone for good, restore a backup, or run `flowactor"
-    " restore --partial` on the data directory, which gives up those runs"
-)
 
 
 async def identify_node(
@@ -124,6 +118,7 @@ async def _join_machine(
     """
     assert config.core is not None
     index, reported = config.core.index, ""
+    quiet_until = trio.current_time() + 2 * RESEND_SECONDS  # the first process has just started
     while True:
         try:
             async with _seed(config, world, ring) as client:
@@ -142,11 +137,11 @@ async def _join_machine(
                     if (earlier := next(before, None)) is None:
                         raise
                     if earlier.liveness != Liveness.ALIVE.value:
-                        raise Refused(_LOST_DATA.format(disk.describe())) from error
+                        raise Refused(LOST_DATA.format(disk.describe())) from error
                     reason = f"node {earlier.node} had this address a moment ago"
         except (Unavailable, DeadlineExceeded):
             reason = f"it gets no answer at {config.join[0]}, the address of its own machine"
-        if reason != reported:
+        if reason != reported and trio.current_time() >= quiet_until:
             observer(JoinDelayed(index + 1, reported := reason))
         await trio.sleep(RESEND_SECONDS)
 
@@ -162,18 +157,19 @@ async def _join(
     """Join a cluster. An earlier start may have been admitted but killed before it got the answer,
     so its disk id is tried first. If that is refused, join as a new node.
     """
-    fresh = world.entropy.token_hex(8)
-    disk_id = keep_disk_id(disk, fresh)
-    try:
-        request = AdmitNode(disk_id, own, world.level, tuple(sorted(labels.items())))
-        return await _ask_seeds(config, world, request, ring)
-    except Refused as error:
-        if error.outcome_unknown:
-            raise
-        forget_disk_id(disk)
-        if disk_id == fresh:
-            raise
-    return await _join(disk, config, world, own, ring, labels)
+    async with _seed(config, world, ring) as client:
+        while True:
+            fresh = world.entropy.token_hex(8)
+            disk_id = keep_disk_id(disk, fresh)
+            request = AdmitNode(disk_id, own, world.level, tuple(sorted(labels.items())))
+            try:
+                return await _ask_seed(client, request)
+            except Refused as error:
+                if error.outcome_unknown:
+                    raise
+                forget_disk_id(disk)
+                if disk_id == fresh:
+                    raise
 
 
 @asynccontextmanager
@@ -188,15 +184,12 @@ async def _seed(config: NodeConfig, world: World, ring: KeyRing | None) -> Async
             yield client
 
 
-async def _ask_seeds(
-    config: NodeConfig, world: World, request: AdmitNode, ring: KeyRing | None
-) -> NodeIdentity:
+async def _ask_seed(client: Client, request: AdmitNode) -> NodeIdentity:
     """Ask a seed node to admit this node. The disk id belongs to this directory permanently."""
     own, disk_id = request.address, request.disk
-    async with _seed(config, world, ring) as client:
-        admitted = await client.manage(request)
-        assert isinstance(admitted, Admitted)
-        view = await client.cluster.view()
+    admitted = await client.manage(request)
+    assert isinstance(admitted, Admitted)
+    view = await client.cluster.view()
     # The view may come from another seed, which has not applied the admission of this node yet.
     addresses = {node.node: node.address for node in view.nodes} | {admitted.node: own}
     disks = {node.node: node.disk for node in view.nodes if node.disk}

@@ -1,8 +1,8 @@
 """Takes a node out of its cluster before it stops, without waiting for what cannot happen.
 
 If all nodes leave at once, the management group refuses the last one, which keeps running until the
-others have left. A leaving node gives up after 10 seconds without a leader or without a running
-node that stays.
+others have left. A leaving node gives up after 10 seconds without a leader, without a running node
+that stays, or while a group of its machine cannot change its members.
 """
 
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from flowactor.cluster.discovery import hears_leader
 from flowactor.errors import DeadlineExceeded, FlowactorError, InvalidInput, Unavailable
 from flowactor.identity import NodeId
 from flowactor.node.assembly import Assembly
-from flowactor.placement.state import NodeState
+from flowactor.placement.state import GroupRecord, Liveness, NodeState, Topology
 
 STALLED_SECONDS: Final = 10.0
 """How long a node waits for a removal that cannot make progress. Elections take far less."""
@@ -79,10 +79,16 @@ async def _while_possible(parts: Assembly, lease_seconds: float, waits: Callable
 
 
 def _can_hand_over(parts: Assembly, lease_seconds: float) -> bool:
-    """True if a running node stays in the cluster, and the groups of this node have leaders."""
-    replicas, nodes = parts.replicas, parts.controller.topology.nodes.values()
+    """True if a running node stays in the cluster, and the groups of this machine can change."""
+    replicas, topology = parts.replicas, parts.controller.topology
+    processes = topology.processes_of(parts.node_id)
     return (
-        any(node.is_available for node in nodes)
+        any(node.is_available for node in topology.nodes.values())
+        and all(
+            _can_change(topology, group)
+            for group in topology.groups.values()
+            if any(topology.may_be_in(group, node.id) for node in processes)
+        )
         and hears_leader(replicas.management, lease_seconds)
         and all(
             group.leader
@@ -90,6 +96,20 @@ def _can_hand_over(parts: Assembly, lease_seconds: float) -> bool:
             if parts.node_id in group.status.configuration.voters
         )
     )
+
+
+def _can_change(topology: Topology, group: GroupRecord) -> bool:
+    """True if the group has a majority, and may still get its planned members. A silent one is
+    awaited until it is declared dead, unless the settings never allow that.
+    """
+    voters, nodes = topology.actual_members(group).voters, topology.nodes.values()
+    silent = {node.id for node in nodes if node.liveness is not Liveness.ALIVE}
+    lost = silent.intersection(group.members)
+    if topology.settings.replace_after_seconds:
+        lost &= {node.id for node in nodes if node.liveness is Liveness.DEAD}
+    elif lost.difference(voters):
+        return False
+    return 2 * len(silent.intersection(voters)) < len(voters) and 2 * len(lost) < len(group.members)
 
 
 def _are_others_leaving(parts: Assembly) -> bool:

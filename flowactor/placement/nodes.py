@@ -151,6 +151,21 @@ def _node_at(topology: Topology, address: str) -> NodeRecord | None:
     )
 
 
+def peers_to_reach(topology: Topology, node: NodeRecord) -> list[NodeId]:
+    """Return the members to which a new node must be connected before it announces itself.
+
+    A new machine may be meant to replace a silent one, so it needs only the live members. A further
+    process also waits for silent machines, until they are declared dead.
+    """
+    return [
+        other.id
+        for other in topology.nodes_in_order()
+        if other.state is NodeState.MEMBER and other.machine != node.machine
+        if other.is_available
+        or (node.core and not other.core and other.liveness is Liveness.SUSPECT)
+    ]
+
+
 def announce(topology: Topology, operation: AnnounceMember) -> str:
     """Record that a node is up, with its properties. Return why that was ignored, or an empty
     string.

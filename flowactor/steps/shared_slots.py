@@ -1,9 +1,9 @@
 """Slots that the processes of ``flowactor node --cores`` share, so that they limit the machine.
 
 Each process has a row in a table in shared memory, and writes only that row: the slots that it has
-taken, and whether it is starving. To take slots, it writes them down first, and then checks the
-sum. So two processes may both back off, but never both take the last slot. That costs no system
-call.
+taken, whether it is starving, and a heartbeat by which the supervisor notices a hang. To take
+slots, it writes them down first, and then checks the sum. So two processes may both back off, but
+never both take the last slot. That costs no system call.
 
 Nothing wakes a process when another one returns slots, so it polls while bodies are waiting. The
 process that returns slots can reuse them at once, unless another one is starving.
@@ -19,6 +19,7 @@ from flowactor.steps.slots import Slots, TakenSlots
 
 _POLL_SECONDS: Final = 0.005
 _STARVING_POLLS: Final = 10
+_HEARTBEAT_SECONDS: Final = 2.0
 
 
 class SharedSlots(Slots):
@@ -26,16 +27,17 @@ class SharedSlots(Slots):
 
     Args:
         total: the slots of all processes together.
-        table: the file descriptor of the table, which has two 64-bit numbers for each process.
+        table: the file descriptor of the table, which has three 64-bit numbers for each process.
         index: the row of this process.
     """
 
     def __init__(self, total: int, table: int, index: int) -> None:
         super().__init__(total)
         numbers = memoryview(mmap.mmap(table, 0)).cast("q")
-        self._taken: Final = numbers[0::2]
-        self._starving: Final = numbers[1::2]
+        self._taken: Final = numbers[0::3]
+        self._starving: Final = numbers[1::3]
         """For how many polls the first waiting body has been refused, once that is too long."""
+        self._heartbeats: Final = numbers[2::3]
         self._index: Final = index
         self._barrier: Final = threading.Lock()
         self._polls = 0
@@ -44,6 +46,7 @@ class SharedSlots(Slots):
     async def watch(self) -> None:
         """Give slots that other processes return to the bodies that wait here."""
         while True:
+            self._heartbeats[self._index] += 1
             if self._waiting and not self.is_draining:
                 await trio.sleep(_POLL_SECONDS)
                 self._polls += 1
@@ -51,7 +54,8 @@ class SharedSlots(Slots):
                 self._changed()
             else:
                 self._starving[self._index] = self._polls = 0
-                await self._idle.park()
+                with trio.move_on_after(_HEARTBEAT_SECONDS):
+                    await self._idle.park()
 
     async def drain(self) -> None:
         """Also wait for the bodies of the other processes, which may need this one's groups."""

@@ -31,6 +31,7 @@ unlocked truncates the file (``UNIX_SHM_DMS`` in SQLite's ``os_unix.c``)."""
 
 class DirectoryDisk:
     """``ports.Disk`` in a directory, which is created if it is missing and locked until ``close``.
+    If nothing was stored, ``close`` removes what was created.
 
     Args:
         path: the data directory of one node.
@@ -46,7 +47,9 @@ class DirectoryDisk:
         self._path: Final = Path(path).absolute()
         self._vfs: Final = vfs
         try:
+            self._created: Final = [x for x in (self._path, *self._path.parents) if not x.exists()]
             self._path.mkdir(parents=True, exist_ok=True)
+            self._found: Final = set(self.names())
         except OSError as error:
             if error.errno in FULL:
                 raise cannot_open(error, str(self._path)) from error
@@ -163,4 +166,9 @@ class DirectoryDisk:
         """Unlock the directory. Call it after everything else is closed."""
         for name in list(self._locks):
             self._unlock(name)
+        with suppress(OSError):  # `mv` would put the real directory inside one that was left behind
+            if set(self.names()) - self._found == {LOCK_FILE}:
+                (self._path / LOCK_FILE).unlink()
+                for path in self._created:
+                    path.rmdir()
         self._lock.close()

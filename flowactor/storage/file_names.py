@@ -40,6 +40,11 @@ def receipt_file(group: GroupId, generation: int) -> str:
     return f"incoming-{group}-{generation}"
 
 
+def is_file_of_group(name: str) -> bool:
+    """True for a state, a copy or a receipt."""
+    return any(pattern.fullmatch(name) for pattern in (_STATE, _INCOMING, _COPY))
+
+
 def remove_database(disk: Disk, name: str) -> None:
     """Delete a closed SQLite file with its journal, WAL and shared memory."""
     disk.remove(name)
@@ -52,7 +57,8 @@ def remove_leftovers(disk: Disk, generations: Mapping[GroupId, int]) -> list[str
 
     The state of a group's current generation stays. The state of the next generation stays if it
     has a receipt, because its transfer can be resumed. Of groups that are not in ``generations``,
-    only copies are deleted: a state without its log is evidence of damage.
+    only copies are deleted: a state without its log is evidence of damage. So is a later state
+    beside a log whose own state is missing.
 
     Args:
         disk: the data directory.
@@ -75,6 +81,8 @@ def _is_leftover(name: str, names: list[str], generations: Mapping[GroupId, int]
     group, generation = GroupId(int(match[1])), int(match[2] or 0)
     current = generations.get(group)
     if current is None or (state and generation == current):
+        return False
+    if state and generation > current and state_file(group, current) not in names:
         return False
     # A partly received state is useless without its receipt.
     return generation != current + 1 or receipt_file(group, generation) not in names

@@ -19,7 +19,7 @@ from flowactor.identity import ClusterId, NodeId
 from flowactor.limits import STORAGE_VERSION
 from flowactor.ports import Disk
 from flowactor.storage.faults import KEEP, translated
-from flowactor.storage.file_names import LOG_FILE
+from flowactor.storage.file_names import LOG_FILE, is_file_of_group
 from flowactor.storage.open_database import open_database, transaction
 
 IDENTITY_FILE: Final = "identity.db"
@@ -29,7 +29,7 @@ RESTORING: Final = "restoring"
 """The entry that says that a restore of the cluster is in progress. Its value is the plan."""
 _FIRST_VERSION: Final = 1
 """The storage version of a new directory, which released versions can open."""
-_JOINING_FILE: Final = "joining"
+JOINING_FILE: Final = "joining"
 _COLUMNS: Final = "(key TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID"
 _SCHEMA: Final = {name: f"TABLE {name} {_COLUMNS}" for name in ("identity", "fact")}
 
@@ -56,8 +56,8 @@ def read_identity(disk: Disk) -> Identity | None:
     """Return the identity of the directory, or None if it was never used.
 
     Raises:
-        StorageRefused: a newer flowactor wrote it, or there is a log without an identity.
-        StorageCorrupt: the file is damaged.
+        StorageRefused: a newer flowactor wrote it, or there is data without an identity.
+        StorageCorrupt: the file is damaged, or the log is missing.
     """
     if not disk.exists(IDENTITY_FILE):
         _refuse_orphan(disk)
@@ -84,6 +84,13 @@ def read_identity(disk: Disk) -> Identity | None:
         raise StorageRefused(
             f"{disk.describe()} was written with storage version {version}, but this flowactor"
             f" supports only versions up to {STORAGE_VERSION}: install the newer flowactor again"
+        )
+    if not (disk.exists(LOG_FILE) or RESTORING in facts) and any(
+        map(is_file_of_group, disk.names())
+    ):
+        raise StorageCorrupt(
+            f"{disk.describe()} holds the state of a group but no log ({LOG_FILE}): restore that"
+            f" file; {KEEP}"
         )
     return found
 
@@ -144,7 +151,7 @@ def keep_disk_id(disk: Disk, fresh: str) -> str:
     then stored durably. By this id the cluster recognizes a node that it has admitted, but that was
     killed before it received the answer.
     """
-    with closing(disk.open(_JOINING_FILE)) as file:
+    with closing(disk.open(JOINING_FILE)) as file:
         kept = file.read(0, file.size_bytes()).decode("ascii", "replace")
         if len(kept) == len(fresh) and set(kept) <= set(hexdigits):
             return kept
@@ -153,14 +160,9 @@ def keep_disk_id(disk: Disk, fresh: str) -> str:
     return fresh
 
 
-def is_joining(disk: Disk) -> bool:
-    """True if the directory has asked to join a cluster, which may have admitted it."""
-    return disk.exists(_JOINING_FILE)
-
-
 def forget_disk_id(disk: Disk) -> None:
     """Delete the id, once it is part of the identity or was refused."""
-    disk.remove(_JOINING_FILE)
+    disk.remove(JOINING_FILE)
 
 
 def _mapping(connection: apsw.Connection, sql: str) -> dict[str, str]:
@@ -196,8 +198,10 @@ def _create(disk: Disk, identity: Identity) -> None:
 
 
 def _refuse_orphan(disk: Disk) -> None:
-    if disk.exists(LOG_FILE):
+    has_log = disk.exists(LOG_FILE)
+    if has_log or any(map(is_file_of_group, disk.names())):
+        held = f"a log ({LOG_FILE})" if has_log else "the state of a group"
         raise StorageRefused(
-            f"{disk.describe()} holds a log ({LOG_FILE}) but no identity ({IDENTITY_FILE}):"
+            f"{disk.describe()} holds {held} but no identity ({IDENTITY_FILE}):"
             f" restore that file; {KEEP}"
         )

@@ -212,7 +212,7 @@ def test_a_used_directory_and_a_newer_level_are_refused(store, backup, tmp_path)
         restore(store, backup, InlineDisk(tmp_path))
     with pytest.raises(ConfigurationError, match="install a newer flowactor"):
         restore(store, evolve(backup, level=LEVEL + 1), InlineDisk(tmp_path))
-    assert {path.name for path in tmp_path.iterdir()} == {"lock", "notes"}
+    assert {path.name for path in tmp_path.iterdir()} == {"notes"}
 
 
 class CountingDevice(Device):

@@ -244,14 +244,15 @@ def test_a_node_leaves_when_it_is_stopped(start_node, make_commands):
 @pytest.mark.long
 def test_a_second_signal_ends_a_node_that_leaves(start_node):
     """A node that cannot hand over its data, because the other one is frozen, can be stopped at
-    once.
+    once. Its exit code says that it has not left.
     """
     frozen = start_node("--bootstrap", "--data", "frozen")
     leaving = start_node("--join", frozen.address, "--data", "impatient", "--leave")
     frozen.send(signal.SIGSTOP)
     leaving.send(signal.SIGTERM)
     leaving.wait_log("another signal stops it immediately")
-    assert leaving.stop(signal.SIGTERM) == 0
+    assert leaving.stop(signal.SIGTERM) == Exit.UNAVAILABLE
+    assert "stopped before it had left" in leaving.log_text()
     frozen.send(signal.SIGCONT)
 
 

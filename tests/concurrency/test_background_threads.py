@@ -27,6 +27,7 @@ from flowactor._support.stack_frames import current_frames, user_line
 from flowactor.backups import blob_collection
 from flowactor.blobs import transfers
 from flowactor.cli.background_output import BackgroundFile
+from flowactor.cli.cores import supervisor
 from flowactor.cluster.user_code.threads import CodeThreads
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge.own_thread import OwnThread
@@ -396,9 +397,22 @@ def test_a_process_of_a_core_ends_with_its_supervisor():
     program = """
 from flowactor.cli.cores.process import Supervised
 link = socket.socketpair()[0].detach()
-Supervised(dict(supervisor=1, index=0, count=1, listen="", link=link, table=0))
+Supervised(dict(supervisor=1, index=0, count=1, listen="", link=link, table=0, causes=0))
 """
     assert exit_code_of(FIRST_READ_FAILS + program) == -signal.SIGKILL
+
+
+@covers("cli/cores/supervisor.py")
+def test_the_output_of_the_supervisor_continues(fail_once):
+    """Only the lines that were being written are lost."""
+    reading, writing = os.pipe()
+    has_failed, output = fail_once(os, "write"), supervisor.Output(writing, as_json=False)
+    output.write(b"lost\n")
+    assert has_failed.wait(PATIENCE)
+    output.write(b"kept\n")
+    assert os.read(reading, 100) == b"kept\n"
+    os.close(reading)
+    os.close(writing)
 
 
 @covers("cli/dev/child.py")

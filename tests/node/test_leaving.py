@@ -49,6 +49,21 @@ async def test_all_nodes_leave_at_once(tmp_path, autojump_clock, groups):
         await c.until(lambda: len(c.node(last).group.status.configuration.voters) == 3)
 
 
+@pytest.mark.parametrize("replace_after", [0, 20])
+async def test_leaving_ends_if_the_rest_has_no_majority(tmp_path, autojump_clock, replace_after):
+    """One of the two nodes that would stay is down. It is awaited until it is declared dead."""
+    async with cluster(tmp_path, APP, 3) as c:
+        await c.client(1).cluster.configure(replace_after_seconds=replace_after)
+        await restart_with_leave(c)
+        c.kill(3)
+        node, began = c.node(1), trio.current_time()
+        with trio.fail_after(replace_after + 2 * STALLED_SECONDS):
+            await c.stop(1)
+        assert trio.current_time() - began > replace_after
+        assert isinstance(node.leave_error, fa.Unavailable)
+        c.members[2].leave = False
+
+
 async def test_a_node_gives_up_if_nobody_can_take_over(tmp_path, autojump_clock):
     """The only node that would stay is down. The others stop, and leave once it is back."""
     async with cluster(tmp_path, APP, 3) as c:

@@ -125,6 +125,15 @@ class Machine(NodeProcess):
         pid = self.running.pid
         return [int(x) for x in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
 
+    def process_of(self, index):
+        """The id of the process with this index, or None while it does not run."""
+        with suppress(OSError):
+            for pid in self.processes():
+                name, plan = (Path(f"/proc/{pid}/{x}").read_bytes() for x in ("comm", "environ"))
+                if name == b"process %d\n" % index or b'"index": %d,' % index in plan:
+                    return pid
+        return None
+
 
 def has_ended(pid):
     with suppress(OSError):
@@ -154,22 +163,23 @@ async def settled(client, processes, groups, voters):
                 ]
                 if is_up and not view.moves and shapes == [(voters, True, True)] * groups:
                     return view
-            await trio.sleep(0.1)
+            await trio.sleep(0.3)
     raise AssertionError(f"the cluster has not settled: {view}")
 
 
 class Sales:
-    """Keeps four runs going."""
+    """Keeps a few runs going."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, sellers=4, pause_seconds=0.1):
         self.done, self.is_over = [], False
+        self._sellers, self._pause_seconds = sellers, pause_seconds
         self._numbers, self._outside = itertools.count(), Outside(folder)
 
     @asynccontextmanager
     async def running(self, client):
         self.is_over = False
         async with trio.open_nursery() as nursery:
-            for _ in range(4):
+            for _ in range(self._sellers):
                 nursery.start_soon(self._sell, client)
             await self.more()
             yield
@@ -183,23 +193,22 @@ class Sales:
                 while name not in self.done[-50:]:
                     with suppress(fa.Unavailable, fa.DeadlineExceeded):
                         self.done.append(await client.execute(sale, name, id=name))
-                    await trio.sleep(0.1)
+                    await trio.sleep(self._pause_seconds)
 
     async def more(self):
-        """Wait until eight more runs have finished."""
-        wanted = len(self.done) + 8
+        """Wait until two more runs of each seller have finished."""
+        wanted = len(self.done) + 2 * self._sellers
         await until(lambda: len(self.done) >= wanted)
 
-    async def check(self, client):
+    async def check(self, client, *, was_suspended=False):
         """Each sale was booked once. Only a step that was cut off may have been repeated, with its
-        key.
+        key. A suspended process may finish its attempt after later steps.
         """
         booked = await client.get_actor(Books, "sales").query(Books.content)
         assert sorted(booked) == sorted(self.done)
         for name in self.done:
             executions = self._outside.executions(name)
-            assert [stage for stage, _ in itertools.groupby(x.step for x in executions)] == [
-                *STAGES
-            ]
+            stages = [stage for stage, _ in itertools.groupby(x.step for x in executions)]
+            assert [*(dict.fromkeys(stages) if was_suspended else stages)] == [*STAGES]
             assert len({each.key for each in executions}) == len(STAGES)
             assert await client.get_handle(name).result() == name

@@ -8,7 +8,14 @@ import pytest
 from flowactor.errors import StorageCorrupt, StorageError, StorageRefused
 from flowactor.identity import ClusterId, NodeId
 from flowactor.limits import STORAGE_VERSION
-from flowactor.storage import DirectoryDisk, LogStore, open_identity, read_identity, remember
+from flowactor.storage import (
+    DirectoryDisk,
+    LogStore,
+    open_identity,
+    read_identity,
+    remember,
+    remove_leftovers,
+)
 from tests.storage.building import ENVIRONMENT
 
 HERE = ClusterId("orders")
@@ -27,6 +34,29 @@ def test_directory_is_created(tmp_path):
     assert (tmp_path / "some" / "where").is_dir()
     assert disk.describe() == str(tmp_path / "some" / "where")
     disk.close()
+
+
+def test_an_unused_directory_leaves_no_trace(tmp_path):
+    """``mv`` would put the real directory inside one that a refused start has left behind."""
+    DirectoryDisk(tmp_path / "some" / "where").close()
+    DirectoryDisk(tmp_path).close()
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("has_identity", [False, True])
+def test_a_state_without_a_log_is_refused(disk, tmp_path, has_identity):
+    """No new log is created, whose WAL would damage the real log when that is put back."""
+    if has_identity:
+        open_identity(disk, HERE, NodeId(2), 123, {})
+    (tmp_path / "node" / "state-1-3.db").touch()
+    with pytest.raises(StorageError, match="holds the state of a group but no"):
+        read_identity(disk)
+
+
+def test_a_later_state_beside_an_old_log_is_kept(disk, tmp_path):
+    """The log may have been copied from the wrong place."""
+    (tmp_path / "node" / "state-1-3.db").touch()
+    assert remove_leftovers(disk, {1: 2}) == []
 
 
 def test_second_opener_is_refused(tmp_path):

@@ -39,6 +39,7 @@ from flowactor.cli.early_signals import (
 )
 from flowactor.cli.exit_codes import Exit, exit_of
 from flowactor.cli.forced_end import ForcedEnd
+from flowactor.cli.init_process import fork_if_init
 from flowactor.cli.node_logging import keep_logging, start_logging
 from flowactor.cli.options import (
     ADDRESSES_METAVAR,
@@ -74,6 +75,10 @@ OTHER_SYSTEM: Final = (
     " the files of a running node"
 )
 LEAVING: Final = "node {} is leaving the cluster; another signal stops it immediately"
+NOT_LEFT: Final = (
+    "the node was stopped before it had left the cluster: start it again with the same directory,"
+    " or remove it with `flowactor members remove`"
+)
 GARBAGE_THRESHOLDS: Final = (10_000, 5, 2_500)
 """The arguments of ``gc.set_threshold``. Scanning 100,000 objects takes 40 ms, so the young
 generations must stay small: a long pause can make the node lose its leadership.
@@ -180,8 +185,9 @@ Example:
 @click.option(
     "--leave",
     is_flag=True,
-    help="When stopped, first leave the cluster permanently. If that is refused, or this is"
-    " the last node, the node stops normally and exits with the code of the refusal.",
+    help="When stopped, first leave the cluster permanently. Exit code 0 then means that it has"
+    " left. If that is refused, or this is the last node, the node stops normally and exits with"
+    " the code of the refusal.",
 )
 @click.option(
     "--tls",
@@ -334,7 +340,7 @@ def node(
         else:
             supervised.report("ready", ready_lines(running, supervised.pid, as_json=as_json))
 
-    run_node(prepare, announce, output, log_level, supervised)
+    run_node(prepare, announce, output, log_level, supervised, leave=leave)
 
 
 def run_node(
@@ -343,6 +349,8 @@ def run_node(
     output: Output,
     log_level: str,
     supervised: Supervised | None = None,
+    *,
+    leave: bool = False,
 ) -> None:
     """Dedicate this process to a node, and exit when the node has stopped.
 
@@ -352,9 +360,11 @@ def run_node(
         output: for errors; it also determines the format of the log.
         log_level: the value of ``--log-level``.
         supervised: the link to the supervisor, in a process of ``--cores``.
+        leave: the value of ``--leave``.
     """
     hold_signals()
     fix_hash_seed(os.environ, os.execve)
+    fork_if_init()
     level = logging.getLevelNamesMapping()[log_level.upper()]
     handler = start_logging(
         level, as_json=output.as_json, core=supervised.number if supervised else 0
@@ -365,7 +375,7 @@ def run_node(
     def body() -> Exit:
         # The app is imported before Trio starts: libraries such as anyio would bind the objects
         # that it creates at module level to the node's own event loop.
-        with ended_by_signals():
+        with ended_by_signals(Exit.UNAVAILABLE if leave else Exit.OK):
             app, config = prepare()
             refuse_green_threads()
         reset_signals_in_forks()
@@ -396,7 +406,8 @@ async def serve(
     """Run the node until a signal stops it, and return the exit code.
 
     A signal is a clean exit even before the node is ready. With ``config.leave``, the first signal
-    removes the node from the cluster. Leaving is also a clean exit, whoever requested it.
+    removes the node from the cluster, and nothing less is a clean exit. Leaving is always a clean
+    exit, whoever requested it.
     """
     serving, stop = trio.Event(), trio.Event()
     node = Node(app, config, embedded=False)
@@ -430,12 +441,15 @@ async def serve(
     finally:
         if supervised is not None and node.gone is not None:
             supervised.report("gone")
-    if serving.is_set() and has_left(node) and not (config.core and config.core.index):
+    if config.core and config.core.index:
+        return Exit.OK  # the first process speaks for the machine
+    if serving.is_set() and has_left(node):
         output.complain(f"node {node.node_id} has left the cluster permanently")
-    if node.leave_error is None:
+    if has_left(node) or not config.leave:
         return Exit.OK
-    output.error(node.leave_error)
-    return exit_of(node.leave_error)
+    error = node.leave_error or Unavailable(NOT_LEFT)
+    output.error(error)
+    return exit_of(error)
 
 
 def has_left(node: Node) -> bool:

@@ -20,6 +20,7 @@ from flowactor.cli.early_signals import (
 )
 from flowactor.cli.exit_codes import Exit, exit_of
 from flowactor.cli.forced_end import ForcedEnd
+from flowactor.cli.init_process import fork_if_init
 from flowactor.cli.node_logging import keep_logging, start_logging
 from flowactor.cli.options import (
     Seconds,
@@ -128,6 +129,7 @@ def worker(
     """
     output = Output(as_json)
     hold_signals()
+    fork_if_init()
     level = logging.getLevelNamesMapping()[log_level.upper()]
     handler = start_logging(level, as_json=as_json)
 

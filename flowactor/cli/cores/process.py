@@ -25,7 +25,13 @@ from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.errors import ConfigurationError, FlowactorError
 from flowactor.limits import LOOK_SECONDS
 from flowactor.node import Node
-from flowactor.node.directories import core_directories, core_directory, discard_if_unused
+from flowactor.node.directories import (
+    check_directories,
+    core_directories,
+    core_directory,
+    discard_if_removed,
+    is_used,
+)
 from flowactor.node_config import Core, NodeConfig
 from flowactor.observability.events import JoinDelayed, NodeStarted, ObservedEvent
 from flowactor.storage import IDENTITY_FILE
@@ -46,11 +52,14 @@ def supervise_if_needed(config: NodeConfig, cores: int, *, as_json: bool) -> Non
 
     Raises:
         ConfigurationError: the settings do not allow this many processes.
+        FlowactorError: see ``check_directories``.
     """
     earlier = core_directories(config.data)
     if cores == 1 and not earlier:
         return
     _check(config, cores, earlier)
+    check_directories(config.data)
+    has_identity = (config.data / IDENTITY_FILE).exists()
     indexes = {*range(cores), *earlier}
     joined = [0, *(index for index, data in earlier.items() if (data / IDENTITY_FILE).exists())]
     plan = {
@@ -58,7 +67,11 @@ def supervise_if_needed(config: NodeConfig, cores: int, *, as_json: bool) -> Non
         "joined": joined,
         "new": sorted(indexes.difference(joined)),
         "listen": _with_port(config.listen, 1 + max(indexes)),
+        "is_newcomer": bool(config.join or config.peers) and not has_identity,
+        "absent": [str(path) for path in (config.data, *config.data.parents) if not path.exists()],
         "as_json": as_json,
+        "drain": config.drain,
+        "leave": config.leave,
     }
     program = [sys.executable, "-I", "-S", supervisor.__file__, sys.executable, *sys.orig_argv[1:]]
     environment = {**os.environ, supervisor.VARIABLE: json.dumps(plan)}
@@ -77,11 +90,6 @@ def _check(config: NodeConfig, cores: int, earlier: dict[int, Path]) -> None:
         raise ConfigurationError(
             f"--processes {config.processes} cannot be divided among {cores} cores: raise it, or"
             " lower --cores"
-        )
-    if earlier and not (config.data / IDENTITY_FILE).exists():
-        raise ConfigurationError(
-            f"{config.data} has the data of further processes, but not of the first one: restore"
-            " the whole directory, or start with an empty one"
         )
     for address in filter(None, (config.listen, config.advertise)):
         shifted(address, max(cores - 1, *earlier, 0))
@@ -119,8 +127,14 @@ class Supervised:
         self._listen: Final[str] = plan["listen"]
         self._causes: Final[int] = plan["causes"]
         self._core: Final = Core(
-            plan["index"], plan["count"], plan["table"], has_next_ports=True, missing=self._missing
+            plan["index"],
+            plan["count"],
+            plan["table"],
+            has_next_ports=True,
+            missing=self._missing,
+            wait=self._wait,
         )
+        self._may_start = False
         self._link: Final = socket.socket(fileno=plan["link"])
         for file in (plan["link"], plan["table"], plan["causes"]):
             os.set_inheritable(file, False)
@@ -130,8 +144,14 @@ class Supervised:
 
     def _end_with_supervisor(self) -> None:
         with suppress(OSError):
-            self._link.recv(1)
+            while self._link.recv(1):
+                self._may_start = True
         os.kill(os.getpid(), signal.SIGKILL)
+
+    async def _wait(self) -> None:
+        self.report("prepared")
+        while not self._may_start:  # noqa: ASYNC110
+            await trio.sleep(LOOK_SECONDS)
 
     def report(self, kind: str, details: object = None) -> None:
         """Tell the supervisor; see ``supervisor.Process``."""
@@ -180,8 +200,8 @@ class Supervised:
         if not core.index:
             return own
         data = core_directory(whole.data, core.index)
-        discard_if_unused(data)
-        if core.is_retired and not data.exists():
+        discard_if_removed(data)
+        if core.is_retired and not is_used(data):
             self.report("retired")
             sys.exit(0)
         return evolve(

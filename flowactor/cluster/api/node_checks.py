@@ -87,13 +87,18 @@ class NodeChecks:
     async def check(self, body: CheckReady | CheckSafeToStop, *, whole_machine: bool) -> NodeCheck:
         """Check this process, and with ``whole_machine`` the others of its machine as well. No
         group has two voters there, so a machine is safe to stop if each of its processes is.
+        For one that the cluster knows to be silent, this process asks the other voters instead.
         """
         processes = self._topology.processes_of(self._node) if whole_machine else ()
         answers: dict[NodeId, Answer | None] = {x.id: None for x in processes if x.id != self._node}
 
         async def ask(node: NodeId) -> None:
             with trio.move_on_after(_PROCESS_SECONDS):
-                answers[node] = await self._ask(node, body)
+                is_silent = self._topology.nodes[node].liveness is not Liveness.ALIVE
+                if is_silent and isinstance(body, CheckSafeToStop):
+                    answers[node] = await self._safe_without_silent(node)
+                else:
+                    answers[node] = await self._ask(node, body)
 
         async with trio.open_nursery() as nursery:
             for node in answers:
@@ -181,18 +186,36 @@ class NodeChecks:
             for known in (group.status.configuration,)
             if key in assigned or self._node in (*known.voters, *known.outgoing)
         }
-        others = {node for sets in electorates.values() for voters in sets for node in voters}
         committed = {key: groups[key].progress().commit_index for key in electorates}
+        return await self._safe_without(self._node, electorates, committed)
+
+    async def _safe_without_silent(self, node: NodeId) -> NodeCheck:
+        """Its groups already run without it, so it is enough that their voters have a leader."""
+        topology = self._topology
+        electorates = {
+            group.id: [{*topology.actual_members(group).voters, node}]
+            for group in topology.groups_in_order()
+            if topology.may_be_in(group, node)
+        }
+        return await self._safe_without(node, electorates, dict.fromkeys(electorates, 0))
+
+    async def _safe_without(
+        self,
+        node: NodeId,
+        electorates: Mapping[GroupId, list[set[NodeId]]],
+        committed: Mapping[GroupId, int],
+    ) -> NodeCheck:
+        others = {voter for sets in electorates.values() for voters in sets for voter in voters}
         obstacles: dict[NodeId, dict[GroupId, str]] = {}
         unreached: dict[NodeId, Collection[NodeId]] = {}
 
         async def check(peer: NodeId, shared: list[GroupId]) -> None:
             fellows = set().union(*(voters for key in shared for voters in electorates[key]))
-            question = DescribeReplicas(tuple(sorted(fellows - {self._node, peer})))
+            question = DescribeReplicas(tuple(sorted(fellows - {node, peer})))
             unreached[peer] = await self._check_peer(peer, question, committed, obstacles[peer])
 
         async with trio.open_nursery() as nursery:
-            for peer in sorted(others - {self._node}):
+            for peer in sorted(others - {node}):
                 shared = [key for key, sets in electorates.items() if peer in set().union(*sets)]
                 obstacles[peer] = dict.fromkeys(shared, "does not answer")
                 nursery.start_soon(check, peer, shared)
@@ -200,7 +223,7 @@ class NodeChecks:
             key: problem
             for key, sets in electorates.items()
             for voters in sets
-            if (problem := _without(self._node, key, voters, obstacles, unreached))
+            if (problem := _without(node, key, voters, obstacles, unreached))
         }
         return self._result(problems)
 

@@ -1,0 +1,40 @@
+"""A minimal init process, for a node or worker that is the first process of its container.
+
+That process inherits all orphans, such as the background jobs of programs that steps run, and must
+reap them. The node cannot do that itself, because it would also take the exit codes that steps are
+waiting for. This file is a program of its own, and imports only the standard library.
+"""
+
+import os
+import signal
+import sys
+from typing import Final
+
+_SIGNALS: Final = signal.valid_signals() - {signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU}
+_FROM_TERMINAL: Final = 128
+"""``SI_KERNEL``. Such a signal goes to the whole process group, so the node has it already."""
+
+
+def fork_if_init() -> None:
+    """If this process has the id 1, continue in a child. Call it before any thread is started."""
+    if os.getpid() == 1:
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+        if child := os.fork():
+            os.execv(sys.executable, [sys.executable, "-I", "-S", __file__, str(child)])  # noqa: S606
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _serve(child: int) -> int:
+    """Forward signals and reap processes until the child ends. Return its exit code."""
+    while True:
+        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+            if ended[0] == child:
+                code = os.waitstatus_to_exitcode(ended[1])
+                return code if code >= 0 else 128 - code
+        received = signal.sigwaitinfo(_SIGNALS)
+        if received.si_signo != signal.SIGCHLD and received.si_code != _FROM_TERMINAL:
+            os.kill(child, received.si_signo)
+
+
+if __name__ == "__main__":
+    sys.exit(_serve(int(sys.argv[1])))
