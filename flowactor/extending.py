@@ -19,6 +19,7 @@ from flowactor.protocol import outboxes
 from flowactor.protocol.run_views import RunView
 from flowactor.steps.django_connections import leave_django_connections
 from flowactor.steps.inline_calls import OUTSIDE_BODY
+from flowactor.workflow.engine.failures import encode_failure
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.starting.calls import Call
 from flowactor.workflow.steps.calls import current_step, step_info
@@ -35,10 +36,12 @@ __all__ = [
     "apply_delta",
     "base_number",
     "checkpoint_scope",
+    "decide_retry",
     "decode_value",
     "deliver",
     "encode_value",
     "has_stopped",
+    "is_retryable",
     "leave_django_connections",
     "lineage",
     "make_delta",
@@ -56,6 +59,18 @@ __all__ = [
 def may_store_deltas() -> bool:
     """In the handler of an actor: True if all nodes of the cluster have ``apply_delta``."""
     return has_level(DELTAS)
+
+
+def is_retryable(error: BaseException) -> bool:
+    """In a step: True if its policy retries this error, provided that attempts are left."""
+    info = step_info()
+    failure = encode_failure(error, info.non_retryable, info.level)
+    return isinstance(error, Exception) and failure.retryable
+
+
+def decide_retry(*, is_retried: bool) -> None:
+    """In a step that is about to raise: overrule ``is_retryable`` for this attempt."""
+    step_info().retry_decision[:] = [is_retried]
 
 
 def encode_value(value: object, hint: Any = None, where: str = "value") -> bytes:

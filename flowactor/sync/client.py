@@ -138,7 +138,8 @@ class Client:
         **options: Unpack[StartOptions],
     ) -> WorkflowHandle[Any]:
         """Start a workflow, given as a function, a class, its ``run`` method, or its type name.
-        You can also pass the result of ``fa.call``; options given here override its own.
+        You can also pass the result of ``fa.call``; options given here override its own. Keywords
+        that are not options are passed to the workflow.
 
         Starting again with the same ``id`` and arguments returns the same run. If you omit ``id``,
         a random id is used. ``version=0`` selects the version of the given class, or the newest
@@ -164,7 +165,9 @@ class Client:
             NotFound: no node has declared the queue.
             AlreadyExists: the id belongs to a run with a different type or input.
         """
-        call = typed_calls.call_to_start(workflow, args)
+        call = typed_calls.call_to_start(
+            workflow, args, options, id=id, version=version, timeout=timeout
+        )
         body = self._start_request(call, id, start_fields(call, version, timeout, options))
         started = expect(self._sender.change(body), Started)
         return WorkflowHandle(self._sender, started.workflow_id, started.run_id, call.result_type)
@@ -247,7 +250,9 @@ class Client:
         """Start a workflow and wait for its result. Raises the errors of ``start`` and
         ``result``.
         """
-        call = typed_calls.call_to_start(workflow, args)
+        call = typed_calls.call_to_start(
+            workflow, args, options, id=id, version=version, timeout=timeout
+        )
         body = self._start_request(call, id, start_fields(call, version, timeout, options))
         if is_tracing():  # the span of the start ends in this thread, before the wait
             started = expect(self._sender.change(body), Started)

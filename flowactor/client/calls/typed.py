@@ -4,9 +4,10 @@ Arguments are encoded with the type hints of the function. A wrong argument is t
 before anything is sent, with the path of the field.
 """
 
-from collections.abc import Callable
-from typing import Any, TypeVarTuple, Unpack, overload
+from collections.abc import Callable, Collection, Coroutine, Mapping
+from typing import Any, Concatenate, ParamSpec, TypeVarTuple, Unpack, overload
 
+from flowactor.client.calls.start_policy import StartOptions
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import InvalidInput
 from flowactor.identity import NodeId, RunId, repeatable_run_id
@@ -24,9 +25,10 @@ from flowactor.workflow import (
     encode_failure,
     handler_of,
 )
-from flowactor.workflow.functions import Startable
+from flowactor.workflow.functions import InlineCall, Startable
 from flowactor.workflow.starting.calls import Call, RunOptions, check_options
 
+P = ParamSpec("P")
 Ts = TypeVarTuple("Ts")
 
 
@@ -44,6 +46,14 @@ def call(
     *args: object,
     **options: Unpack[RunOptions],
 ) -> Call: ...
+@overload
+def call(
+    workflow: Callable[Concatenate[Any, P], Coroutine[Any, Any, Any]]
+    | Callable[P, InlineCall[Any]],
+    /,
+    *args: P.args,
+    **kwargs: P.kwargs,
+) -> Call: ...
 def call(  # type: ignore[misc]  # mypy compares *Ts with *Any
     workflow: Any,
     /,
@@ -51,13 +61,33 @@ def call(  # type: ignore[misc]  # mypy compares *Ts with *Any
     **options: Unpack[RunOptions],
 ) -> Call:
     """Bundle a workflow with its arguments, to be started later:
-    ``fa.call(ProcessOrder.run, order)``.
+    ``fa.call(ProcessOrder.run, order)``. Keywords that are not options are passed to the workflow.
 
     Raises:
         InvalidInput: it is not a workflow, or does not accept the arguments.
     """
-    check_options("call", options, RunOptions.__annotations__)
-    return workflow_call(workflow, args).with_options(options)
+    others: dict[str, Any] = dict(options)
+    kwargs = take_keywords(workflow, args, others, RunOptions.__annotations__)
+    check_options("call", others, RunOptions.__annotations__)
+    return workflow_call(workflow, args, kwargs).with_options(others)
+
+
+def take_keywords(
+    workflow: Any, args: tuple[Any, ...], given: dict[str, Any], options: Collection[str]
+) -> dict[str, Any]:
+    """Remove the workflow's own keyword arguments from ``given``, and return them. The name of an
+    option always means the option, so a call that could mean either is refused.
+    """
+    if isinstance(workflow, str | Call) or not given.keys() - options:
+        return {}
+    definition = definition_of(workflow)
+    names = definition.run.names
+    if both := [name for name in names[len(args) :] if name in given and name in options]:
+        raise TypeError(
+            f"{both[0]!r} is both a parameter of {definition.name} and an option of the start:"
+            " pass the argument by position, or rename the parameter"
+        )
+    return {name: given.pop(name) for name in names if name in given and name not in options}
 
 
 def new_run_id(given: Call, workflow_id: str, entropy: Entropy) -> RunId:
@@ -90,10 +120,16 @@ def start_of(given: object, workflow_id: str, entropy: Entropy) -> StartRun | No
     )
 
 
-def call_to_start(workflow: Any, args: tuple[Any, ...]) -> Call:
-    """Like ``workflow_call``, but also accepts the result of ``call``."""
+def call_to_start(workflow: Any, args: tuple[Any, ...], given: Any, **named: object) -> Call:
+    """Like ``workflow_call``, but also accepts the result of ``call``. The workflow's keyword
+    arguments are removed from the options in ``given``. ``named`` has the other options.
+    """
     if not isinstance(workflow, Call):
-        return workflow_call(workflow, args)
+        used = {name: value for name, value in named.items() if value} | given
+        kwargs = take_keywords(workflow, args, used, {*named, *StartOptions.__annotations__})
+        for name in kwargs:
+            del given[name]
+        return workflow_call(workflow, args, kwargs)
     if args:
         raise InvalidInput(
             f"the call of {workflow.name} already has its arguments: pass all of them to fa.call"
@@ -101,7 +137,9 @@ def call_to_start(workflow: Any, args: tuple[Any, ...]) -> Call:
     return workflow.in_current_context()
 
 
-def workflow_call(workflow: Callable[..., Any] | type | str, args: tuple[Any, ...]) -> Call:
+def workflow_call(
+    workflow: Callable[..., Any] | type | str, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+) -> Call:
     """Encode the start of a workflow, given as a class, its ``run``, or the name of its type.
 
     Raises:
@@ -111,7 +149,7 @@ def workflow_call(workflow: Callable[..., Any] | type | str, args: tuple[Any, ..
         return _untyped(workflow, args, f"arguments of {workflow}")
     definition = definition_of(workflow)
     signature = definition.run
-    arguments = attach_context(payloads.for_request(signature.encode, args, {}))
+    arguments = attach_context(payloads.for_request(signature.encode, args, kwargs))
     return Call(definition.name, arguments, signature.returns, definition.version)
 
 

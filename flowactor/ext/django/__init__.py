@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> Any:
-        """Import the backend on first use, because only Django 6 has ``django.tasks``."""
+        """Import the backend on first use, because Django 5.2 may lack the tasks framework."""
         if name != "Backend":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from flowactor.ext.django.backend import Backend

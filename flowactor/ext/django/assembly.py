@@ -45,12 +45,12 @@ def make_app(
         relay, schedule = outbox.relay_of(name, Tables(alias).use, config.keep, "asyncio")
         workflows.append(relay)
         schedules.append(schedule)
-    if config.queues and find_spec("django.tasks"):
-        from flowactor.ext.django.jobs import run_task
+    if config.queues and (find_spec("django.tasks") or find_spec("django_tasks")):
+        from flowactor.ext.django.jobs import task_workflow
 
         replaced = {getattr(queue, "name", None) for queue in queues}
         queues += [queue for queue in config.queues if queue.name not in replaced]
-        workflows.append(run_task)
+        workflows.append(task_workflow(config))
     app = fa.App(
         workflows,
         queues=queues,

@@ -1,17 +1,9 @@
 """The backend for ``django.tasks``. The id of a task's result is the workflow id of its run.
 
 ``get_result`` searches the outbox before the cluster, because the relay deletes a row only after
-the run exists. This module and ``jobs`` need Django 6, so nothing imports them unless a project
-uses tasks.
+the run exists. This module and ``jobs`` need the tasks framework, so nothing imports them unless a
+project uses tasks.
 """
-
-import django
-
-if django.VERSION < (6,):
-    raise ImportError(
-        f"the backend for django.tasks needs Django 6, but {django.get_version()} is installed:"
-        " pip install 'django>=6'. Workflows, once and start also work with Django 5.2"
-    )
 
 import re
 import textwrap
@@ -21,17 +13,22 @@ from typing import Any, Final, ParamSpec, TypeVar, cast
 
 import attrs
 from django.conf import settings
-from django.tasks import TaskResult, TaskResultStatus
-from django.tasks.backends.base import BaseTaskBackend
-from django.tasks.base import Task, TaskError
-from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
-from django.tasks.signals import task_enqueued
 from django.utils import timezone
-from django.utils.json import normalize_json
 
 import flowactor as fa
 from flowactor.ext import outbox, system
 from flowactor.ext.django import conf
+from flowactor.ext.django.framework import (
+    BaseTaskBackend,
+    InvalidTask,
+    Task,
+    TaskError,
+    TaskResult,
+    TaskResultDoesNotExist,
+    TaskResultStatus,
+    normalize_json,
+    signals,
+)
 from flowactor.ext.django.jobs import Job, Progress, find_task, result_of, run_task
 from flowactor.ext.django.starts import start_row
 from flowactor.ext.django.tables import Tables
@@ -90,7 +87,7 @@ class Backend(BaseTaskBackend):
             attrs.evolve(outbox.Start.of(call, result_id), key=result_id, not_before=not_before)
         )
         result: Any = result_of(job, result_id, Progress())
-        task_enqueued.send(type(self), task_result=result)
+        signals.task_enqueued.send(type(self), task_result=result)
         return cast("TaskResult[P, R]", result)
 
     def get_result(self, result_id: str) -> "TaskResult[..., Any]":

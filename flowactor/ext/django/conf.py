@@ -10,7 +10,7 @@ from itertools import takewhile
 from os import PathLike, fspath
 from traceback import walk_stack
 from types import FrameType
-from typing import Any, Final
+from typing import Any, Final, Generic, TypeVar
 
 import attrs
 from django.conf import settings
@@ -44,9 +44,28 @@ _KINDS: Final[dict[str, tuple[Any, str]]] = {
     "keep": (int | float | timedelta, "seconds or a timedelta"),
     "timeout": (int | float | timedelta, "seconds or a timedelta"),
     "concurrency": (int | Mapping, "a whole number, or a dict with a number for each queue"),
+    "retry": (fa.RetryPolicy | Mapping, "a fa.RetryPolicy, or a dict with one for each queue"),
+    "start_to_close": (
+        int | float | timedelta | Mapping,
+        "seconds, a timedelta, or a dict with these for each queue",
+    ),
     "retention": (fa.Retention, "a fa.Retention"),
 }
 """The type of each option, and its description for error messages."""
+
+
+T = TypeVar("T")
+
+
+@attrs.frozen
+class ByQueue(Generic[T]):
+    """An option with one value for all queues, or with values for some of them."""
+
+    given: T | Mapping[str, T] | None = None
+
+    def of(self, queue: str) -> T | None:
+        """Return the value for a queue, if it has one."""
+        return self.given.get(queue) if isinstance(self.given, Mapping) else self.given
 
 
 @attrs.frozen
@@ -69,6 +88,8 @@ class Config:
     release: int = 0
     keep: float | timedelta = outbox.KEEP
     timeout: float | timedelta = TIMEOUT_SECONDS
+    retry: ByQueue[fa.RetryPolicy] = attrs.Factory(ByQueue)
+    start_to_close: ByQueue[float | timedelta] = attrs.Factory(ByQueue)
     retention: fa.Retention = attrs.Factory(
         lambda: fa.Retention(completed=timedelta(days=7), failed=timedelta(days=30))
     )
@@ -94,6 +115,8 @@ def load() -> Config:
             options[name] = fspath(options[name])
     try:
         queues = _queues(options.pop("concurrency", CONCURRENCY))
+        for name in options.keys() & {"retry", "start_to_close"}:
+            options[name] = _by_queue(name, options[name], queues)
         config = Config(_databases(options.pop("databases", None)), queues, **options)
         outbox.seconds_of("keep", config.keep, may_be_infinite=True)
         if not outbox.seconds_of("timeout", config.timeout):
@@ -203,6 +226,19 @@ def _queues(concurrency: int | Mapping[str, int]) -> tuple[fa.Queue, ...]:
     return tuple(
         fa.Queue(name, concurrency=limits.get(name, CONCURRENCY)) for name in sorted(names)
     )
+
+
+def _by_queue(name: str, given: Any, queues: tuple[fa.Queue, ...]) -> ByQueue[Any]:
+    is_any_allowed = any(map(_allows_any_queue, _backends().values()))
+    for queue, value in given.items() if isinstance(given, Mapping) else [(None, given)]:
+        where = f"the option {name!r}" + ("" if queue is None else f" of the queue {queue!r}")
+        if not (queue is None or is_any_allowed or any(x.name == queue for x in queues)):
+            raise ImproperlyConfigured(f"{where} has no effect: add the queue to QUEUES in TASKS")
+        if name == "retry" and not isinstance(value, fa.RetryPolicy):
+            raise ImproperlyConfigured(f"{where} must be a fa.RetryPolicy, not {value!r:.80}")
+        if name == "start_to_close" and not outbox.seconds_of(where, value, may_be_infinite=True):
+            raise ImproperlyConfigured(f"{where} must be more than 0")
+    return ByQueue(given)
 
 
 def _allows_any_queue(backend: Mapping[str, Any]) -> bool:

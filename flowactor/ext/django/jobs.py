@@ -4,17 +4,26 @@ import socket
 import traceback
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any
+from typing import Any, Final
 
-from django.tasks import TaskContext, TaskResult, TaskResultStatus
-from django.tasks.base import Task, TaskError
-from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
-from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
 
 import flowactor as fa
-from flowactor.extending import encode_value
+from flowactor.ext.django import conf
+from flowactor.ext.django.framework import (
+    Task,
+    TaskContext,
+    TaskError,
+    TaskResult,
+    TaskResultStatus,
+    normalize_json,
+    signals,
+)
+from flowactor.extending import decide_retry, encode_value, is_retryable
+
+_ON_REQUEST: Final = fa.RetryPolicy(non_retryable_error_types=(Exception, fa.StepTimedOut))
+"""For a queue without a policy. The step makes an exception for ``RetryAfter``."""
 
 
 @dataclass(frozen=True)
@@ -84,7 +93,7 @@ def result_of(job: Job, result_id: str, progress: Progress) -> "TaskResult[..., 
 
 @fa.step(name="django_task", retry=fa.RetryPolicy(maximum_attempts=1))
 def run_task(job: Job) -> Any:
-    """Call the task. An exception fails the run, but an attempt lost in a crash is repeated."""
+    """Call the task. It is retried if it asks for that, or if its queue has a policy."""
     info, now = fa.step_info(), timezone.now()
     attempts = [socket.gethostname()] * info.attempt
     progress = Progress(TaskResultStatus.RUNNING, now, now, worker_ids=attempts)
@@ -96,16 +105,26 @@ def run_task(job: Job) -> Any:
         if getattr(info.reporter, "is_over", False):
             return  # the task was terminated or will be repeated, so this outcome is not stored
         progress.status, progress.finished_at = status, timezone.now()
-        task_finished.send_robust(sender, task_result=result_of(job, info.workflow_id, progress))
+        signals.task_finished.send_robust(
+            sender, task_result=result_of(job, info.workflow_id, progress)
+        )
 
     try:
-        task_started.send(sender, task_result=running)
+        signals.task_started.send(sender, task_result=running)
         context = [TaskContext(task_result=running)] if task.takes_context else []
         value = normalize_json(task.call(*context, *job.args, **job.kwargs))
         # The signal must not report a value that the node then refuses.
         encode_value(value, Any, f"result of task {job.task}")
         progress.value = value
     except BaseException as error:
+        policy = conf.load().retry.of(job.queue)
+        if policy is None:
+            is_retried = isinstance(error, fa.RetryAfter)
+        else:
+            is_retried = is_retryable(error) and not 0 < policy.maximum_attempts <= info.attempt
+        decide_retry(is_retried=is_retried)
+        if is_retried:
+            raise
         path = f"{type(error).__module__}.{type(error).__qualname__}"
         text = "".join(traceback.format_exception(error))
         progress.errors.append(TaskError(exception_class_path=path, traceback=text))
@@ -113,3 +132,15 @@ def run_task(job: Job) -> Any:
         raise
     finish(TaskResultStatus.SUCCESSFUL)
     return progress.value
+
+
+def task_workflow(config: conf.Config) -> object:
+    """Return the workflow ``run_task.run``, with the retry policies and timeouts of the queues."""
+
+    @fa.workflow(name=run_task.name)
+    async def django_task(job: Job) -> Any:
+        retry = config.retry.of(job.queue) or _ON_REQUEST
+        seconds = config.start_to_close.of(job.queue)
+        return await run_task.options(retry=retry, start_to_close=seconds)(job)
+
+    return django_task

@@ -26,7 +26,7 @@ _LAST_OUTAGE: Final[dict[str, float]] = {}
 def start(
     call: fa.Call,
     *,
-    id: str,  # noqa: A002 - as in Client.start
+    id: str | None = None,  # noqa: A002 - as in Client.start
     delay: float | timedelta | None = None,
     using: str | None = None,
     if_running: outbox.IfRunning | None = None,
@@ -40,7 +40,8 @@ def start(
 
     Args:
         call: the workflow with its arguments and options, from ``fa.call``.
-        id: the workflow id. As with ``Client.start``, the same id and input give one run.
+        id: the workflow id. As with ``Client.start``, the same id and input give one run. By
+            default, the id is random.
         delay: the run begins no earlier than this long after the call.
         using: the database whose transaction decides. By default, it is the database with an open
             transaction, or the first of several in the order of the option ``databases``.
@@ -53,13 +54,13 @@ def start(
         CallerError: outside a transaction, the cluster has refused the start.
         ImproperlyConfigured: the database has no outbox.
     """
-    start_row(outbox.Start.of(call, id, delay, if_running, if_closed), using, is_new_id=False)
+    start_row(outbox.Start.of(call, id, delay, if_running, if_closed), using, is_new_id=id is None)
 
 
 async def astart(
     call: fa.Call,
     *,
-    id: str,  # noqa: A002 - as in Client.start
+    id: str | None = None,  # noqa: A002 - as in Client.start
     delay: float | timedelta | None = None,
     using: str | None = None,
     if_running: outbox.IfRunning | None = None,

@@ -4,7 +4,7 @@ import functools
 import inspect
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
-from typing import Any, ParamSpec, Protocol, TypeVar, overload
+from typing import Any, Final, ParamSpec, Protocol, TypeVar, overload
 
 from django.db import DEFAULT_DB_ALIAS, Error, IntegrityError, connections, transaction
 
@@ -74,9 +74,12 @@ def _check_function(function: Any) -> None:
         )
 
 
+_TASKS: Final = ("django.tasks.", "django_tasks.")
+
+
 def _comparable(argument: object) -> object:
     """A task's context is different in each run, so it does not count as an argument."""
-    return None if type(argument).__module__.startswith("django.tasks.") else argument
+    return None if type(argument).__module__.startswith(_TASKS) else argument
 
 
 def _is_in_step() -> bool:

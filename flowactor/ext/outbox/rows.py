@@ -57,6 +57,8 @@ class Start:
         """
         if not isinstance(call, fa.Call):
             raise fa.InvalidInput(f"start got {call!r:.80}: pass fa.call(workflow, arguments)")
+        if workflow_id is None:
+            workflow_id = system.unique_id()
         if not isinstance(workflow_id, str) or not _is_valid_id(workflow_id):
             raise fa.InvalidInput(
                 f"id is {workflow_id!r:.80}, but it must be a string of 1 to {ID_BYTES_MAX} bytes"

@@ -88,7 +88,7 @@ class Database:
         session: Session | scoped_session[Any] | sql.Connection,
         call: fa.Call,
         *,
-        id: str,
+        id: str | None = None,
         delay: float | timedelta | None = None,
         if_running: outbox.IfRunning | None = None,
         if_closed: outbox.IfClosed | None = None,
@@ -99,7 +99,7 @@ class Database:
         session: "AsyncSession | async_scoped_session[Any] | AsyncConnection",
         call: fa.Call,
         *,
-        id: str,
+        id: str | None = None,
         delay: float | timedelta | None = None,
         if_running: outbox.IfRunning | None = None,
         if_closed: outbox.IfClosed | None = None,
@@ -109,7 +109,7 @@ class Database:
         session: Any,
         call: fa.Call,
         *,
-        id: str,  # noqa: A002 - as in Client.start
+        id: str | None = None,  # noqa: A002 - as in Client.start
         delay: float | timedelta | None = None,
         if_running: outbox.IfRunning | None = None,
         if_closed: outbox.IfClosed | None = None,
@@ -121,6 +121,7 @@ class Database:
             session: a session or a connection of this database.
             call: the workflow with its arguments and options, from ``fa.call``.
             id: the workflow id. As with ``Client.start``, the same id and input give one run.
+                By default, the id is random.
             delay: the run begins no earlier than this long after the call.
             if_running: what to do if the id has an open run, as in ``Client.start``.
             if_closed: the same for a finished run. Without it, a start whose id belongs to a

@@ -61,7 +61,8 @@ def check_options(what: str, given: Collection[str], known: Collection[str]) -> 
         if name not in known:
             raise TypeError(
                 f"{what}() got an unexpected keyword argument {name!r}; its options are:"
-                f" {', '.join(known)}. Pass the arguments of the workflow by position"
+                f" {', '.join(known)}. Other keywords must be parameters of the workflow. If you"
+                " give only its name, pass its arguments by position"
             )
 
 

@@ -47,8 +47,12 @@ settings.configure(
     TASKS={
         "default": {
             "BACKEND": "flowactor.ext.django.Backend",
-            "QUEUES": ["default", "single"],
-            "OPTIONS": {"concurrency": {"single": 1}},
+            "QUEUES": ["default", "single", "retried", "timed"],
+            "OPTIONS": {
+                "concurrency": {"single": 1},
+                "retry": {"retried": fa.RetryPolicy(initial_interval=0.01, maximum_attempts=3)},
+                "start_to_close": {"retried": 1, "timed": 1},
+            },
         }
     },
 )

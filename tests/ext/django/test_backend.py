@@ -4,18 +4,15 @@ import asyncio
 from datetime import timedelta
 
 import pytest
-
-pytest.importorskip("django.tasks", reason="django.tasks needs Django 6")
-
+from django.core.exceptions import ImproperlyConfigured
 from django.db import transaction
-from django.tasks import TaskResultStatus as Status
-from django.tasks import signals, task
-from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
 from django.test import override_settings
 from django.utils import timezone
 
 import flowactor as fa
-from flowactor.ext.django import Backend, make_app
+from flowactor.ext.django import Backend, make_app, start
+from flowactor.ext.django.framework import InvalidTask, TaskResultDoesNotExist, signals, task
+from flowactor.ext.django.framework import TaskResultStatus as Status
 from flowactor.ext.django.jobs import Job, run_task
 from tests.ext.django.conftest import until
 from tests.ext.django.shop import tasks
@@ -189,3 +186,56 @@ def test_an_empty_list_allows_any_queue(client):
             done = finished(tasks.write.using(queue_name=name).enqueue(f"in {name}"))
             assert (done.status, done.task.queue_name) == (Status.SUCCESSFUL, name)
             assert client.get_handle(done.id).describe().attributes["queue"] == used
+
+
+@pytest.mark.parametrize(
+    ("queue", "errors", "attempts", "last"),
+    [
+        ("default", ["later", "later"], 3, None),
+        ("default", ["later", "broken"], 2, ValueError),
+        ("default", ["group"], 1, ExceptionGroup),
+        ("retried", ["broken", "later"], 3, None),
+        ("retried", ["later"] * 3, 3, fa.RetryAfter),
+        ("retried", ["final"], 1, fa.NonRetryableError),
+        ("retried", ["hang"], 2, None),
+        ("timed", ["hang"], 1, fa.StepTimedOut),
+    ],
+)
+def test_retries_and_timeouts_follow_the_queue(queue, errors, attempts, last):
+    """Without a policy, only ``RetryAfter`` is retried. Only the last attempt sends a signal."""
+    heard = []
+
+    def listen(task_result, **_):
+        heard.append((task_result.id, task_result.status))
+
+    signals.task_finished.connect(listen)
+    done = finished(tasks.flaky.using(queue_name=queue).enqueue(errors=errors))
+    assert done.attempts == attempts
+    assert [each.exception_class for each in done.errors] == ([last] if last else [])
+    statuses = [status for result_id, status in heard if result_id == done.id]
+    assert statuses == ([] if last is fa.StepTimedOut else [done.status])
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"retry": 3}, {"retry": {"default": 3}}, {"start_to_close": 0}, {"start_to_close": {"x": 1}}],
+)
+def test_invalid_options_of_queues_are_refused(options):
+    """The error names the option."""
+    backend = {"BACKEND": "flowactor.ext.django.Backend", "OPTIONS": options}
+    [name] = options
+    with (
+        override_settings(TASKS={"default": backend}),
+        pytest.raises(ImproperlyConfigured, match=name),
+    ):
+        make_app()
+
+
+def test_starts_without_an_id_are_separate_runs(client):
+    """Both in and outside a transaction."""
+    before = client.list(type="echo").total
+    with transaction.atomic():
+        for _ in range(2):
+            start(fa.call("echo", "hi"))
+    start(fa.call("echo", "hi"))
+    until(lambda: client.list(type="echo").total == before + 3)

@@ -6,7 +6,6 @@ import sys
 from contextlib import nullcontext
 from importlib.util import find_spec
 
-import django
 import pytest
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
@@ -115,10 +114,12 @@ def test_a_command_that_takes_the_app_as_an_argument_gets_it_too(client, monkeyp
 
 
 def test_a_missing_library_says_what_to_install(monkeypatch):
-    """The backend also says which version of Django it needs."""
-    monkeypatch.setattr(django, "VERSION", (5, 2, 0, "final", 0))
-    monkeypatch.delitem(sys.modules, "flowactor.ext.django.backend", raising=False)
-    with pytest.raises(ImportError, match="needs Django 6"):
+    """The backend also names the backport for Django 5.2."""
+    for name in ("django.tasks", "django_tasks"):
+        monkeypatch.setitem(sys.modules, name, None)
+    for name in ("backend", "framework"):
+        monkeypatch.delitem(sys.modules, f"flowactor.ext.django.{name}", raising=False)
+    with pytest.raises(ImportError, match="pip install 'django-tasks"):
         flowactor.ext.django.Backend  # noqa: B018
     monkeypatch.setitem(sys.modules, "django", None)
     with pytest.raises(ModuleNotFoundError, match=r"pip install 'flowactor\[django\]'"):

@@ -274,7 +274,7 @@ async def test_mistakes_are_refused_and_start_nothing(autojump_clock, nodes):
             ({"key": "k"}, fa.InvalidInput, "need a queue"),
             ({"queue": "q", "key": 7}, fa.InvalidInput, "must be a string"),
             ({"queue": "q", "priority": "high"}, fa.InvalidInput, "whole number"),
-            ({"seconds": 1}, TypeError, "by position"),
+            ({"secs": 1}, TypeError, "parameters of the workflow"),
         ]:
             with pytest.raises(error, match=text):
                 await client.start(Job.run, **options)

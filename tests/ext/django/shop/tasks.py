@@ -1,9 +1,9 @@
 import threading
-
-from django.tasks import task
+import time
 
 import flowactor as fa
 from flowactor.ext.django import once
+from flowactor.ext.django.framework import task
 from tests.ext.django.shop.models import Entry
 
 GO = threading.Event()
@@ -43,6 +43,19 @@ def block():
 @once
 def introspect(context):
     return [context.attempt, context.task_result.id, fa.current_context()]
+
+
+@task(takes_context=True)
+def flaky(context, *, errors):
+    """Each attempt fails with the next of ``errors``."""
+    for kind in errors[context.attempt - 1 :][:1]:
+        if kind == "hang":
+            time.sleep(2)
+        raise {
+            "later": fa.RetryAfter(0.01),
+            "final": fa.NonRetryableError("never"),
+            "group": ExceptionGroup("rows", [ValueError("row 1")]),
+        }.get(kind, ValueError(kind))
 
 
 def not_a_task():
