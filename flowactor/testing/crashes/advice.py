@@ -90,7 +90,7 @@ class Advice:
             return f"its path differs in each attempt. Derive it from {self.key}", may_repeat(what)
         if effect.key is not None:
             return (f"its key differs in each attempt. Derive it from {self.key}",)
-        if _MAIL.fullmatch(what):  # mail has no idempotency key
+        if _MAIL.fullmatch(what) or what.startswith("Redis"):  # they have no idempotency key
             return *lose, may_repeat(what)
         if what.endswith((".delay()", ".apply_async()", ".enqueue()", "send_task()")):
             return f"make the task that it enqueues idempotent. Then, {may_repeat(what)}", *lose

@@ -98,7 +98,7 @@ class Summary:
             for line in result.listing:
                 say(line)
         found = list(ranked(self._findings))
-        for each in (x for x in found if not self._known.has(x)):
+        for each in {(x.kind, x.title): x for x in found if not self._known.has(x)}.values():
             say(f"{each.kind}: {each.title}", red=each.kind != NOTE)
         steps = {step for result in results.values() for step in result.steps}
         for note in self._notes(results, steps):

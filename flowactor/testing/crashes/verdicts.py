@@ -147,7 +147,7 @@ class Judge:
         found = [*self._messages(trial), *self._growth(trial), *self.differences(trial)]
         subjects = {each.subject for each in found}
         found += (each for each in self._kept_files(trial) if each.subject not in subjects)
-        self._previous = trial.state
+        self._previous = self._previous | trial.state
         if any(site.is_at_most_once for site in trial.struck.values()):
             # It may have had its effect or not, and its workflow gets an error.
             waits = Symptom("the wait", trial.stuck, (_FIX_OF_WAITING,), is_loss=True)
@@ -288,6 +288,7 @@ class Judge:
         previous, state = self._files.masked(self._previous), self._files.masked(trial.state)
         for name, expected in sorted(self._growing.items()):
             found = states.size_of(state, name) - states.size_of(previous, name)
+            found *= name in state  # otherwise the trial has not written to it
             if found < expected or (found > expected and not self._is_harmless(name)):
                 text, is_loss = (
                     f"{name} gained {found} rows instead of {expected}",
