@@ -162,7 +162,8 @@ class Spares:
                     is_unused = now > (each.idle_since or 0) + CONNECTIONS_IDLE_SECONDS
                     if now >= each.expires or (is_unused and len(self.idle) > CONNECTIONS_MIN):
                         self.idle.remove(each)
-                        each.driver.close()
+                        with suppress(Exception):  # the others must still be closed
+                            each.driver.close()
                 if not self.idle:
                     self._is_watched = False
                     return

@@ -36,7 +36,7 @@ from flowactor.observability.events import StepBlocked
 from flowactor.simulation.real_steps.bodies import RealBody
 from flowactor.simulation.real_steps.loops import real_loop
 from flowactor.simulation.run import simulate
-from flowactor.steps import block_watch, outcomes, threads
+from flowactor.steps import block_watch, outcomes, spare_connections, threads
 from flowactor.steps.external import ExternalExecutor
 from flowactor.steps.loop_threads import LoopThread
 from flowactor.storage.workers import ThreadWorker
@@ -211,6 +211,19 @@ def test_the_thread_of_an_executor_recovers(tmp_path, fail_once, method):
     with embedded(tmp_path) as client:
         assert run(client, on_executor) == "done"
     assert has_failed.is_set()
+
+
+@covers("steps/spare_connections.py")
+def test_the_watch_of_spare_connections_closes_the_others(monkeypatch):
+    """A driver's error must not leave the remaining sessions open."""
+    monkeypatch.setattr(spare_connections, "CONNECTIONS_IDLE_SECONDS", 0.01)
+    sessions = [mock.Mock(expires=0, idle_since=0) for _ in range(2)]
+    sessions[0].driver.close.side_effect = Bug
+    spares = spare_connections.Spares()
+    for each in sessions:
+        spares.add(each)
+    until(lambda: sessions[1].driver.close.called)
+    assert not spares.idle
 
 
 @covers("steps/block_watch.py")

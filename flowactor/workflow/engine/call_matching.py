@@ -103,6 +103,7 @@ class Matching:
     def __init__(self, calls: Sequence[EarlierCall]) -> None:
         self.left: Final = {call.number: call for call in calls}
         self.for_remaining: Final[dict[tuple[str, bool], CallDecided]] = {}
+        self._calls: Final = calls
         self._counts: Final = Counter(map(_sort_of, calls))
         self._of_kind: Final = defaultdict[tuple[str, bool], dict[int, EarlierCall]](dict)
         self._of_task: Final = defaultdict[Path, dict[int, EarlierCall]](dict)
@@ -124,6 +125,12 @@ class Matching:
             for value in values_of(call):
                 numbers[value].add(call.number)
         return numbers
+
+    @cached_property
+    def _private(self) -> Values:
+        """The values that only one task has used, and which may therefore name its items."""
+        pairs = {(value, call.key[0]) for call in self._calls for value in values_of(call)}
+        return frozenset(x for x, tasks in Counter(x for x, _ in pairs).items() if tasks == 1)
 
     def of_kind(self, kind: tuple[str, bool]) -> list[EarlierCall]:
         """The remaining calls of one step or message."""
@@ -292,19 +299,20 @@ class Matching:
         others = (x for x in map(self.left.get, numbers) if x and x is not failed)
         if any(shared <= values_of(x) for x in others if x is following or _is_rival(x, new)):
             return False
-        if following is None:
-            return True
-        has_next_item = any(x is not failed for x in self._of_kind[failed.kind].values())
-        if following.has_work and following.kind == new.kind and not has_next_item:
-            return False  # this may be a summary that now mentions the item
         # In a pool of workers, the next item can be the one that another task took.
         firsts = (
             next(iter(calls.values()))
             for path, calls in self._of_task.items()
             if calls and path[: len(place.path)] != place.path
         )
-        nearest = (following, *(x for x in firsts if x.kind == new.kind and not x.is_handling))
-        return all((values - own).isdisjoint(values_of(each)) for each in nearest)
+        nearest = (values_of(x) for x in firsts if x.kind == new.kind and not x.is_handling)
+        if following is None:  # a shared number may be a total that the failure has shifted
+            rivals = (x for x in nearest if not any(map(_is_string, shared - x)))
+            return all(((values - own) & x).isdisjoint(self._private) for x in rivals)
+        has_next_item = any(x is not failed for x in self._of_kind[failed.kind].values())
+        if following.has_work and following.kind == new.kind and not has_next_item:
+            return False  # this may be a summary that now mentions the item
+        return all((values - own).isdisjoint(x) for x in (values_of(following), *nearest))
 
     def _is_changed(self, place: Place, new: EarlierCall, failed: EarlierCall) -> bool:
         """True if the call repeats the next earlier call, which had failed, with other values."""
@@ -312,9 +320,14 @@ class Matching:
             return False
         if failed.has_work and not place.is_at_start:
             return False
-        owners = (self._with_value.get(x, ()) for x in values_of(new) - values_of(failed))
+        added = values_of(new) - values_of(failed)
+        owners = (self._with_value.get(x, ()) for x in added)
         if not place.is_at_start and any(len(each) == 1 for each in owners):
             return False  # it may have drawn the random value of another call
+        calls = self._of_kind[new.kind].values()
+        others = (x for x in calls if x.key[0] != failed.key[0] and _is_rival(x, new))
+        if any(added & values_of(x) & self._private for x in others):
+            return False  # in a pool of workers, it may be about the item of another task
         after = Place(failed.key[0], failed.number)
         if self._belongs(new, failed, after, self.next_call(after)):
             return True
@@ -335,13 +348,16 @@ class Matching:
         ]
 
         def likeness(call: EarlierCall) -> tuple[int, ...]:
-            """A string is more likely to name an item than a number, which may be a total."""
             shared = values & values_of(call)
-            strings = sum(value[0] in "'\"" for value in shared)
             is_ahead = call.key[0] == place.path and call.number > place.number
-            return strings, len(shared), call is following, is_ahead
+            return sum(map(_is_string, shared)), len(shared), call is following, is_ahead
 
         return max(rivals, key=likeness, default=None)
+
+
+def _is_string(value: str) -> bool:
+    """A string is more likely to name an item than a number, which may be a total."""
+    return value[0] in "'\""
 
 
 def _has_hidden_data(call: EarlierCall) -> bool:

@@ -222,6 +222,7 @@ def test_a_script_has_the_effects_of_one_that_never_failed(seeds):
     [
         pytest.param(check_scripts, 2479, id="a call fails again with the same running total"),
         pytest.param(check_scripts, 3371, id="a repair adds an item to a loop with a failure"),
+        pytest.param(check_runs, 1792, id="another worker's item has the total of a failed call"),
         pytest.param(check_runs, 3804, id="a step that has got another key is retried again"),
         pytest.param(check_runs, 4407, id="a rerun call fails, and draws another's random value"),
         pytest.param(check_runs, 4991, id="a saga begins in the activation of a failure"),
@@ -230,6 +231,12 @@ def test_a_script_has_the_effects_of_one_that_never_failed(seeds):
 def test_jobs_that_once_had_wrong_effects(check, seed):
     """Few seeds have these combinations."""
     assert check([seed])["retries"]
+
+
+@pytest.mark.long
+def test_a_worker_that_draws_the_key_of_a_failed_call_for_another_item():
+    """That depends on which worker is faster, so the job runs several times."""
+    assert check_runs([4670] * 12)["retries"]
 
 
 BREAKS = {
