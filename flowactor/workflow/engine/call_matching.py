@@ -121,7 +121,7 @@ class Matching:
     @cached_property
     def _with_value(self) -> Mapping[str, set[int]]:
         numbers = defaultdict[str, set[int]](set)
-        for call in self.left.values():
+        for call in self._calls:
             for value in values_of(call):
                 numbers[value].add(call.number)
         return numbers
@@ -139,6 +139,11 @@ class Matching:
     def has_calls_below(self, path: Path) -> bool:
         """True if this task or its branches have calls left, other than repeated cleanup."""
         return any(x.has_work or not x.is_handling for x in self._below[path].values())
+
+    def has_value_of_another(self, new: EarlierCall, failed: EarlierCall) -> bool:
+        """True if a value that the failed call lacks belongs to exactly one earlier call."""
+        added = values_of(new) - values_of(failed)
+        return any(len(self._with_value.get(value, ())) == 1 for value in added)
 
     def take(self, place: Place, call: EarlierCall | None) -> None:
         """Note that a task has matched this call, or made a new one."""
@@ -320,11 +325,9 @@ class Matching:
             return False
         if failed.has_work and not place.is_at_start:
             return False
-        added = values_of(new) - values_of(failed)
-        owners = (self._with_value.get(x, ()) for x in added)
-        if not place.is_at_start and any(len(each) == 1 for each in owners):
+        if not place.is_at_start and self.has_value_of_another(new, failed):
             return False  # it may have drawn the random value of another call
-        calls = self._of_kind[new.kind].values()
+        added, calls = values_of(new) - values_of(failed), self._of_kind[new.kind].values()
         others = (x for x in calls if x.key[0] != failed.key[0] and _is_rival(x, new))
         if any(added & values_of(x) & self._private for x in others):
             return False  # in a pool of workers, it may be about the item of another task

@@ -220,7 +220,7 @@ class EarlierCalls:
         decision: CallDecided | None,
     ) -> tuple[EarlierCall | None, Likeness]:
         place, matching = branch.place, self._matching
-        known = Evidence(self._equal_to(new, signature), has_drawn=self._has_drawn(branch))
+        known = Evidence(self._equal_to(new, signature), has_drawn=self._has_drawn(branch, new))
         verdict = matching.judge(place, new, known)
         if isinstance(verdict, EarlierCall) and verdict.has_work and verdict in known.equal:
             if not verdict.is_known and new.context:
@@ -241,13 +241,17 @@ class EarlierCalls:
             count += 1
         return describe_key((path, name, count))
 
-    def _has_drawn(self, branch: _Branch) -> bool:
-        fresh = [generator for generator, _ in self._states]
+    def _has_drawn(self, branch: _Branch, new: EarlierCall) -> bool:
+        """An earlier retry may have moved a call, with this task's values, to another task."""
+        fresh, matching = [generator for generator, _ in self._states], self._matching
         return any(
             each.place.failed is not None
-            and any(map(self._matching.has_calls_below, (each.place.path, each.path)))
             and each.random() not in fresh
             and each.drawn != hash(each.random().getstate())
+            and (
+                any(map(matching.has_calls_below, (each.place.path, each.path)))
+                or matching.has_value_of_another(new, each.place.failed)
+            )
             for each in branch.lineage
         )
 

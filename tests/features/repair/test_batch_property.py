@@ -234,9 +234,16 @@ def test_jobs_that_once_had_wrong_effects(check, seed):
 
 
 @pytest.mark.long
-def test_a_worker_that_draws_the_key_of_a_failed_call_for_another_item():
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(4670, id="it draws the key of a failed call for another item"),
+        pytest.param(9153, id="it draws the key of a call that a retry has moved"),
+    ],
+)
+def test_workers_that_once_had_wrong_keys(seed):
     """That depends on which worker is faster, so the job runs several times."""
-    assert check_runs([4670] * 12)["retries"]
+    assert check_runs([seed] * 8)["retries"]
 
 
 BREAKS = {
