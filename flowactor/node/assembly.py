@@ -65,8 +65,8 @@ from flowactor.node.directories import refuse_several_cores
 from flowactor.node.identity import identify_node, own_labels
 from flowactor.node.key_checks import EncryptionMarker, PeerKeys
 from flowactor.node.membership import Membership
+from flowactor.node.schedule_failover import take_over
 from flowactor.node.sealing import watch_sealing
-from flowactor.node.stand_in import stand_in
 from flowactor.node_config import NodeConfig, World, open_inspector, open_sealer
 from flowactor.observability import EventSink
 from flowactor.observability.events import NodeStarted, NodeStopped
@@ -353,16 +353,16 @@ class Assembly:
         self.metrics.attach(identity, replicas, links, acceptor, self.steps, self._code, home)
         nursery.start_soon(self.workers.run, name="workers")
         nursery.start_soon(acceptor.watch_tokens, name="tokens")
-        self._start_stand_ins(nursery)
+        self._start_schedule_failover(nursery)
         self._acceptor.set(acceptor)
         return home
 
-    def _start_stand_ins(self, nursery: trio.Nursery) -> None:
+    def _start_schedule_failover(self, nursery: trio.Nursery) -> None:
         for schedule in self._app.schedules:
             if schedule.is_polling:
                 client, clock = without_waiting(self.client), self._world.clock
-                run = partial(stand_in, schedule, self.node_id, client, self._reachability, clock)
-                nursery.start_soon(run, name=f"stand-in for {schedule.name}")
+                run = partial(take_over, schedule, self.node_id, client, self._reachability, clock)
+                nursery.start_soon(run, name=f"failover of {schedule.name}")
 
     def _connect_peers(self, detector: FailureDetector, closing: ExitStack) -> PeerConnections:
         world, membership = self._world, self.membership

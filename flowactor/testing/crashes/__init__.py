@@ -3,7 +3,7 @@
 ``observers`` report the effects of an attempt to ``effects``. A ``trial`` is one execution of the
 test, in which one attempt may die. ``verdicts`` compares the trials, ``plugin`` runs them
 under a ``watchdog``, and ``summary`` compares their ``findings`` with the known ones.
-``stand_ins`` judges the calls of mocks and fakes, and ``answers`` repeats their answers for the
+``mock_effects`` judges the calls of mocks and fakes, and ``answers`` repeats their answers for the
 retry. ``stopping`` ends a dead attempt, and ``direct`` repeats the calls that need no node.
 
 No simulator is involved. The user needs to know whether a step can be cut short and run again, and

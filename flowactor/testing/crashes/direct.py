@@ -20,7 +20,7 @@ from typing import Any, Final
 from flowactor._support.lazy_annotations import read_signature
 from flowactor.cluster.attempts.step_probe import PROBES
 from flowactor.errors import InvalidInput
-from flowactor.testing.crashes import stand_ins
+from flowactor.testing.crashes import mock_effects
 from flowactor.testing.crashes.advice import (
     AT_MOST_ONCE,
     CELERY_TASK,
@@ -104,7 +104,7 @@ class _DirectCall:
         if error is None:
             self._trial.reach_end(attempt, self._function)
         if not attempt.is_dead:
-            self._end(attempt, f"returns {stand_ins.plain(self.result)!r:.200}")
+            self._end(attempt, f"returns {mock_effects.plain(self.result)!r:.200}")
         elif self._has_step_info:
             self._contexts.enter_context(self._retry)
 

@@ -32,9 +32,9 @@ from flowactor.testing.crashes.effects import (
     covered,
     observing,
 )
+from flowactor.testing.crashes.mock_effects import plain
 from flowactor.testing.crashes.observers.fakes import find_fake_classes, find_fakes
 from flowactor.testing.crashes.sources import add_to_app
-from flowactor.testing.crashes.stand_ins import plain
 from flowactor.testing.crashes.stopping import stopped_when_dead, tasks_stopped_when_dead
 from flowactor.workflow import StepCall, StepInfo
 from flowactor.workflow.engine.signatures import looks_async

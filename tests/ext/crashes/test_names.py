@@ -3,8 +3,8 @@
 import pytest
 
 from flowactor.testing.crashes.effects import user_line
+from flowactor.testing.crashes.mock_effects import kind_of
 from flowactor.testing.crashes.sources import is_test_file
-from flowactor.testing.crashes.stand_ins import kind_of
 
 NAMES = {
     "reads": (

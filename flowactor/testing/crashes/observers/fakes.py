@@ -16,7 +16,7 @@ from types import BuiltinMethodType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
-from flowactor.testing.crashes import stand_ins
+from flowactor.testing.crashes import mock_effects
 from flowactor.testing.crashes.patching import replace
 from flowactor.testing.crashes.sources import is_test_file, is_users_file
 from flowactor.workflow.definition import DEFINITION
@@ -63,9 +63,9 @@ def _calling_mock(original: Callable[..., Any]) -> Callable[..., Any]:
         inner: Any = effect if is_code else mock._mock_wraps if effect is None else None  # noqa: SLF001
         file = _file_of(inner)
         signature = lambda: mock._spec_signature or inspect.signature(inner)  # noqa: E731, SLF001
-        begun = stand_ins.begin(
+        begun = mock_effects.begin(
             "get" if "PropertyMock" in type(mock).__name__ and not args else name,
-            lambda: stand_ins.arguments_of(signature, args, kwargs),
+            lambda: mock_effects.arguments_of(signature, args, kwargs),
             owner=id(mock),
             is_fixed=inner is None,
             is_spy=is_users_file(file) and not is_test_file(file),
@@ -104,8 +104,8 @@ async def _uncounted_async(mock: Any, function: Callable[[], Any]) -> Any:
 def _observed(function: Any, name: str) -> Any:
     def begin(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         signature = functools.partial(inspect.signature, function)
-        arguments = functools.partial(stand_ins.arguments_of, signature, args, kwargs)
-        return stand_ins.begin(name, arguments, is_fixed=False)
+        arguments = functools.partial(mock_effects.arguments_of, signature, args, kwargs)
+        return mock_effects.begin(name, arguments, is_fixed=False)
 
     def plain(*args: Any, **kwargs: Any) -> Any:
         __tracebackhide__ = True

@@ -5,7 +5,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any, Final
 
-from flowactor.testing.crashes import stand_ins
+from flowactor.testing.crashes import mock_effects
 from flowactor.testing.crashes.answers import answered_by
 from flowactor.testing.crashes.effects import Effect, Store
 from flowactor.testing.crashes.patching import cover, observe, replace
@@ -24,7 +24,7 @@ def _calling_aws(original: Callable[..., Any]) -> Callable[..., Any]:
     def called(client: Any, operation: str, parameters: dict[str, Any]) -> Any:
         method = import_module("botocore").xform_name(operation)
         name = f"{client.meta.service_model.service_name}.{method}"
-        begun = stand_ins.begin(name, partial(stand_ins.plain, parameters), is_fixed=False)
+        begun = mock_effects.begin(name, partial(mock_effects.plain, parameters), is_fixed=False)
         if begun is None:
             return original(client, operation, parameters)
         call, around = begun

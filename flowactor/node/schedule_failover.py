@@ -23,7 +23,7 @@ _RUN_SECONDS_MAX: Final = 60
 """How long to wait for a run. Its group may stop too."""
 
 
-async def stand_in(
+async def take_over(
     schedule: Schedule,
     node: NodeId,
     client: Client,
