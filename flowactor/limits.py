@@ -712,6 +712,9 @@ LOG_LINE_BYTES_MAX: Final = 4096
 """The length of one of them, enough for most tracebacks."""
 LOG_LINES_MAX: Final = 200
 """Log lines in one answer, which then fits a message."""
+ATTEMPT_LOG_LINES_MAX: Final = 20
+ATTEMPT_LOG_BYTES_MAX: Final = 4096
+"""The log lines that a failed attempt keeps. Each failed attempt adds them to its run's history."""
 
 WEB_CONNECTIONS_MAX: Final = 256
 """Connections to the dashboard of a node, and to its metrics. A new one ends the oldest idle

@@ -1,4 +1,4 @@
-"""A workload whose runs fail, time out and are parked, in an app with a failure handler."""
+"""A workload whose runs fail, time out, retry and are parked, in an app with a failure handler."""
 
 from collections import Counter
 from contextlib import suppress
@@ -9,7 +9,7 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.identity import DEBOUNCE_TYPE
-from flowactor.machine.level import FAILURE_HANDLERS
+from flowactor.machine.level import FAILING_STEPS
 from flowactor.simulation.checks.features.secrecy import marker
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.scenario import Scenario, Start
@@ -17,7 +17,13 @@ from flowactor.simulation.world import World, current_world
 from flowactor.workflow import has_level
 
 PREFIX: Final = "mishaps-"
-ENDINGS: Final = {"fails": "failed", "is late": "timed_out", "parks": "parked"}
+ENDINGS: Final = {
+    "fails": "failed",
+    "is late": "timed_out",
+    "parks": "parked",
+    "retries": "running",
+}
+STUCK: Final = ("parks", "retries")
 ERROR: Final = marker("error")
 OLDER: Final = "older run"
 
@@ -27,8 +33,15 @@ async def undeployed_mishap(how: str) -> None:
     """No node has this version."""
 
 
+@fa.step(retry=fa.RetryPolicy(initial_interval=1, maximum_interval=1))
+async def always_fails() -> None:
+    raise ValueError(ERROR)
+
+
 @fa.workflow
 async def mishap(how: str) -> None:
+    if how == "retries":
+        await always_fails()
     if how == "fails":
         raise ValueError(ERROR)
     if how == "parks":
@@ -45,13 +58,13 @@ async def debounced_mishap() -> None:
 
 @fa.workflow
 class Mishaps:
-    """Has a child for each ending. It terminates the parked child once that has been reported."""
+    """Has a child for each ending. It terminates the stuck ones once they have been reported."""
 
     def __init__(self) -> None:
         self.reported: set[tuple[str, str]] = set()
 
     async def run(self) -> str | None:
-        if not has_level(FAILURE_HANDLERS):  # a slow founder has kept the level down
+        if not has_level(FAILING_STEPS):  # a slow founder has kept the level down
             return OLDER
         name, brief = fa.workflow_info().workflow_id, fa.Retention(failed=1)
         with fa.context(tenant=name, secret=marker("context")):
@@ -62,11 +75,14 @@ class Mishaps:
                     id=f"{name} {how}",
                     timeout=0.5 if how == "is late" else None,
                     retention=brief,
-                    on_parent_close="terminate" if how == "parks" else "abandon",
+                    on_parent_close="terminate" if how in STUCK else "abandon",
                 )
         start = fa.call(debounced_mishap).to_bytes()
         await fa.get_actor(DEBOUNCE_TYPE, f"debounced_mishap/{name}").update("call", start, 0.1, 1)
-        await fa.wait_condition(lambda: (f"{name} parks", "parked") in self.reported)
+        await fa.wait_condition(
+            lambda: all((f"{name} {x}", ENDINGS[x]) in self.reported for x in STUCK)
+        )
+        await fa.sleep(2)  # the step fails again meanwhile
         return None
 
     @fa.signal
@@ -84,15 +100,17 @@ async def post(run: fa.FailedRun) -> None:
 async def alarm(run: fa.FailedRun) -> None:
     """Both the alert and its child fail, which must start no further alerts."""
     await post(run)
-    if run.workflow_id.endswith(" parks") and run.version == 2:
+    if (run.workflow_id.endswith(" parks") and run.version == 2) or run.step == "always_fails":
         with suppress(fa.AlreadyClosed):
-            await fa.get_handle(run.parent_id).signal(Mishaps.hear, run.workflow_id, "parked")
+            await fa.get_handle(run.parent_id).signal(
+                Mishaps.hear, run.workflow_id, run.status.value
+            )
     if run.workflow_id.endswith(" fails") and not run.workflow_id.startswith("alert-"):
         await fa.execute_child(mishap, "fails", id=f"{fa.workflow_info().workflow_id} fails")
 
 
 def check_alerts(world: World) -> None:
-    """Each run that failed, timed out or was parked has one alert, with its error and context."""
+    """Each mishap has exactly one alert, with its error and context."""
     counts = Counter[tuple[str, str]]()
     for _, (run, context) in world.ledger("alerts").values:
         if run.workflow_id.startswith("alert-"):
@@ -131,7 +149,9 @@ def with_alerts(scenario: Scenario) -> Scenario:
     workflows += [Mishaps, mishap, debounced_mishap]
     return evolve(
         scenario,
-        app=fa.App(workflows, name=app.name, on_failure=alarm, searchable=["tenant"]),
+        app=fa.App(
+            workflows, name=app.name, on_failure=alarm, alert_after=1.5, searchable=["tenant"]
+        ),
         acts=tuple(sorted((*scenario.acts, *starts), key=lambda act: act.at)),
         invariants=(*scenario.invariants, check_alerts),
     )

@@ -14,7 +14,8 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
-from flowactor.identity import DEBOUNCE_TYPE, SCHEDULE_TYPE
+from flowactor.identity import DEBOUNCE_TYPE, SCHEDULE_TYPE, NodeId
+from flowactor.machine.failures import LogLine
 from flowactor.simulation.checks.features.secrecy import marker
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.faults import Disaster
@@ -31,6 +32,8 @@ from flowactor.simulation.scenario import (
 )
 from flowactor.simulation.sealing import Rotation, Sealing
 from flowactor.simulation.world import World
+from flowactor.steps.reports import AttemptReports
+from flowactor.workflow.steps.calls import current_step
 from simulations import workflows
 from simulations.families import moves_near
 
@@ -60,6 +63,10 @@ class Leak(Exception):
 
 def _fail(text: str, kind: str) -> NoReturn:
     """Raise an error that has values in all its parts."""
+    if (step := current_step()) and isinstance(step.reporter, AttemptReports):
+        # A simulated node does not listen to ``fa.logger``, whose records have real times.
+        line = LogLine(0, NodeId(0), "info", step.name, step.attempt, remarked(text, "log line"))
+        step.reporter.log(line)
     error = Leak(remarked(text, kind))
     error.detail = remarked(text, "error attribute")  # type: ignore[attr-defined]
     error.add_note(remarked(text, "error note"))

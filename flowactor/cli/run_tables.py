@@ -151,6 +151,14 @@ def print_run(output: Output, view: RunView, failure: Failure | None = None) -> 
     print_calls(output, view.calls)
 
 
+def print_logged_attempt(output: Output, history: Sequence[EventView]) -> None:
+    """Print the last failed attempt that has log lines. The failure of a run does not have them."""
+    for failure in [event.failure for event in history if event.failure][-1:]:
+        output.text(f"failed attempt {failure.log[0].attempt} of {failure.log[0].step}")
+        for line in failure_lines(failure):
+            output.block(indent(line, "  "))
+
+
 def print_failed_messages(output: Output, view: RunView, messages: Sequence[FailedMessage]) -> None:
     """Print failed messages of an actor, the traceback of the first one, and what to do."""
     rows = [

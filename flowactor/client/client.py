@@ -386,6 +386,7 @@ class Client:
         parent: str | None = None,
         error_type: str | type[BaseException] | None = None,
         actors: bool | None = None,
+        repaired: bool | None = None,
     ) -> Selection:
         """Select the runs that match all the given filters, so that you can count them or iterate
         over them. This does not send a request.
@@ -397,8 +398,10 @@ class Client:
 
         ``parent`` selects the children of the runs with this workflow id. ``error_type`` selects
         the runs that failed with exactly this class, alone or in an exception group. Its name may
-        omit the module. ``actors`` selects only keyed actors if it is True, and excludes them if it
-        is False.
+        omit the module. With ``failing``, it selects the runs whose step last raised this class.
+
+        ``actors`` selects only keyed actors if it is True, and excludes them if it is False.
+        ``repaired`` does the same for the runs that did not complete, but whose retry did.
         """
         is_term = isinstance(queue, QueueTerm)  # it may be any value of an attribute
         values, bounds = encode_conditions(attributes)
@@ -420,6 +423,7 @@ class Client:
             parent=parent_id(parent),
             error_type=error_name(error_type),
             actors=actors,
+            repaired=repaired,
         )
         return Selection(self._sender, criteria)
 

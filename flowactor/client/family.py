@@ -1,5 +1,6 @@
 """Reads the tree of a run's children. Each may be in another group."""
 
+from contextlib import suppress
 from typing import Final
 
 import anyio
@@ -11,7 +12,7 @@ from flowactor.protocol.family import ChildView
 from flowactor.protocol.run_views import RunView
 
 _RUNS_MAX: Final = 50
-_GENERATION_SECONDS: Final = 2.0
+RELATIVES_SECONDS: Final = 2.0
 """A group without a quorum must not hide the rest: the reader may be looking for it."""
 
 
@@ -27,7 +28,7 @@ async def read_tree(client: Client, run: RunView, widest: int | None = None) -> 
             branches.extend(map(Branch, _chosen(parent.family.children, room)))
             generation += branches
             room -= len(branches)
-        with anyio.move_on_after(_GENERATION_SECONDS):
+        with anyio.move_on_after(RELATIVES_SECONDS):
             async with anyio.create_task_group() as tasks:
                 for branch in generation:
                     tasks.start_soon(_describe, client, branch)
@@ -37,6 +38,15 @@ async def read_tree(client: Client, run: RunView, widest: int | None = None) -> 
             if each.run is not None and (widest is None or each.run.family.children_total <= widest)
         ]
     return tree
+
+
+async def with_origins(client: Client, run: RunView) -> list[RunView]:
+    """A run, the run that it was forked from, and so on, as far as they still exist."""
+    line = [run]
+    with suppress(NotFound):
+        while (origin := line[-1].repair.forked_from) and len(line) < _RUNS_MAX:
+            line.append(await client.get_handle(origin.workflow_id, origin.run_id).describe())
+    return line
 
 
 def _chosen(children: tuple[ChildView, ...], count: int) -> list[ChildView]:

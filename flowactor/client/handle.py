@@ -21,7 +21,7 @@ from flowactor.client.forks.planning import (
     step_name,
 )
 from flowactor.client.forks.relatives import check_retry
-from flowactor.client.streams import RunEventStream, StreamReader, newest_events
+from flowactor.client.streams import RunEventStream, StreamReader, newest_events, read_logs
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import (
     InvalidInput,
@@ -46,7 +46,7 @@ from flowactor.machine.requests import (
 )
 from flowactor.machine.requests.control import Choice, decision_named
 from flowactor.protocol.calls import AnswersPage, GetUpdate, ReadAnswers, UpdateRunJson
-from flowactor.protocol.inspection import ReadLogs, RunLogs
+from flowactor.protocol.inspection import RunLogs
 from flowactor.protocol.requests import (
     DescribeRun,
     Ended,
@@ -443,11 +443,11 @@ class WorkflowHandle(Generic[R]):
         return await newest_events(self._sender, self.id, self.run_id, limit)
 
     async def logs(self) -> RunLogs:
-        """Return the latest lines that the run logged with ``fa.logger``. Only lines that running
-        nodes still hold in memory are available.
+        """Return the latest lines that the run logged with ``fa.logger``: those that running nodes
+        still hold in memory, and those that its recent failed attempts have kept.
         """
         run_id = self.run_id or (await self.describe()).run_id
-        return expect(await self._sender.read(ReadLogs(self.id, run_id)), RunLogs)
+        return await read_logs(self._sender, self.id, run_id)
 
     async def export(self) -> ExportedHistory:
         """Export the history of an open or closed run, for a replay elsewhere

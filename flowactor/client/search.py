@@ -33,7 +33,7 @@ _MOMENTS: Final = {
     "closed_before": "closed_before",
 }
 _FLAGS: Final = ("failing", "paused")
-_MARKED: Final = {"@parent": "parent", "@error_type": "error_type"}
+_MARKED: Final = {"@parent": "parent", "@error_type": "error_type", "@repaired": "repaired"}
 """New criteria begin with ``@``, because a plain name already searches for an attribute."""
 _NAMES: Final = ("type", "status", "version", "id_prefix", "queue", *_FLAGS, *_MOMENTS, *_MARKED)
 _ATTRIBUTE: Final = "attr."
@@ -163,6 +163,10 @@ def _value(name: str, text: str, now: datetime) -> object:
         if not re.fullmatch(r"[1-9][0-9]{0,17}", text):
             raise InvalidInput(f"version={text:.80}: it must be a positive integer")
         return int(text)
+    if name == "@repaired":
+        if text not in ("true", "false"):
+            raise InvalidInput(f"{name}={text:.80}: write {name}=true or {name}=false")
+        return text == "true"
     if name in _FLAGS:
         if text != "true":
             raise InvalidInput(f"{name}={text:.80}: write {name}=true, or leave it out")

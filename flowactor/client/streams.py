@@ -17,6 +17,7 @@ from flowactor.concurrency.bridge import checkpoint
 from flowactor.errors import InvalidInput, NotFound
 from flowactor.machine.replies import RunStatus
 from flowactor.protocol.calls import ReadStream, StreamPage
+from flowactor.protocol.inspection import ReadLogs, RunLogs, newest_lines
 from flowactor.protocol.requests import (
     EventPage,
     EventPlace,
@@ -29,6 +30,9 @@ from flowactor.protocol.requests import (
 )
 
 T = TypeVar("T")
+
+_LOGGED_EVENTS_MAX: Final = 100
+"""So many of the last events of a run are searched for the log lines of failed attempts."""
 
 POLL_SECONDS: Final = 10.0
 """How long a node waits for something new before it sends an empty answer."""
@@ -96,6 +100,17 @@ async def newest_events(
             types.attach(expect(await sender.read(body), EventPage).events)
     types.attach(events)
     return events
+
+
+async def read_logs(sender: RequestSender, workflow_id: str, run_id: str) -> RunLogs:
+    """The lines that nodes have in memory, and those of the failed attempts in the last events."""
+    logs = expect(await sender.read(ReadLogs(workflow_id, run_id)), RunLogs)
+    events: tuple[EventView, ...] = ()
+    with suppress(NotFound):  # the lines in memory outlast their run
+        body = GetHistory(workflow_id, run_id, 0, _LOGGED_EVENTS_MAX, newest=True)
+        events = expect(await sender.read(body), EventPage).events
+    kept = (line for event in events if event.failure for line in event.failure.log)
+    return RunLogs(newest_lines((*kept, *logs.lines)), logs.silent)
 
 
 class RunEventStream(AsyncIterator[EventView]):

@@ -92,8 +92,9 @@ _MOVES: Final = (
     (
         "flowactor.cluster.protocol.inspection",
         "flowactor.protocol.inspection",
-        ("HostView", "Hosts", "LogLine", "RunLogs"),
+        ("HostView", "Hosts", "RunLogs"),
     ),
+    ("flowactor.cluster.protocol.inspection", "flowactor.machine.failures", ("LogLine",)),
     (
         "flowactor.cluster.protocol.key_views",
         "flowactor.protocol.key_views",

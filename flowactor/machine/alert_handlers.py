@@ -2,18 +2,22 @@
 
 from attrs import frozen
 
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId
+from flowactor.machine.level import FAILING_STEPS
 
 
 @record(1985)
 @frozen
 class Handler:
-    """An app's failure handler. An alert inherits the ``searchable`` attributes of its run."""
+    """An app's failure handler. An alert inherits the ``searchable`` attributes of its run.
+    A step that has been failing for ``failing_ns`` is reported too, unless that is 0.
+    """
 
     version: int
     workflow_type: str
     searchable: tuple[str, ...] = ()
+    failing_ns: int = since(FAILING_STEPS, default=0)
 
 
 @record(1986)

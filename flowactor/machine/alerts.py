@@ -4,6 +4,7 @@ A run that fails or times out sends ``StartAlert`` in the log entry that closes 
 exactly one alert, whatever happens to the nodes or to the run. A parked run sends the message once
 for each position at which it is parked. The target's group chooses the handler, and starts it in
 the queue ``ALERT_QUEUE``, which sets the pace. Alerts and their descendants start no alerts.
+``runs.failing_steps`` decides when a step that keeps failing is reported.
 
 One entry can park thousands of runs, so parked runs are reported in batches by the following
 entries. They are not reported while no node could run the handler, as in a restart of the cluster.
@@ -16,6 +17,7 @@ copy of that whole input. The interpreter builds the handler's argument from the
 """
 
 from contextlib import suppress
+from hashlib import blake2b
 from heapq import nsmallest
 from typing import TYPE_CHECKING, Any, Final
 
@@ -33,7 +35,7 @@ from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.alert_handlers import DeclareHandler, Handler
 from flowactor.machine.commands import Send
 from flowactor.machine.events import Alert
-from flowactor.machine.level import FAILURE_HANDLERS
+from flowactor.machine.level import FAILING_STEPS, FAILURE_HANDLERS
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import StartAlert, StartChild, Wanted, id_of_message
 from flowactor.machine.messages.operations import Lane
@@ -46,14 +48,14 @@ from flowactor.machine.notices import (
     RunResumed,
 )
 from flowactor.machine.ownership import Ownership
-from flowactor.machine.replies import Rejected, Reply
+from flowactor.machine.replies import Rejected, Reply, RunStatus
 from flowactor.machine.requests import StartRun
 from flowactor.machine.retention.attributes import Filing
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.run_records import StoredTable
 from flowactor.machine.rows.schema import declare_table
 from flowactor.machine.start_policy import QueuePlace, StartPolicy
-from flowactor.machine.state import RunState, RunSummary
+from flowactor.machine.state import PendingStep, RunState, RunSummary
 
 if TYPE_CHECKING:
     from flowactor.machine.requests.state import MachineState
@@ -100,6 +102,7 @@ class Alerts:
         self.waiting: Final[set[RunId]] = set()
         self._is_current = False  # whether ``waiting`` has followed all earlier entries
         live.on_failure = self.failed
+        live.failing.alert_after_ns = self._failing_ns
         self.note_parked()
 
     def declare(self, operation: DeclareHandler) -> None:
@@ -127,9 +130,29 @@ class Alerts:
 
     def failed(self, run: RunState) -> None:
         """Report a run that has just failed or timed out."""
-        handler = self.handlers and self._handler()
-        if handler and run.workflow_type not in BUILT_IN_TYPES and not self._is_of_alert(run):
+        if handler := self._handler_of(run):
             self._send(run, handler, f"alert-{run.run_id}")
+
+    def _handler_of(self, run: RunState) -> Handler | None:
+        handler = self._handler() if self.handlers else None
+        is_reported = handler and run.workflow_type not in BUILT_IN_TYPES
+        return handler if is_reported and not self._is_of_alert(run) else None
+
+    def _failing_ns(self, run: RunState) -> int:
+        handler = self._handler_of(run)
+        return handler.failing_ns if handler else 0
+
+    def report_failing(self, run: RunState, step: PendingStep) -> None:
+        """Report a step that has been failing for long enough, unless its run is parked or held."""
+        live, handler = self._live, self._handler_of(run)
+        is_retried = run.status is RunStatus.RUNNING and not live.hold_of(run.run_id)
+        if handler and handler.failing_ns and is_retried:
+            call = records.encode_plain((step.command.step, step.scheduled_ns))
+            suffix = blake2b(call, digest_size=8).hexdigest()
+            self._send(run, handler, f"alert-{run.run_id}-step-{suffix}", step)
+            live.failing.settle(run, step, is_reported=True)
+        else:
+            live.failing.settle(run, step, is_reported=False)
 
     def note_parked(self) -> None:
         """End a log entry: bring ``waiting`` up to date."""
@@ -188,7 +211,9 @@ class Alerts:
 
     # -- the message ------------------------------------------------------------------------------
 
-    def _send(self, run: RunState, handler: Handler, alert_id: str) -> None:
+    def _send(
+        self, run: RunState, handler: Handler, alert_id: str, step: PendingStep | None = None
+    ) -> None:
         live = self._live
         alert = Alert(
             run.workflow_id,
@@ -198,8 +223,9 @@ class Alerts:
             self._parent_id(run),
             run.status,
             run.reason,
-            run.failure,
+            step.last_failure if step else run.failure,
             b"" if missing_key_of(run.reason) else self._context_of(run),
+            step.command.name if step else "",
         )
         filing = live.retention.filing_of(run.run_id) or Filing()
         inherited = tuple(each for each in filing.attributes if each[0] in handler.searchable)
@@ -234,9 +260,11 @@ class Alerts:
         """Start the handler. Its stored input has only what needs no encryption."""
         level, handler = self._live.level, self._handler()
         place = QueuePlace(ALERT_QUEUE, alert.workflow_type[: QUEUE_KEY_BYTES_MAX // 4], 0)
-        if level < FAILURE_HANDLERS or handler is None or state.declarations.refusal(place):
+        needed = FAILING_STEPS if alert.step else FAILURE_HANDLERS
+        if level < needed or handler is None or state.declarations.refusal(place):
             return Rejected("Overloaded", "no node has declared a failure handler yet")
-        names = ("workflow_id", "run_id", "workflow_type", "version", "parent_id")
+        names: tuple[str, ...] = ("workflow_id", "run_id", "workflow_type", "version", "parent_id")
+        names += ("step",) if alert.step else ()
         shown = {name: getattr(alert, name) for name in names} | {"status": alert.status.value}
         arguments = payloads.encode_payload([shown], Any, "alert", level=level, described=False)
         run_id, code = RunId(send.run_id), (handler.workflow_type, handler.version)

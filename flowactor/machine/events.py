@@ -136,7 +136,7 @@ class CallDecided:
 @frozen
 class Alert:
     """A run that has failed, timed out or been parked. ``context`` holds arguments that carry the
-    run's context. Since level 8.
+    run's context. Since level 8. With ``step``, the run is open and that step keeps failing.
     """
 
     workflow_id: str
@@ -148,6 +148,7 @@ class Alert:
     reason: str
     failure: Failure | None
     context: Payload
+    step: str = since(9, default="")
 
 
 @record(10)

@@ -2,10 +2,11 @@
 
 from typing import Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
+from flowactor.identity import NodeId
 
 
 @record(16)
@@ -21,6 +22,19 @@ class Frame:
     text: str
 
 
+@record(656)
+@frozen
+class LogLine:
+    """A line of a run, with the wall clock of its node. ``step`` is empty in workflow code."""
+
+    stamp_ns: int
+    node: NodeId
+    level: str
+    step: str
+    attempt: int
+    text: str
+
+
 @record(1)
 @frozen
 class Failure:
@@ -33,6 +47,8 @@ class Failure:
     consequence that the code declared. ``was_cut_off`` means that an attempt of a step did not fail
     by itself: the program around the node cancelled it. If ``retry_after_ns`` is set, the step
     raised ``RetryAfter``: its next attempt waits that long, and at least until ``retry_at_ns``.
+    ``log`` has the last lines that a failed attempt wrote with ``fa.logger``. Like the traceback,
+    it is only for people.
     """
 
     error_type: str
@@ -46,6 +62,13 @@ class Failure:
     was_cut_off: bool = since(6, default=False)
     retry_after_ns: int | None = since(6, default=None)
     retry_at_ns: int = since(6, default=0)
+    log: tuple[LogLine, ...] = since(9, default=(), eq=False)
+
+
+def without_log(failure: Failure) -> Failure:
+    """The failure and its causes without their log lines."""
+    cause = failure.cause and without_log(failure.cause)
+    return evolve(failure, cause=cause, log=()) if failure.log or failure.cause else failure
 
 
 def _cancelled(how: str) -> Failure:

@@ -401,6 +401,12 @@ HEALTH_REPORTS: Final = 9
 cannot reach. No replicated rule depends on it.
 """
 
+FAILING_STEPS: Final = 9
+"""From this level on, a step stores when it first failed, and can start an alert. The failed
+attempts of runs that start at this level keep their last log lines. Searches can select by the
+error of a failing step, and by whether a run was repaired.
+"""
+
 AGREED_LEVEL: Final = 9
 """Founders that all support this level begin at their common level, rather than at level 1."""
 

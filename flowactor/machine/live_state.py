@@ -60,6 +60,7 @@ from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.run_records import RunRecords
 from flowactor.machine.rows.tables import OPEN_RUNS, RUNS, WORKFLOWS
 from flowactor.machine.runs.counters import RefusedEnds, Suspicion
+from flowactor.machine.runs.failing_steps import FailingSteps
 from flowactor.machine.runs.holds import Holds
 from flowactor.machine.runs.inbox import INBOX, Inboxes, waiting_signals
 from flowactor.machine.runs.part import RunPart
@@ -140,12 +141,12 @@ class LiveState:
         self.hold_of = self._holds.of
         self.load = Load(self.open, self._holds)
         self.inbox = Inboxes(rows)
+        self.failing = FailingSteps(self.records, self.due)
         self.steps = PendingSteps(
-            self.due, self._holds, self.progress, self.checkpoints, self.queued_steps
+            self.due, self._holds, self.progress, self.checkpoints, self.queued_steps, self.failing
         )
         self.timers = Timers(self.due)
-        self.refused_ends = RefusedEnds()
-        self.suspicion = Suspicion()
+        self.refused_ends, self.suspicion = RefusedEnds(), Suspicion()
         self.variables = RunVariables()
 
         # Released versions write the parts in one order and digest them in another.
@@ -209,12 +210,16 @@ class LiveState:
         """Queue everything that will fall due for the run."""
         for item in due_items(run, self.hold_of(run.run_id)):
             self.due.add(item)
+        for step in run.steps.values():
+            self.failing.enter(run, step)
         if run.status is RunStatus.RUNNING:
             self.steps.schedule_retries(run)
 
     def _unschedule_due(self, run: RunState) -> None:
         for item in due_items(run, self.hold_of(run.run_id)):
             self.due.discard(item)
+        for step in run.steps.values():
+            self.failing.leave(run, step)
         self.steps.unschedule_retries(run)
 
     def set_hold(self, run: RunState, hold: Hold | None) -> None:

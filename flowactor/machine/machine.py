@@ -189,12 +189,14 @@ class Machine:
         self.runs: Mapping[RunId, RunState] = MappingProxyType(self._live.open)
         """Open runs, read-only."""
         self.parked: Mapping[RunId, RunState] = MappingProxyType(self._live.parked)
+        self.failing = self._live.failing
         self.records = self._live.records
         self.updates = self._live.updates
         self.promises = self._live.promises
         self.awaited = self._live.awaited
         self.streams = self._live.streams
         self.checkpoints = self._live.checkpoints
+        self.queued = self._live.queued
         self.queued_steps = self._live.queued_steps
         self.progress = self._live.progress
         """The interaction of runs and their steps with the outside world, read-only."""
@@ -301,6 +303,8 @@ class Machine:
             self._live.time_out(run)
         elif kind is DueKind.TIMER:
             self._live.fire_timer(run, key, due_ns)
+        elif kind is DueKind.ALERT:
+            self.alerts.report_failing(run, run.steps[key])
         elif run.steps[key].state is StepState.QUEUED:
             join_queue(self._live, self.declarations, run, key)
         else:

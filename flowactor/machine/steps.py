@@ -41,7 +41,7 @@ from flowactor.machine.events import StepEnded
 from flowactor.machine.failures import CLEANED_UP, CLEANUP_LOST, CLEANUP_TIMED_OUT, Failure
 from flowactor.machine.history import AttemptFailed, AttemptStarted, Checkpoint
 from flowactor.machine.interaction.heartbeats import ReportProgress
-from flowactor.machine.level import IDLE_STEPS_LEAVE_QUEUES
+from flowactor.machine.level import FAILING_STEPS, IDLE_STEPS_LEAVE_QUEUES
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Admit
 from flowactor.machine.notices import ProgressRecorded
@@ -119,8 +119,12 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> None:
     if reported.was_cut_off or reported.retry_after_ns is not None:
         # Older clients could not read these fields in a view or a history.
         failure = evolve(reported, was_cut_off=False, retry_after_ns=None, retry_at_ns=0)
-    step.last_failure = failure
     due_ns = live.clock_ns + _delay_ns(step, reported, live.clock_ns)
+    live.failing.leave(run, step)
+    if live.level >= FAILING_STEPS:
+        live.failing.failed(run, step, live.clock_ns, due_ns)
+    step.last_failure = failure
+    live.failing.enter(run, step)
     if (place := step.command.place) is not None:
         if reported.retry_after_ns is not None:
             live.queued_steps.hold_key(run, key, place.key, due_ns - live.clock_ns)

@@ -23,6 +23,7 @@ class DueKind(enum.IntEnum):
     TIMER = 1
     RETRY = 2
     DELAY = 3
+    ALERT = 4  # of a failing step
     IDLE = 9  # keyed actors have a queue of their own
 
 

@@ -1,8 +1,9 @@
 """A replica's report about the problems in its group. ``problems`` puts it into words."""
 
 import enum
+from collections.abc import Iterable
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from flowactor.codec.record_layouts import record
 
@@ -32,3 +33,32 @@ class Finding:
     name: str
     count: int
     detail: str = ""
+
+
+@record(2071)
+@frozen
+class FailingRuns:
+    """The runs of a type that are retrying a step after the same type of error. Since level 9.
+
+    The other fields describe the step that has been failing the longest. ``key`` is the queue key
+    of that step or of its run.
+    """
+
+    workflow_type: str
+    error_type: str
+    count: int
+    since_ns: int
+    workflow_id: str
+    step: str
+    message: str
+    key: str
+    is_actor: bool
+
+
+def combined_failing(found: Iterable[FailingRuns]) -> list[FailingRuns]:
+    """Add up what several groups have found. The most frequent errors come first."""
+    totals: dict[tuple[str, str], FailingRuns] = {}
+    for each in sorted(found, key=lambda each: each.since_ns):
+        known = totals.get(key := (each.workflow_type, each.error_type))
+        totals[key] = each if known is None else evolve(known, count=known.count + each.count)
+    return sorted(totals.values(), key=lambda each: -each.count)

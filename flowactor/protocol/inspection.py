@@ -3,15 +3,23 @@
 The node that gets one with ``everywhere`` asks all others, and joins the answers that come in time.
 """
 
+from collections.abc import Iterable
+from typing import Final
+
 from attrs import frozen
 
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId
+from flowactor.limits import LOG_LINES_MAX
+from flowactor.machine.failures import LogLine
 from flowactor.machine.level import MACHINES
 from flowactor.protocol.key_views import DescribeKeys
 from flowactor.protocol.node_checks import CheckReady, CheckSafeToStop
 from flowactor.protocol.worker_views import DescribeWorkers
 from flowactor.security import Role
+
+_COMPARED_CHARACTERS: Final = 200
+"""The copy that a failed attempt keeps may be shortened."""
 
 
 @record(655)
@@ -36,19 +44,6 @@ class ReadLogs:
         return 5 if self.workflow_type else 4
 
 
-@record(656)
-@frozen
-class LogLine:
-    """A line of a run, with the wall clock of its node. ``step`` is empty in workflow code."""
-
-    stamp_ns: int
-    node: NodeId
-    level: str
-    step: str
-    attempt: int
-    text: str
-
-
 @record(657)
 @frozen
 class RunLogs:
@@ -56,6 +51,12 @@ class RunLogs:
 
     lines: tuple[LogLine, ...]
     silent: tuple[NodeId, ...] = ()
+
+
+def newest_lines(lines: Iterable[LogLine]) -> tuple[LogLine, ...]:
+    """The lines for one answer, oldest first. Of the copies of a line, the last one is kept."""
+    distinct = {(x.stamp_ns, x.step, x.text[:_COMPARED_CHARACTERS]): x for x in lines}
+    return tuple(sorted(distinct.values(), key=lambda line: line.stamp_ns)[-LOG_LINES_MAX:])
 
 
 @record(658)

@@ -22,6 +22,7 @@ from flowactor.limits import PAGE_BYTES_MAX
 from flowactor.machine.call_identities import STABLE_KEYS, key_prefix_of
 from flowactor.machine.commands import BeginMessage, Command, MarkUndo, ScheduleStep, Send
 from flowactor.machine.events import CallDecided, Forked, RunStarted
+from flowactor.machine.failures import without_log
 from flowactor.machine.forks.plan import ForkPlan, unchecked, without_earlier
 from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
 from flowactor.machine.level import FAITHFUL_FORKS, REUSED_CALLS, SCHEDULED_TIMES
@@ -29,6 +30,7 @@ from flowactor.machine.messages.kinds import Postpone, StartChild
 from flowactor.machine.operations import Advance
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import ForkRun
+from flowactor.machine.values.record_values import Conversion, converted
 from flowactor.protocol.requests import Answer, ExportHistory, HistoryPart, Request
 
 _Serve = Callable[[Request], Awaitable[Answer]]
@@ -66,6 +68,11 @@ async def serve_recent_client(serve: _Serve, request: Request, level: int) -> An
     return await serve(request)
 
 
+def without_logs(record: T) -> T:
+    """A record without the log lines of its failures, which are new in level 9."""
+    return converted(record, Conversion(lambda data: data, lambda data: data, without_log))
+
+
 def _readable(data: bytes) -> bytes:
     return without_short_models(without_descriptions(data))
 
@@ -75,7 +82,8 @@ async def _export(serve: _Serve, request: Request, asked: ExportHistory, level: 
     part = await _whole_rows(serve, request, asked)
     if not isinstance(part, HistoryPart) or not part.pieces:
         return part
-    rows = [_at_level(records.decode(piece), max(level, FAITHFUL_FORKS)) for piece in part.pieces]
+    stored = (without_logs(records.decode(piece)) for piece in part.pieces)
+    rows = [_at_level(row, max(level, FAITHFUL_FORKS)) for row in stored]
     if any(isinstance(row, Arrived) and isinstance(row.event, CallDecided) for row in rows):
         return Rejected(
             Refused.__name__,
@@ -132,6 +140,8 @@ def _at_level(record: T, level: int) -> T:
         given = evolve(given, commands=tuple(_at_level(each, level) for each in given.commands))
     elif isinstance(given, Arrived | BeginMessage):
         given = evolve(given, event=_at_level(given.event, level))
+    elif isinstance(given, RunStarted) and given.alert:
+        given = evolve(given, alert=without_later_fields(given.alert, level))
     return cast("T", without_later_fields(given, level))
 
 

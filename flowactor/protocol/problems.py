@@ -5,13 +5,15 @@ This is the list that ``flowactor status`` and ``client.status().problems`` show
 
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
+from datetime import UTC, datetime
 from typing import Final, Literal, assert_never
 
 from attrs import evolve, frozen
 
 from flowactor.identity import NodeId
+from flowactor.limits import NANOSECONDS
 from flowactor.machine.forks.decisions import doubtful_call
-from flowactor.protocol.findings import Cause, Finding
+from flowactor.protocol.findings import Cause, FailingRuns, Finding
 from flowactor.protocol.group_health import (
     GroupHealth,
     expects_replicas,
@@ -48,10 +50,10 @@ class Problem:
     Attributes:
         kind: what is wrong.
         name: the number of the group or node, or the name of the schedule, queue, actor type,
-            label, key, zone or outbox. It is empty for parked runs, and for problems of whole key
-            files.
-        count: the number of parked runs, waiting runs, waiting steps, failed messages or refused
-            rows. Otherwise it is 1.
+            workflow type, label, key, zone or outbox. It is empty for parked runs, and for problems
+            of whole key files.
+        count: the number of parked, failing or waiting runs, waiting steps, failed messages or
+            refused rows. Otherwise it is 1.
         summary: what is wrong, as a sentence.
         advice: what to do next.
     """
@@ -62,6 +64,7 @@ class Problem:
         "group_unchecked",
         "zone_at_risk",
         "parked_runs",
+        "steps_failing",
         "schedule_failing",
         "queue_stalled",
         "failed_messages",
@@ -84,7 +87,7 @@ class Problem:
 
 def problems_of(view: ClusterView) -> tuple[Problem, ...]:
     """All problems in a view. Problems with the groups themselves come first."""
-    view = evolve(view, groups=(*view.groups, *view.remote_groups))
+    view = evolve(view, groups=(*view.groups, *view.remote_groups), remote_groups=())
     of_workers = () if view.workers is None else problems_of_workers(view.workers)
     of_keys = () if view.keys is None else problems_of_keys(view.keys)
     found = map(_problem, _combined(view))
@@ -95,6 +98,7 @@ def problems_of(view: ClusterView) -> tuple[Problem, ...]:
         *_of_processes(view),
         *_of_zones(view),
         *of_keys,
+        *map(_of_failing, view.failing),
         *found,
         *of_workers,
         *_of_outboxes(view),
@@ -184,6 +188,22 @@ def problems_of_workers(view: WorkersView) -> Iterator[Problem]:
                     " every node, and the right to the run's workflow type."
                 )
             yield Problem("no_worker", label.label, count, summary, advice)
+
+
+def _of_failing(runs: FailingRuns) -> Problem:
+    began = datetime.fromtimestamp(runs.since_ns // NANOSECONDS, UTC)
+    error = runs.error_type.removeprefix("builtins.")
+    summary = (
+        f"{_runs(runs.count)} failing with {error} in {runs.workflow_type} since"
+        f" {began:%Y-%m-%d %H:%M:%S} UTC, first the step {runs.step} of {runs.workflow_id}"
+        f"{f' (key {runs.key})' if runs.key else ''}: {runs.message}"
+    )
+    terms = shlex.join([f"type={runs.workflow_type}", f"@error_type={runs.error_type}"])
+    advice = (
+        f"See `flowactor list --failing {terms}`, and `flowactor show ID` for the traceback. The"
+        " steps are retried, so the runs continue once you have fixed the cause."
+    )
+    return Problem("steps_failing", runs.workflow_type, runs.count, summary, advice)
 
 
 def _of_overload(overload: Overload) -> Problem:

@@ -510,6 +510,7 @@ class EventView(_Decodable):
         payload: the encoded value of the event, if any. See ``value``.
         group, index, ordinal: its position. ``index`` is -1 for events in another group, before the
             run was moved to this one.
+        failure: for ``attempt_failed``, the error with its traceback, if it has log lines.
     """
 
     group: GroupId
@@ -522,6 +523,7 @@ class EventView(_Decodable):
     detail: str
     node: NodeId
     payload: Payload = b""
+    failure: Failure | None = since(9, default=None)  # noqa: RUF009  # a field
 
     @property
     def value(self) -> Any:

@@ -5,7 +5,7 @@ from typing import Final, Protocol
 from attrs import evolve, frozen
 
 from flowactor.codec.record_layouts import record, since
-from flowactor.machine.level import QUEUE_APART, RANGE_SEARCHES
+from flowactor.machine.level import FAILING_STEPS, QUEUE_APART, RANGE_SEARCHES
 from flowactor.machine.retention.attributes import Attributes
 from flowactor.security import Role
 
@@ -49,8 +49,10 @@ class Criteria:
         or_attribute: if no app has declared that queue, match the attribute ``queue`` instead.
         bounds: the ranges in which attributes must lie.
         parent: the workflow id of the run that started it.
-        error_type: the class of the error that it failed with, with or without the module.
+        error_type: the class of the error that it failed with, with or without the module. With
+            ``failing``, it is the class of the last error of a failing step.
         actors: only keyed actors, or only other runs.
+        repaired: only runs whose retry has completed, or only the others.
     """
 
     types: tuple[str, ...] = ()
@@ -70,13 +72,14 @@ class Criteria:
     parent: str = since(RANGE_SEARCHES, default="")
     error_type: str = since(RANGE_SEARCHES, default="")
     actors: bool | None = since(RANGE_SEARCHES, default=None)
+    repaired: bool | None = since(FAILING_STEPS, default=None)
 
     @property
     def feature(self) -> str:
-        """The feature that a node below ``RANGE_SEARCHES`` would lack, if any, for an error
-        message.
-        """
+        """The feature that an older node would lack, if any, for an error message."""
         used = {
+            "a search that includes or excludes repaired runs": self.repaired is not None,
+            "a search by the error of a failing step": self.failing and self.error_type,
             "a search by a range": self.bounds,
             "a search by parent": self.parent,
             "a search by error_type": self.error_type,
@@ -87,6 +90,8 @@ class Criteria:
     @property
     def level(self) -> int:
         """The lowest level of a node that understands the criteria."""
+        if self.repaired is not None or (self.failing and self.error_type):
+            return FAILING_STEPS
         return RANGE_SEARCHES if self.feature else 4
 
     def by_attribute(self) -> "Criteria":

@@ -10,14 +10,16 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from flowactor.codec.record_layouts import record
-from flowactor.machine.level import RUN_STATISTICS
+from flowactor.codec.record_layouts import record, since
+from flowactor.machine.level import FAILING_STEPS, RUN_STATISTICS
 from flowactor.security import Role
 
 BUCKETS_MAX: Final = 200
 """Each bucket costs an index search for every workflow type and status."""
 RECENT_RUNS_MAX: Final = 1000
 """Durations are reported for at most this many runs of a type. Sorting all would take too long."""
+REPAIRS_CHECKED_MAX: Final = 5000
+"""Each failed run costs a few lookups, so only this many of each error are checked for a retry."""
 
 
 @record(1460)
@@ -63,13 +65,15 @@ class TypeStatistics:
 @frozen
 class ErrorCount:
     """How many runs of a workflow type ended with an error type, and when the last one did.
-    ``error_type`` is empty for runs that timed out.
+    ``error_type`` is empty for runs that timed out. ``repaired`` counts the runs whose retry has
+    completed, among the newest ``REPAIRS_CHECKED_MAX`` of each group.
     """
 
     workflow_type: str
     error_type: str
     count: int
     last_ns: int
+    repaired: int = since(FAILING_STEPS, default=0)
 
 
 @record(1463)
@@ -131,7 +135,8 @@ def joined(parts: Sequence[RunStatistics], buckets: int) -> RunStatistics:
 
 def _joined_error(first: ErrorCount, second: ErrorCount) -> ErrorCount:
     last_ns = max(first.last_ns, second.last_ns)
-    return evolve(first, count=first.count + second.count, last_ns=last_ns)
+    count, repaired = first.count + second.count, first.repaired + second.repaired
+    return evolve(first, count=count, last_ns=last_ns, repaired=repaired)
 
 
 def _joined_type(parts: Sequence[TypeStatistics]) -> TypeStatistics:

@@ -62,6 +62,7 @@ from flowactor.protocol.old_clients import (
     serve_level_6_client,
     serve_old_client,
     serve_recent_client,
+    without_logs,
 )
 from flowactor.protocol.requests import (
     Answer,
@@ -81,6 +82,7 @@ from flowactor.protocol.requests import (
 )
 from flowactor.protocol.run_views import RunPage, RunView, SelectedRuns
 from flowactor.protocol.selection import Criteria, ListPlace
+from flowactor.protocol.statistics import RunStatistics
 from flowactor.protocol.views import ClusterView, ReplicasView
 from flowactor.protocol.worker_views import WorkersView
 from flowactor.workflow import Signature, WorkflowDefinition, encode_failure
@@ -423,7 +425,7 @@ def readable_by_peer(level: int, serve: Serve) -> Serve:
         # A payload may be arguments that this node has converted.
         if isinstance(answer, PayloadAnswer) and level < DESCRIBED_VALUES:
             return with_payloads(answer, without_descriptions)
-        if isinstance(answer, WorkersView | ClusterView):
+        if isinstance(answer, WorkersView | ClusterView | RunStatistics):
             return _readable_fields(answer, level)
         if not isinstance(answer, ReplicasView):
             return answer
@@ -435,6 +437,13 @@ def readable_by_peer(level: int, serve: Serve) -> Serve:
 
 def _readable_fields(answer: Answer, level: int) -> Answer:
     """The answer without the fields that a client of this level does not know."""
+    answer = without_logs(answer)
+    if isinstance(answer, EventPage | FollowedEvents):
+        events = tuple(without_later_fields(event, level) for event in answer.events)
+        return attrs.evolve(answer, events=events)
+    if isinstance(answer, RunStatistics):
+        errors = tuple(without_later_fields(error, level) for error in answer.errors)
+        return attrs.evolve(answer, errors=errors)
     if isinstance(answer, RunView) and answer.steps:
         steps = tuple(without_later_fields(step, level) for step in answer.steps)
         answer = attrs.evolve(answer, steps=steps)

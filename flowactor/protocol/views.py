@@ -7,7 +7,7 @@ from attrs import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId
 from flowactor.placement.terms import Tolerance
-from flowactor.protocol.findings import Finding
+from flowactor.protocol.findings import FailingRuns, Finding, combined_failing
 from flowactor.protocol.key_views import KeysView
 from flowactor.protocol.outboxes import OutboxView
 from flowactor.protocol.worker_views import WorkersView
@@ -76,6 +76,7 @@ class GroupView:
         outboxes: the reports of the relays, in the one group that stores them.
         stalled_seconds: for how long it has failed to elect a leader or to commit. It is 0 below
             ``STALLED_SECONDS``.
+        failing: its runs that are retrying a step, by error.
 
     A view of the whole cluster combines several replicas. Only ``role`` and the indexes are then
     taken from the answering node; the rest comes from the best informed replica. If the answering
@@ -100,6 +101,7 @@ class GroupView:
     findings: tuple[Finding, ...] = since(6, default=())
     outboxes: tuple[OutboxView, ...] = since(7, default=())
     stalled_seconds: int = since(9, default=0)
+    failing: tuple[FailingRuns, ...] = since(9, default=())
 
 
 @record(245)
@@ -220,6 +222,11 @@ class ClusterView:
     def outboxes(self) -> tuple[OutboxView, ...]:
         """The outboxes of the Django and SQLAlchemy integrations."""
         return tuple(x for group in (*self.groups, *self.remote_groups) for x in group.outboxes)
+
+    @property
+    def failing(self) -> list[FailingRuns]:
+        """The runs that are retrying a step, by workflow type and error, most frequent first."""
+        return combined_failing(x for g in (*self.groups, *self.remote_groups) for x in g.failing)
 
     @property
     def problems(self) -> tuple["Problem", ...]:

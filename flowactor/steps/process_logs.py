@@ -14,7 +14,7 @@ from typing import Any, Final
 from attrs import evolve, frozen
 
 from flowactor.workflow import logger, step_context
-from flowactor.workflow.steps.calls import current_step
+from flowactor.workflow.steps.calls import Reporter, current_step
 
 _PLAIN: Final = (str, int, float, bool, bytes, type(None))
 
@@ -41,14 +41,14 @@ def current_levels() -> LogLevels:
     return LogLevels(levels, logging.root.manager.disable)
 
 
-def handle_records(records: Iterable[bytes]) -> None:
+def handle_records(records: Iterable[bytes], reporter: Reporter | None = None) -> None:
     """Handle records of a worker as if their step had logged them in this thread. May block."""
     for data in records:
         try:
             info, fields, is_for_handlers = pickle.loads(data)  # noqa: S301  # from our own worker
             record = logging.makeLogRecord({})
             vars(record).update({name: _unpacked(value) for name, value in fields.items()})
-            with nullcontext() if info is None else step_context(info):
+            with nullcontext() if info is None else step_context(evolve(info, reporter=reporter)):
                 target = logging.getLogger(record.name)
                 if is_for_handlers and not target.disabled:
                     target.handle(record)

@@ -251,7 +251,11 @@ class _Worker:
                 payloads = [payload for _, payload in messages]
                 if kind is Report.LOG:
                     await trio.to_thread.run_sync(
-                        handle_records, payloads, abandon_on_cancel=True, limiter=one_thread
+                        handle_records,
+                        payloads,
+                        self._reporter,
+                        abandon_on_cancel=True,
+                        limiter=one_thread,
                     )
                 else:
                     for payload in payloads:

@@ -9,12 +9,15 @@ from typing import Any, Final, Protocol
 from weakref import WeakValueDictionary
 
 import trio
+from attrs import evolve
 
 from flowactor._support.fork_safety import FORKS
+from flowactor.codec.truncation import shortened
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge import EventLoop, current_loop
 from flowactor.errors import Overloaded, Refused, UnsealError, WorkflowMisuse
-from flowactor.limits import STREAM_BUFFER_BYTES_MAX
+from flowactor.limits import ATTEMPT_LOG_BYTES_MAX, ATTEMPT_LOG_LINES_MAX, STREAM_BUFFER_BYTES_MAX
+from flowactor.machine.failures import LogLine
 from flowactor.steps.asyncio_inline import call_trio, in_inline_loop
 from flowactor.workflow import Cancelled
 from flowactor.workflow.steps.checkpoints import checkpoint_bytes
@@ -23,6 +26,8 @@ _VALUE_BYTES: Final = 128
 """The size that a value counts in addition to its payload."""
 _REPORT_BYTES: Final = 256 * 1024
 """About 2,000 small values, which every node applies in some milliseconds."""
+_LINE_BYTES: Final = 32
+"""The size that a log line counts in addition to its strings."""
 _DETAILS_SECONDS: Final = 0.5
 _DETAILS_BURST: Final = 20
 """After so many details in a row, they are recorded once in ``_DETAILS_SECONDS``."""
@@ -69,6 +74,7 @@ class AttemptReports:
     """
 
     recorded: Recorded
+    _lines: tuple[LogLine, ...] = ()
 
     def __init__(self, on_news: Callable[["AttemptReports"], None], *, is_plain: bool) -> None:
         self.last_details = b""
@@ -125,6 +131,23 @@ class AttemptReports:
                 before, self._details = self._details, details
             if not before or self.alive_at >= self._details_at:
                 self._signal()
+
+    def log(self, line: LogLine) -> None:
+        """Keep a line of the body. Nodes that share a process each pass on the same line."""
+        lines = self._lines
+        if not lines or (lines[-1].stamp_ns, lines[-1].text) != (line.stamp_ns, line.text):
+            self._lines = (*lines, line)[-ATTEMPT_LOG_LINES_MAX:]
+
+    def last_lines(self) -> tuple[LogLine, ...]:
+        """The newest lines that fit into ``ATTEMPT_LOG_BYTES_MAX``. None gets over half of that."""
+        kept, room = list[LogLine](), ATTEMPT_LOG_BYTES_MAX
+        for line in reversed(self._lines):
+            text = shortened(line.text, ATTEMPT_LOG_BYTES_MAX // 2)
+            room -= len(f"{line.level}{line.step}{text}".encode()) + _LINE_BYTES
+            if room < 0:
+                break
+            kept.append(evolve(line, text=text))
+        return tuple(reversed(kept))
 
     def send(self, stream: str, value: bytes) -> None:
         """See ``Reporter``."""

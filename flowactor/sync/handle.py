@@ -48,7 +48,7 @@ from flowactor.machine.requests import (
 )
 from flowactor.machine.requests.control import Choice, decision_named
 from flowactor.protocol.calls import AnswersPage, GetUpdate, ReadAnswers, UpdateRunJson
-from flowactor.protocol.inspection import ReadLogs, RunLogs
+from flowactor.protocol.inspection import RunLogs
 from flowactor.protocol.requests import (
     DescribeRun,
     Ended,
@@ -61,7 +61,7 @@ from flowactor.protocol.requests import (
 )
 from flowactor.protocol.run_views import RunView
 from flowactor.sync.request_sender import BlockingSender
-from flowactor.sync.streams import RunEventStream, StreamReader, newest_events
+from flowactor.sync.streams import RunEventStream, StreamReader, newest_events, read_logs
 from flowactor.workflow import HandlerKind, Span, Stream, attach_context_to_json, span_seconds
 from flowactor.workflow.names import checked_signal_id
 from flowactor.workflow.starting.calls import Call
@@ -447,11 +447,11 @@ class WorkflowHandle(Generic[R]):
         return newest_events(self._sender, self.id, self.run_id, limit)
 
     def logs(self) -> RunLogs:
-        """Return the latest lines that the run logged with ``fa.logger``. Only lines that running
-        nodes still hold in memory are available.
+        """Return the latest lines that the run logged with ``fa.logger``: those that running nodes
+        still hold in memory, and those that its recent failed attempts have kept.
         """
         run_id = self.run_id or (self.describe()).run_id
-        return expect(self._sender.read(ReadLogs(self.id, run_id)), RunLogs)
+        return read_logs(self._sender, self.id, run_id)
 
     def export(self) -> ExportedHistory:
         """Export the history of an open or closed run, for a replay elsewhere

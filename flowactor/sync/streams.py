@@ -18,6 +18,7 @@ from flowactor.client.variable_values import Versioned, versioned
 from flowactor.errors import InvalidInput, NotFound
 from flowactor.machine.replies import RunStatus
 from flowactor.protocol.calls import ReadStream, StreamPage
+from flowactor.protocol.inspection import ReadLogs, RunLogs, newest_lines
 from flowactor.protocol.requests import (
     EventPage,
     EventPlace,
@@ -31,6 +32,9 @@ from flowactor.protocol.requests import (
 from flowactor.sync.request_sender import BlockingSender
 
 T = TypeVar("T")
+
+_LOGGED_EVENTS_MAX: Final = 100
+"""So many of the last events of a run are searched for the log lines of failed attempts."""
 
 POLL_SECONDS: Final = 10.0
 """How long a node waits for something new before it sends an empty answer."""
@@ -97,6 +101,17 @@ def newest_events(
             types.attach(expect(sender.read(body), EventPage).events)
     types.attach(events)
     return events
+
+
+def read_logs(sender: BlockingSender, workflow_id: str, run_id: str) -> RunLogs:
+    """The lines that nodes have in memory, and those of the failed attempts in the last events."""
+    logs = expect(sender.read(ReadLogs(workflow_id, run_id)), RunLogs)
+    events: tuple[EventView, ...] = ()
+    with suppress(NotFound):  # the lines in memory outlast their run
+        body = GetHistory(workflow_id, run_id, 0, _LOGGED_EVENTS_MAX, newest=True)
+        events = expect(sender.read(body), EventPage).events
+    kept = (line for event in events if event.failure for line in event.failure.log)
+    return RunLogs(newest_lines((*kept, *logs.lines)), logs.silent)
 
 
 class RunEventStream(Iterator[EventView]):

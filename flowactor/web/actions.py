@@ -142,7 +142,8 @@ FORK: Final = Action(
     "fork",
     "Retry from the failed step",
     "Continue from the step that failed, in a new run (a fork) that keeps the results before it. If"
-    " a saga has compensated, the new run starts before the first compensated step.",
+    " a saga has compensated, the new run starts before the first compensated step. A parent"
+    " that has already received the failure does not get the new result.",
     _fork,
     "forked",
     "already forked or replaced",

@@ -13,7 +13,7 @@ GROUP_SIZE_MIN: Final = 5
 """Fewer things of one name are shown one by one."""
 PAGE_PREFIX: Final = "page-"
 """Starts each parameter of an address that holds the page number of a list."""
-_URGENCY: Final = {"failed": 0, "retrying": 1}
+_URGENCY: Final = {"failed": 0, "retrying": 1, "repaired": 2}
 _FIRST: Final = ("failed", "retrying", "cancelled")
 
 
@@ -23,7 +23,7 @@ class Group(Generic[T]):
 
     Attributes:
         id: identifies it in the page and in addresses.
-        members: the failed ones first, then those being retried, and otherwise in their order.
+        members: the failed ones first, then those being retried or repaired, then the others.
         counts: the number of members with each status.
     """
 

@@ -17,6 +17,7 @@ _SAGA: Final = re.compile(r"(?:in branch ([-\d.]+))?(?:, )?(?:beside (\d+) .*)?"
 _INSTANTS: Final = {"signal_received": "signal", "cancel_requested": "cancel"}
 _OUTLASTING: Final = frozenset({"child", "message"})
 """The end of the run does not cancel these."""
+_LOGGED_STEPS_MAX: Final = 20
 _SMALL_BYTES_MAX: Final = 2048
 _LARGE_KEPT_BYTES: Final = 4 * 1024 * 1024
 _SMALL_KEPT_BYTES: Final = 8 * 1024 * 1024
@@ -122,6 +123,7 @@ class HistoryRows:
         count: how many events it has read.
         input: the arguments of the run.
         variables: the latest payload of each variable.
+        logged: for the steps that failed last, the latest failed attempt that has log lines.
     """
 
     def __init__(self) -> None:
@@ -130,6 +132,7 @@ class HistoryRows:
         self.owners: Final = Row("owner", "owner", "owner", outcome="done")
         self.input: bytes | None = None
         self.variables: Final[dict[str, bytes]] = {}
+        self.logged: Final[dict[str, EventView]] = {}
         self._latest: dict[tuple[str, str], Row] = {}
         self._unanswered: dict[tuple[str, str, bool], deque[Row]] = {}
         self._children: dict[str, list[Row]] = {}  # those without an outcome, by workflow id
@@ -224,11 +227,19 @@ class HistoryRows:
                     row.error = found[3] or "failed"
                     _end_bar(row, stamp, "failed", found[3] or "")
                     row.bars.append(Bar("backoff", stamp))
+                    self._keep_log(row.name, event)
                 else:
                     if found[2] == "1":  # the step has waited in a queue until now
                         row.bars[-1].kind = "queued"
                     _end_bar(row, stamp, "lost", "its node was lost")
                     row.bars.append(Bar("running", stamp, node=event.node, attempt=int(found[2])))
+
+    def _keep_log(self, step: str, event: EventView) -> None:
+        if event.failure is not None:
+            self.logged.pop(step, None)
+            self.logged[step] = event
+            if len(self.logged) > _LOGGED_STEPS_MAX:
+                del self.logged[next(iter(self.logged))]
 
     def _child(self, event: EventView) -> None:
         if event.kind == "child_requested":

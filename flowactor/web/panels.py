@@ -7,23 +7,26 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
+import anyio
 from attrs import evolve, field, frozen
 
 from flowactor.client import ActorHandle, WorkflowHandle
 from flowactor.client.event_types import EventTypes
-from flowactor.client.family import read_tree
+from flowactor.client.family import RELATIVES_SECONDS, read_tree, with_origins
 from flowactor.client.views.family import tree_rows
-from flowactor.errors import Forbidden, NotFound, UnsealError
+from flowactor.errors import FlowactorError, Forbidden, NotFound, UnsealError
 from flowactor.identity import ACTOR_VERSION, describe_version
+from flowactor.limits import PAGE_ITEMS_MAX
 from flowactor.protocol.family import ChildView, FamilyView
 from flowactor.protocol.requests import Ended
 from flowactor.protocol.run_views import RunView, StepView
 from flowactor.security import Role
 from flowactor.web.graph import graph_of
 from flowactor.web.groups import GROUP_SIZE_MIN, PAGE_PREFIX, Group, Slice, grouped, slice_of
-from flowactor.web.history_rows import HistoryRows, split_key
+from flowactor.web.history_rows import HistoryRows, Row, split_key
 from flowactor.web.timeline import Timeline
 from flowactor.web.visit import Visit
+from flowactor.workflow.scopes import from_ns
 
 T = TypeVar("T")
 
@@ -155,7 +158,13 @@ async def _waits(page: RunPage) -> Values | None:
 async def _family(page: RunPage) -> Values | None:
     run, client = page.run, page.visit.client
     children = (row for row in page.history.rows if row.kind == "child")
-    items = grouped(children, lambda row: ("family", row.subject), page.history.status)
+    repaired = await _repaired_children(page)
+
+    def status(row: Row) -> str:
+        is_repaired = row.name in repaired and row.outcome in ("failed", "cancelled")
+        return "repaired" if is_repaired else page.history.status(row)
+
+    items = grouped(children, lambda row: ("family", row.subject), status)
     groups = [each for each in items if isinstance(each, Group)]
     in_groups = {row.name for group in groups for row in group.members}
     others = tuple(child for child in run.family.children if child.workflow_id not in in_groups)
@@ -173,7 +182,30 @@ async def _family(page: RunPage) -> Values | None:
     unknown = tuple(ChildView(row.name, "", "", pending=True) for row in shown if not row.outcome)
     members = await read_tree(client, evolve(run, family=FamilyView(children=unknown)), widest=0)
     runs = {each.child.workflow_id: each.run for each in members if each.run is not None}
-    return {"rows": list(tree_rows(rest, tree)), "groups": groups, "runs": runs}
+    rows = list(tree_rows(rest, tree))
+    return {"rows": rows, "groups": groups, "runs": runs, "status": status, "repaired": repaired}
+
+
+async def _repaired_children(page: RunPage) -> dict[str, RunView]:
+    """The children whose retry has completed, by workflow id. A fork has those of its origins too.
+    Other runs with the same workflow id have their own, which started at other times.
+    """
+    found: dict[str, RunView] = {}
+    ended = (row for row in page.history.rows if row.outcome in ("failed", "cancelled"))
+    if any(row.kind == "child" for row in ended):
+        with anyio.move_on_after(RELATIVES_SECONDS), suppress(FlowactorError):
+            line = await with_origins(page.visit.client, page.run)
+            for parent in dict.fromkeys(run.workflow_id for run in line):
+                children = page.visit.client.select(
+                    parent=parent,
+                    repaired=True,
+                    started_since=from_ns(line[-1].started_ns),
+                    started_before=from_ns(page.run.closed_ns + 1000) if page.ended else None,
+                )
+                found |= {
+                    run.workflow_id: run for run in (await children.page(PAGE_ITEMS_MAX)).runs
+                }
+    return found
 
 
 async def _awaited(page: RunPage) -> Values | None:

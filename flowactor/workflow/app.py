@@ -1,6 +1,7 @@
 """The registry of workflow types and versions that a node can run."""
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import cached_property
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
@@ -17,7 +18,7 @@ from flowactor.identity import (
     describe_types,
     describe_version,
 )
-from flowactor.limits import ALERTS_CONCURRENCY, ALERTS_PER_SECOND
+from flowactor.limits import ALERTS_CONCURRENCY, ALERTS_PER_SECOND, ENDLESS_NS
 from flowactor.machine.alert_handlers import Handler
 from flowactor.workflow.attributes import Retention, encode_retention
 from flowactor.workflow.definition import WorkflowDefinition, definition_of
@@ -25,6 +26,7 @@ from flowactor.workflow.failed_runs import FailedRun
 from flowactor.workflow.functions import WorkflowType
 from flowactor.workflow.guards.set_order import order_sets
 from flowactor.workflow.names import checked_label
+from flowactor.workflow.scopes import Span, span_ns
 from flowactor.workflow.searchable import checked_searchable
 from flowactor.workflow.starting.declared import declarations_of, listed
 from flowactor.workflow.starting.queues import Queue, Rate
@@ -110,7 +112,17 @@ def _checked_executors(executors: object) -> "dict[str, Callable[[], Executor]]"
     return dict(executors)
 
 
-def _checked_handler(on_failure: Any, searchable: tuple[str, ...]) -> Handler:
+def _checked_span_ns(after: Span) -> int:
+    with suppress(TypeError, ValueError, OverflowError):
+        if not isinstance(after, bool) and 0 <= (after_ns := span_ns(after)) < ENDLESS_NS:
+            return max(1, after_ns)
+    raise InvalidInput(
+        f"alert_after is {after!r:.80}, but it must be a finite number of seconds or a timedelta,"
+        " and not negative"
+    )
+
+
+def _checked_handler(on_failure: Any, searchable: tuple[str, ...], failing_ns: int) -> Handler:
     try:
         definition = definition_of(on_failure.run if isinstance(on_failure, Step) else on_failure)
     except InvalidInput as error:
@@ -122,7 +134,7 @@ def _checked_handler(on_failure: Any, searchable: tuple[str, ...]) -> Handler:
             f"on_failure is {definition.name}, but it must be a workflow or a step with one"
             " parameter, a fa.FailedRun"
         )
-    return Handler(definition.version, definition.name, searchable)
+    return Handler(definition.version, definition.name, searchable, failing_ns)
 
 
 class App:
@@ -157,6 +169,8 @@ class App:
         on_failure: a workflow or a step that takes a ``FailedRun``. It is started once whenever a
             run fails, times out or is parked. Its runs wait in the queue ``flowactor.alerts``,
             which admits 10 per second and 100 at once unless ``queues`` has a queue of that name.
+        alert_after: also start ``on_failure`` once for each step that has been failing for this
+            long, and is still being retried.
         searchable: the context keys that become search attributes of every new run and of actors.
             Unlike the context, attributes are not encrypted.
 
@@ -181,6 +195,7 @@ class App:
         around: Iterable[Hook] = (),
         executors: "Mapping[str, Callable[[], Executor]] | None" = None,
         on_failure: WorkflowType | Step[..., Any] | None = None,
+        alert_after: Span | None = None,
         searchable: Iterable[str] = (),
     ) -> None:
         given: object = workflows
@@ -209,7 +224,7 @@ class App:
                 workflows = [*workflows, _checked_backups(backups).workflow]
                 self.schedules = listed([*self.schedules, backups.schedule], Schedule)
             self.searchable = checked_searchable(searchable)
-            workflows = self._with_handler(list(workflows), on_failure)
+            workflows = self._with_handler(list(workflows), on_failure, alert_after)
             self.declarations = tuple(declarations_of(self.queues, self.schedules, release))
         except InvalidInput as error:
             raise ConfigurationError(f"App: {error}") from None
@@ -234,11 +249,17 @@ class App:
             definitions[key] = definition.with_hooks(self.around)
         self._definitions = dict(sorted(definitions.items()))
 
-    def _with_handler(self, workflows: list[Any], on_failure: object) -> list[Any]:
+    def _with_handler(
+        self, workflows: list[Any], on_failure: object, after: Span | None
+    ) -> list[Any]:
         """Add the failure handler and its queue, unless the app lists them."""
-        self.handler = None if on_failure is None else _checked_handler(on_failure, self.searchable)
+        self.handler: Handler | None = None
         if on_failure is None:
+            if after is not None:
+                raise InvalidInput("alert_after needs a failure handler: pass on_failure too")
             return workflows
+        failing_ns = 0 if after is None else _checked_span_ns(after)
+        self.handler = _checked_handler(on_failure, self.searchable, failing_ns)
         if all(queue.name != ALERT_QUEUE for queue in self.queues):
             rate = Rate(ALERTS_PER_SECOND, per=1)
             self.queues += (Queue(ALERT_QUEUE, concurrency=ALERTS_CONCURRENCY, rate=rate),)

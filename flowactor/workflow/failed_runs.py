@@ -10,17 +10,20 @@ from flowactor.workflow.engine.failures import message_of
 
 @frozen
 class FailedRun:
-    """A run that has failed, timed out or been parked. The workflow that you pass as
-    ``App(on_failure=)`` gets it as its argument.
+    """A run that has failed, timed out or been parked, or whose step keeps failing. The workflow
+    that you pass as ``App(on_failure=)`` gets it as its argument.
 
     Attributes:
         version: the version of the run's workflow, or 0 for a keyed actor.
-        status: ``FAILED``, ``TIMED_OUT`` or ``PARKED``. A parked run may have continued since.
+        status: ``FAILED``, ``TIMED_OUT`` or ``PARKED``, or ``RUNNING`` if a step keeps failing. An
+            open run may have continued since.
         reason: the message of the error, or the reason why the run timed out or was parked.
-        error_type: the error's class, such as ``builtins.ValueError``. Empty unless the run failed.
+        error_type: the error's class, such as ``builtins.ValueError``. Empty unless the run or the
+            step failed.
         context: the context in which the run was started. The handler runs in it too.
         parent_id: the workflow id of the run's parent, or an empty string if it has none.
             Scheduled and debounced runs have none.
+        step: the name of the step that keeps failing, or an empty string.
     """
 
     workflow_id: str
@@ -32,6 +35,7 @@ class FailedRun:
     error_type: str = ""
     context: dict[str, str] = field(factory=dict, hash=False)
     parent_id: str = ""
+    step: str = ""
 
 
 def failed_run(alert: Alert) -> FailedRun:
@@ -47,4 +51,5 @@ def failed_run(alert: Alert) -> FailedRun:
         "" if failure is None else failure.error_type,
         dict(sorted(context_of(alert.context).items())),
         alert.parent_id,
+        alert.step,
     )

@@ -10,7 +10,8 @@ from flowactor.machine.commands import Send
 from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.messages.operations import Lane
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.state import RunState
+from flowactor.machine.runs.failing_steps import FailingSteps
+from flowactor.machine.state import PendingStep, RunState
 from simulations import swarm
 from simulations.alerts import with_alerts
 from simulations.mutants.mutant import Original, mutant
@@ -48,3 +49,11 @@ def built_in_actor_is_the_parent(_original: Original, self: Alerts, run: RunStat
     """The alert of a scheduled or debounced run names an internal actor as its parent."""
     parent = self._live.outbox.relations.of((run.slot, run.run_id)).parent
     return records.decode(parent).workflow_id if parent else ""
+
+
+@mutant(FailingSteps.failed, rule="one_alert_per_failure", workload=ALERTS)
+def each_failure_counts_as_the_first(
+    original: Original, self: FailingSteps, run: RunState, step: PendingStep, *times: int
+) -> None:
+    """A step that is retried quickly never seems to have been failing for long."""
+    original(self, run, evolve(step, last_failure=None), *times)

@@ -127,6 +127,13 @@ def error_is_plain(original: Original, sealer: Any, plain_rows: Any) -> Any:
 
 
 @_leak(sealed_records._sealing)
+def log_of_an_attempt_is_plain(original: Original, sealer: Any, plain_rows: Any) -> Any:
+    """The log lines of a failed attempt stay outside its encrypted error."""
+    sealing = original(sealer, plain_rows)
+    return evolve(sealing, failure=lambda plain: evolve(sealing.failure(plain), log=plain.log))
+
+
+@_leak(sealed_records._sealing)
 def start_input_is_plain(original: Original, sealer: Any, plain_rows: Any) -> Any:
     """The input of a start stays plain, as it does with compression alone."""
     return evolve(original(sealer, plain_rows), start_input=lambda data: data)

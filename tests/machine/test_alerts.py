@@ -1,17 +1,20 @@
 """The rules that start alerts. The twin of ``group`` checks that restarts change nothing."""
 
+from random import Random
+
 import pytest
 
 from flowactor.identity import ALERT_QUEUE, QUEUE_TYPE
 from flowactor.limits import ALERT_BATCH_NS, ALERTS_AT_ONCE_MAX
 from flowactor.machine.alert_handlers import DeclareHandler, Handler
-from flowactor.machine.commands import FailRun
+from flowactor.machine.commands import CancelStep, FailRun
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import FAILURE_HANDLERS, RaiseLevel
+from flowactor.machine.level import FAILING_STEPS, FAILURE_HANDLERS, RaiseLevel
 from flowactor.machine.operations import DrainNode, ParkRun
 from flowactor.machine.queues.declarations import Declare
 from flowactor.machine.queues.declared import Declaration
-from flowactor.machine.requests import ResumeRun
+from flowactor.machine.requests import PauseRun, ResumeRun
+from flowactor.machine.state import StepState
 
 QUEUE = Declare((Declaration(f"{QUEUE_TYPE}/{ALERT_QUEUE}", 0, b"\x80"),))
 FAIL = FailRun(Failure("builtins.ValueError", "bad row"))
@@ -87,3 +90,69 @@ def test_a_handler_that_is_removed_or_leaves_gets_no_alerts(alerting):
     alerting.advance(FAIL, name="b")
     assert not alerts(alerting)
     assert not alerting.machine.outbox.unanswered
+
+
+@pytest.fixture
+def watching(alerting):
+    """The handler wants to know of steps that have been failing for 10 seconds."""
+    alerting.apply(
+        RaiseLevel(FAILING_STEPS, "test"), DeclareHandler(1, Handler(1, "H", (), 10**10))
+    )
+    alerting.start()
+    return alerting
+
+
+def test_a_failing_step_is_reported_once_and_on_time(watching, make_step):
+    """The time counts from the first failure, and a long backoff does not delay the alert."""
+    watching.advance(call := make_step(initial=100))
+    watching.fail(call.step, at=50)
+    watching.apply(at=59.9)
+    assert (alerts(watching), watching.machine.next_due_ns) == ([], 60 * 10**9)
+    watching.apply(at=60)
+    assert len(alerts(watching)) == 1
+    watching.apply(at=150)
+    watching.fail(call.step, at=151)
+    watching.apply(at=200)
+    assert len(alerts(watching)) == 1
+
+
+def test_a_long_attempt_is_reported_only_if_it_fails(watching, make_step):
+    """One early failure must not raise an alarm about a step that is now making progress."""
+    watching.advance(call := make_step())
+    watching.fail(call.step, at=1)
+    watching.apply(at=100)
+    assert not alerts(watching)
+    watching.fail(call.step, at=101)
+    assert len(alerts(watching)) == 1
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in (1, 2, 3))])
+def test_the_index_has_exactly_the_failing_steps(watching, make_step, seed):
+    """Whatever happens to the steps, no time moves and no step gets two alerts."""
+    random, now, since, calls = Random(seed), 0, {}, 0
+    for _ in range(40):
+        now += random.choice((0, 1, 6))
+        watching.apply(at=now)
+        steps, is_paused = watching.run().steps, watching.machine.hold_of("w")
+        running = [key for key, step in sorted(steps.items()) if step.state is StepState.RUNNING]
+        choice = random.random()
+        if choice < 0.1 or is_paused:
+            watching.ask(ResumeRun("w", "") if is_paused else PauseRun("w", "", ""))
+        elif running and choice < 0.7:
+            key = random.choice(running)
+            since.setdefault(key, now * 10**9)
+            watching.fail(key, failure=Failure(random.choice("AB"), ""))
+        elif steps and choice < 0.8:
+            watching.advance(CancelStep(random.choice(sorted(steps))))
+        else:
+            calls += 1
+            watching.advance(make_step(f"s{calls}", attempts=random.choice((0, 0, 2))))
+        expected = {}
+        for key, step in watching.run().steps.items():
+            if step.last_failure:
+                expected.setdefault(("T", step.last_failure.error_type), {})["w", key] = since[key]
+        assert watching.machine.failing.by_error == watching.twin.failing.by_error == expected
+    assert 0 < len(alerts(watching)) <= len(since)
+    watching.ask(ResumeRun("w", ""))
+    watching.advance(FAIL)
+    assert not watching.machine.failing.by_error

@@ -71,6 +71,14 @@ def links(markup):
     return [html.unescape(link) for link in re.findall(r'href="([^"]*)"', markup)]
 
 
+async def check_numbers(site, page):
+    """Check that each linked number leads to as many runs. Returns how many there are."""
+    numbers = re.findall(r'<a href="([^"]*/\?[^"]*)">(\d+)</a>', page)
+    for link, number in numbers:
+        assert (await get(site, html.unescape(link))).count('<tr id="run-') == int(number), link
+    return len(numbers)
+
+
 async def work(client):
     """Four orders complete, three fail, one times out and one stays open. One payroll fails."""
     for number, seconds in enumerate((1, 2, 3, 10, 9999)):
@@ -122,9 +130,13 @@ async def test_each_number_links_to_as_many_runs(tmp_path, autojump_clock, page_
         await work(client)
         site = fa.web.asgi(client)
         page = await get(site, "/overview?period=1h")
-        totals, errors = links(section(page, "activity")), links(section(page, "errors"))
-        counts = [(await get(site, link)).count('<tr id="run-') for link in totals + errors]
-        assert counts == [10, 4, 5, 1, 2, 1, 1, 1]
+        assert await check_numbers(site, page) >= 16
+        assert "Open now 1 growing: +1 in the last 5 min" in words(page)
+        group.members[1].clock.ahead_seconds = page_clock.ahead_seconds = 2 * 3600 + 400
+        await trio.sleep(1)
+        assert "Open now 1 steady" in words(await get(site))
+        await client.get_handle("order-4").terminate()
+        assert "Open now 0 shrinking: -1 in" in words(await get(site))
 
 
 @pytest.mark.long

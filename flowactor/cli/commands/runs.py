@@ -244,6 +244,8 @@ async def show(
         output.document(document if nodes is None else document | {"graph": nodes})
         return
     run_tables.print_run(output, view, failure)
+    if not view.steps:
+        run_tables.print_logged_attempt(output, history)
     if failed:
         run_tables.print_failed_messages(output, view, failed)
     print_family(output, view, tree)

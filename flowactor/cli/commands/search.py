@@ -27,6 +27,7 @@ _VERSION_COLUMNS: Final = ("type", "version", "open", "parked", "oldest", "execu
 Terms:
   type=A,B  status=failed,timed_out (or open, closed)  version=2
   id_prefix=order-  failing=true  @parent=import-7  @error_type=CardDeclined
+  @repaired=false (leaves out the runs whose retry has completed)
   since=2h  before=2026-03-01  closed_since=15m  closed_before=7d
   Any other NAME=VALUE is an attribute; so is attr.NAME=VALUE.
   Attributes have ranges: 'amount>=100' 'amount<500' 'due<now+2d' 'name>m'

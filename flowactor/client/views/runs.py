@@ -52,8 +52,13 @@ def failure(value: Failure | None) -> Json | None:
             "was_cut_off",
             "retry_after_ns",
             "retry_at_ns",
+            "log",
         ),
     )
+    if value.log:
+        document["log"] = [
+            {"time": time(x.stamp_ns), "level": x.level, "text": x.text} for x in value.log
+        ]
     return document | {
         "cause": failure(value.cause),
         "traceback": "\n".join(frame_lines(value.traceback)),
@@ -155,4 +160,5 @@ def step(view: StepView) -> Json:
 
 def event(view: EventView) -> Json:
     """One event of a history."""
-    return shape(view, _RENAMED)
+    logged = {"failure": failure(view.failure)} if view.failure else {}
+    return shape(view, _RENAMED, without=("failure",)) | logged

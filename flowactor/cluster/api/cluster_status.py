@@ -13,7 +13,7 @@ from flowactor.cluster.api.replica_reports import (
     workflows_of,
 )
 from flowactor.cluster.group.actor import GroupActor
-from flowactor.cluster.group.findings import findings_of, outboxes_of
+from flowactor.cluster.group.findings import failing_of, findings_of, outboxes_of
 from flowactor.identity import BUILT_IN_TYPES, ClusterId, GroupId, NodeId, describe_version
 from flowactor.limits import STALLED_SECONDS, TICK_SECONDS
 from flowactor.machine import Machine
@@ -222,6 +222,7 @@ def _group_view(group: GroupActor[Any], hidden: Collection[str]) -> GroupView:
         findings=findings_of(group.machine, group.clock.now_ns(), group.sealer) if outbox else (),
         outboxes=outboxes_of(group.machine, group.clock.now_ns(), group.sealer) if outbox else (),
         stalled_seconds=_stalled_seconds(group.stalled_ticks),
+        failing=failing_of(group.machine) if outbox else (),
     )
 
 

@@ -12,7 +12,6 @@ from flowactor.cluster.runs.recent_logs import RecentLogs
 from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.errors import FlowactorError
 from flowactor.identity import NodeId
-from flowactor.limits import LOG_LINES_MAX
 from flowactor.ports import Clock
 from flowactor.protocol.inspection import (
     DescribeHosts,
@@ -23,6 +22,7 @@ from flowactor.protocol.inspection import (
     ReadLogs,
     ReadMetrics,
     RunLogs,
+    newest_lines,
 )
 from flowactor.protocol.key_views import DescribeKeys, KeysView, NodeKeys
 from flowactor.protocol.node_checks import CheckReady, CheckSafeToStop
@@ -129,13 +129,7 @@ def _compared(answer: Answer, sent_ns: int, received_ns: int) -> Answer:
 
 def _joined_logs(answers: list[tuple[NodeId, Answer | None]]) -> RunLogs:
     """Nodes that share a process have the same lines, which are shown once."""
-    lines = {
-        (line.stamp_ns, line.step, line.text): line
-        for _, answer in answers
-        if isinstance(answer, RunLogs)
-        for line in answer.lines
-    }
     return RunLogs(
-        tuple(sorted(lines.values(), key=lambda line: line.stamp_ns)[-LOG_LINES_MAX:]),
+        newest_lines(x for _, each in answers if isinstance(each, RunLogs) for x in each.lines),
         tuple(node for node, answer in answers if not isinstance(answer, RunLogs)),
     )

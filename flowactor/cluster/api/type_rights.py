@@ -49,7 +49,7 @@ from flowactor.protocol.selection import SelectRuns
 from flowactor.protocol.statistics import GetStatistics
 from flowactor.protocol.validation import Serve
 from flowactor.protocol.variable_names import ListVariables
-from flowactor.protocol.views import ClusterView
+from flowactor.protocol.views import ClusterView, GroupView
 from flowactor.protocol.worker_views import DescribeWorkers
 from flowactor.security import Account, Role
 
@@ -139,11 +139,12 @@ class TypeRights:
         def is_own(finding: Finding) -> bool:
             return finding.cause is Cause.FAILED_MESSAGES and finding.name in self._account.types
 
-        groups = (
-            evolve(g, findings=tuple(filter(is_own, g.findings)), outboxes=())
-            for g in answer.groups
-        )
-        return evolve(answer, groups=tuple(groups))
+        def visible(group: GroupView) -> GroupView:
+            findings = tuple(filter(is_own, group.findings))
+            failing = tuple(x for x in group.failing if x.workflow_type in self._account.types)
+            return evolve(group, findings=findings, outboxes=(), failing=failing)
+
+        return evolve(answer, groups=tuple(map(visible, answer.groups)))
 
     async def _run_id_taken(self, request: Request) -> Answer | None:
         """The refusal of a fork or bulk operation whose run id belongs to another workflow id. A

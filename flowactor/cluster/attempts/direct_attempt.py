@@ -81,6 +81,7 @@ class DirectAttempt:
         try:
             outcome = self._body.result()
             self._steps.runner.finish(self._attempt, outcome)
+            outcome = self._steps.with_log(outcome, self._attempt.call, self._reports)
             if recorded := self._steps.end(self._reports, self._key, outcome):
                 self._recording = scope = trio.CancelScope()
                 self._tasks.start_soon(self._record, scope, recorded, outcome, on_end)

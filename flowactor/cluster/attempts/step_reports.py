@@ -15,7 +15,7 @@ from collections.abc import Callable, Hashable
 from typing import Final
 
 import trio
-from attrs import define, field
+from attrs import define, evolve, field
 
 from flowactor.cluster.attempts.at_most_once import StartRecords
 from flowactor.cluster.attempts.steps import DueAttempt, StepRunner
@@ -31,7 +31,9 @@ from flowactor.errors import UnsealError
 from flowactor.identity import RunId, StepKey
 from flowactor.limits import DELTA_BYTES_MIN, NANOSECONDS
 from flowactor.machine.events import StepCompleted
+from flowactor.machine.failures import Failure
 from flowactor.machine.interaction.heartbeats import ReportProgress, StepProgress
+from flowactor.machine.level import FAILING_STEPS
 from flowactor.machine.operations import FailAttempt, KeepResult, ReturnSlot
 from flowactor.machine.state import RunState, StepState
 from flowactor.machine.values.sealed_records import plain_bytes, sealed
@@ -119,6 +121,14 @@ class StepReports:
         finally:
             if self._executing.get(attempt) is reports:
                 del self._executing[attempt]
+        return self.with_log(outcome, call, reports)
+
+    def with_log(
+        self, outcome: Outcome | None, call: StepCall, reports: AttemptReports
+    ) -> Outcome | None:
+        """Add the attempt's last log lines to its failure, which is sealed together with them."""
+        if isinstance(outcome, Failure) and min(call.run_level, self.runner.level) >= FAILING_STEPS:
+            return evolve(outcome, log=reports.last_lines())
         return outcome
 
     def is_waiting(self, attempt: tuple[StepKey, int]) -> bool:

@@ -6,7 +6,9 @@ a leader, and also when the actor itself is stuck.
 """
 
 from collections.abc import Iterator
+from heapq import nlargest
 from itertools import islice
+from operator import itemgetter
 from typing import Any, Final
 
 from flowactor.codec import records
@@ -14,16 +16,16 @@ from flowactor.codec.payloads.api import decode_payload
 from flowactor.codec.sealing import Sealer
 from flowactor.codec.truncation import shortened
 from flowactor.errors import UnsealError
-from flowactor.identity import SCHEDULE_TYPE, RunId
+from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, SCHEDULE_TYPE, RunId
 from flowactor.limits import ACTOR_PAGE_ROWS, FINDINGS_MAX, NANOSECONDS, QUEUE_STALLED_SECONDS
 from flowactor.machine import Machine
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, PAST_ALL, ActorRows, reminder_key
 from flowactor.machine.queues.counts import queue_sizes
 from flowactor.machine.queues.scheduled_times import time_in_id
 from flowactor.machine.queues.watch import ADMITTED
-from flowactor.protocol.findings import Cause, Finding
+from flowactor.protocol.findings import Cause, FailingRuns, Finding
 from flowactor.protocol.outboxes import VARIABLE, OutboxView, outboxes_in
-from flowactor.workflow import Schedule, ScheduleEvent
+from flowactor.workflow import Schedule, ScheduleEvent, message_of
 from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
 from flowactor.workflow.starting.declared import schedule_of
 
@@ -52,6 +54,33 @@ def outboxes_of(machine: Machine, now_ns: int, sealer: Sealer | None) -> tuple[O
         return tuple(outboxes_in((sealer or Sealer()).open(value), now_ns))
     except UnsealError:
         return ()  # the missing key is reported anyway
+
+
+def failing_of(machine: Machine) -> tuple[FailingRuns, ...]:
+    """The most frequent errors of the steps that are being retried. No Python code runs for each
+    step, so 20,000 of them take about 3 ms.
+    """
+    found = []
+    errors = (each for each in machine.failing.by_error.items() if each[0][0] not in BUILT_IN_TYPES)
+    for error, steps in nlargest(FINDINGS_MAX, errors, key=lambda each: len(each[1])):
+        since_ns, (run_id, key) = min(zip(steps.values(), steps, strict=True))
+        run = machine.runs[run_id]
+        step, queued = run.steps[key], machine.queued.of(run)
+        place = step.command.place or (queued and queued.place)
+        message = message_of(step.last_failure) if step.last_failure else ""
+        found.append(
+            FailingRuns(
+                *error,
+                len(set(map(itemgetter(0), steps))),
+                since_ns,
+                run.workflow_id,
+                step.command.name,
+                shortened(message, _DETAIL_BYTES_MAX),
+                place.key if place else "",
+                run.version == ACTOR_VERSION,
+            )
+        )
+    return tuple(found)
 
 
 def _parked_runs(machine: Machine) -> Iterator[Finding]:

@@ -26,11 +26,12 @@ from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.codec.changes.envelope import without_descriptions
 from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.codec.payloads.forms import with_payloads
+from flowactor.codec.record_layouts import without_later_fields
 from flowactor.codec.records import encode
 from flowactor.concurrency import Promise
 from flowactor.identity import GroupId, NodeId
-from flowactor.limits import NANOSECONDS, RESEND_SECONDS, TICK_SECONDS
-from flowactor.machine.alert_handlers import DeclareHandler
+from flowactor.limits import LEVEL, NANOSECONDS, RESEND_SECONDS, TICK_SECONDS
+from flowactor.machine.alert_handlers import DeclareHandler, Handler
 from flowactor.machine.level import (
     APP_ROLLBACKS,
     FAILURE_HANDLERS,
@@ -118,7 +119,7 @@ class OwnerLeases:
         self._group: Final = group
         self._node: Final = node
         self._keep: Final = app.keep
-        self._handler: Final = app.handler
+        self._app_handler: Final = app.handler
         self._declarations: Final = declarations
         self._app: Final = DeclareApp(node, incarnation, release, declarations)
         # Older code would drop the settings that it does not know, and never learn them again.
@@ -261,6 +262,12 @@ class OwnerLeases:
         return (
             machine.level >= RETENTION and machine.retention.declared.get(self._node) != self._keep
         )
+
+    @property
+    def _handler(self) -> Handler | None:
+        """The app's failure handler, as far as the group's level can record it."""
+        handler, level = self._app_handler, self._group.machine.level
+        return handler if not handler or level == LEVEL else without_later_fields(handler, level)
 
     @property
     def _must_declare_handler(self) -> bool:

@@ -10,9 +10,11 @@ from typing import Final
 from flowactor.codec.truncation import shortened
 from flowactor.identity import NodeId
 from flowactor.limits import LOG_LINE_BYTES_MAX, LOG_LINES_KEPT, LOG_LINES_MAX
-from flowactor.protocol.inspection import LogLine
+from flowactor.machine.failures import LogLine
+from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import logger, run_context
 from flowactor.workflow.logs import calling_type
+from flowactor.workflow.steps.calls import StepInfo, current_step
 
 
 class RecentLogs:
@@ -39,9 +41,11 @@ class RecentLogs:
             if run == run_id and workflow_type in ("", kind)
         )[-LOG_LINES_MAX:]
 
-    def add(self, run_id: str, workflow_type: str, line: LogLine) -> None:
-        """Keep a line, which may come from a worker."""
+    def add(self, run_id: str, workflow_type: str, line: LogLine, step: StepInfo | None) -> None:
+        """Keep a line, which may come from a worker. Its attempt gets it too, in case it fails."""
         self._lines.append((run_id, workflow_type, line))
+        if step is not None and isinstance(step.reporter, AttemptReports):
+            step.reporter.log(line)
 
     def _keep(self, record: logging.LogRecord) -> bool:
         if context := run_context():
@@ -54,7 +58,7 @@ class RecentLogs:
                     context.get("attempt", 0),
                     text_of(record),
                 )
-                self.add(context["run_id"], calling_type(), line)
+                self.add(context["run_id"], calling_type(), line, current_step())
         return True
 
 

@@ -153,7 +153,7 @@ class CellSearch:
         criteria, parameter = self._criteria, self._parameter
         if criteria.parent:
             yield _Source(BY_PARENT, f"parent = {parameter(criteria.parent)} AND type = :type")
-        if criteria.error_type:
+        if criteria.error_type and not criteria.failing:
             yield self._errors(criteria.error_type)
         for name, value in criteria.attributes:
             equal = f"name = {parameter(name)} AND value = {parameter(text_of(value))}"

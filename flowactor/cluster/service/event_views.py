@@ -48,7 +48,8 @@ class HistoryRow(NamedTuple):
 
 def event_bytes(event: EventView) -> int:
     """Return the approximate size of an event in a message."""
-    return plain_size(event.payload) + len(event.detail) + len(event.workflow_id)
+    failure = len(records.encode(event.failure)) if event.failure else 0
+    return plain_size(event.payload) + len(event.detail) + len(event.workflow_id) + failure
 
 
 def event_views(
@@ -76,6 +77,7 @@ def event_views(
     else:
         entries = [*_entries(record)]
         count, entry_at = len(entries), entries.__getitem__
+    failure = record.failure if isinstance(record, history.AttemptFailed) else None
     for offset in range(count)[part]:
         kind, detail, payload = entry_at(offset)
         if kind:
@@ -90,6 +92,7 @@ def event_views(
                 detail,
                 NodeId(row.node),
                 payload,
+                failure if failure and failure.log else None,
             )
 
 

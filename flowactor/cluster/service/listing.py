@@ -37,7 +37,7 @@ from attrs import evolve
 
 from flowactor.cluster.service.cell_search import SHORT_MAX, Cell, CellSearch, Key
 from flowactor.cluster.service.range_sql import check_bounds
-from flowactor.cluster.service.views import run_view
+from flowactor.cluster.service.views import FORKS_FOLLOWED_MAX, run_view
 from flowactor.codec import records
 from flowactor.errors import InvalidInput
 from flowactor.identity import ACTOR_VERSION, BACKUP_TYPE, BUILT_IN_TYPES, QUEUE_TYPE
@@ -45,7 +45,13 @@ from flowactor.limits import PAGE_ITEMS_MAX
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import check_attributes
 from flowactor.machine.retention.index import QUEUE_ROW
-from flowactor.machine.rows.tables import BY_END, LISTED, RUN_COLUMNS, summary_from_values
+from flowactor.machine.rows.tables import (
+    BY_END,
+    LISTED,
+    RUN_COLUMNS,
+    string_at,
+    summary_from_values,
+)
 from flowactor.protocol.run_views import RunView, SelectedRuns
 from flowactor.protocol.selection import Criteria, SelectRuns, VersionCount
 from flowactor.storage import Select
@@ -73,6 +79,7 @@ _FAILING: Final = (
     "FROM failed_counts AS flagged WHERE TRUE",
 )
 """Only open runs have rows in ``steps``, and only actors with failed messages have a count."""
+_ERROR_OF_STEP: Final = string_at("flagged.failure", 3)
 _PAUSED: Final = ("FROM holds AS flagged WHERE flagged.name = 'pause'",)
 _LISTED_SLOTS: Final = "SELECT first, last FROM slots WHERE state IN ('served', 'leaving')"
 _VERSIONS: Final = f"""
@@ -188,7 +195,7 @@ class _Cells:
         self._flags: Final[list[str]] = []
         self._among: dict[Cell, list[tuple[int, str]]] | None = None
         if criteria.failing:
-            self._require(_FAILING)
+            self._require(_failing_with(criteria.error_type) if criteria.error_type else _FAILING)
         if criteria.paused:
             self._require(_PAUSED)
 
@@ -199,12 +206,13 @@ class _Cells:
             and (name not in self._housekeeping or _needs_attention(name, status))
             and (not criteria.statuses or status in criteria.statuses)
             and (not (criteria.failing or criteria.paused) or RunStatus(status).is_open)
+            and (not criteria.repaired or _may_be_repaired(status))
         )
 
     def _require(self, flag: Sequence[str]) -> None:
         """Select only runs with a row in one of these tables. If they are few, read them now."""
         if self._among is None and self._sizes:
-            flagged = " UNION ".join(f"SELECT run_id {rows}" for rows in flag)
+            flagged = " UNION ".join(f"SELECT DISTINCT run_id {rows}" for rows in flag)
             flagged += f" ORDER BY 1 LIMIT {SHORT_MAX}"
             ((count,),) = self._select(f"SELECT count(*) FROM ({flagged})", {})
             if count < SHORT_MAX:
@@ -256,6 +264,8 @@ class _Cells:
             conditions.append(LISTED)
         if self._criteria.paused is False and RunStatus(cell[1]).is_open:
             conditions.append(f"NOT {_has_flag(_PAUSED)}")
+        if self._criteria.repaired is not None and _may_be_repaired(cell[1]):
+            conditions.append(f"{'' if self._criteria.repaired else 'NOT '}{is_repaired('runs')}")
         # A deleted actor keeps its failed messages.
         if cell[1] == RunStatus.RUNNING.value and not self._criteria.failing:
             sql = f"{_DELETED} AND {LISTED}" if hidden else _DELETED
@@ -264,6 +274,49 @@ class _Cells:
                 conditions.append("closed_ns = 0")
                 size -= deleted
         return conditions, None if hidden and is_mixed else size
+
+
+def _may_be_repaired(status: str) -> bool:
+    return not RunStatus(status).is_open and status != RunStatus.COMPLETED.value
+
+
+def is_repaired(table: str) -> str:
+    """An SQL condition for rows of runs that did not complete: a fork with another id has
+    completed, or one in the line of forks that took over the id. See ``views.with_successor``.
+
+    A ``NotedFork`` ends with its status, and a ``ForkedFrom`` with the run id of the origin.
+    """
+
+    def ends_with(text: str) -> str:
+        return f"substr(record, -length({text})) = CAST({text} AS BLOB)"
+
+    def fork_of(run_id: str) -> str:
+        return f"""past_runs CROSS JOIN origins WHERE past_runs.run_id = {run_id}
+            AND origins.run_id = successor AND name = '' AND {ends_with(run_id)}"""
+
+    run_id, completed = f"{table}.run_id", "'completed'"
+    return f"""(
+        EXISTS (SELECT 1 FROM origins
+            WHERE origins.run_id = {run_id} AND name = 'fork' AND {ends_with(completed)})
+        OR EXISTS (SELECT 1 FROM past_runs WHERE past_runs.run_id = {run_id}) AND EXISTS (
+            WITH RECURSIVE forks (id) AS (
+                SELECT successor FROM {fork_of(run_id)}
+                UNION ALL SELECT successor FROM forks CROSS JOIN {fork_of("forks.id")}
+                LIMIT {FORKS_FOLLOWED_MAX}
+            )
+            SELECT 1 FROM forks CROSS JOIN runs AS fork
+            WHERE fork.run_id = forks.id AND fork.status = {completed}
+        )
+    )"""
+
+
+def _failing_with(error_type: str) -> tuple[str]:
+    """The steps whose last error has this name, with or without its module."""
+    name = f"CAST(x'{error_type.encode().hex()}' AS TEXT)"
+    is_called = f"{_ERROR_OF_STEP} = {name}"
+    if "." not in error_type:
+        is_called = f"substr('.' || {_ERROR_OF_STEP}, -1 - length({name})) = '.' || {name}"
+    return (f"{_FAILING[0]} AND {is_called}",)
 
 
 def _has_flag(flag: Sequence[str]) -> str:

@@ -30,7 +30,7 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from flowactor.cluster.service.listing import select_runs
+from flowactor.cluster.service.listing import is_repaired, select_runs
 from flowactor.codec import records
 from flowactor.errors import InvalidInput
 from flowactor.machine.replies import RunStatus
@@ -39,6 +39,7 @@ from flowactor.protocol.selection import Criteria, SelectRuns
 from flowactor.protocol.statistics import (
     BUCKETS_MAX,
     RECENT_RUNS_MAX,
+    REPAIRS_CHECKED_MAX,
     ErrorCount,
     GetStatistics,
     RunStatistics,
@@ -165,11 +166,13 @@ class _Reader:
         for error in ("", *self._error_types(name)):
             rows = with_error if error else f"{_BY_END} {self._listed}"
             rows += " AND closed_ns >= :since_ns"
-            sql = f"SELECT (SELECT count(*) {rows}), (SELECT max(closed_ns) {rows})"
+            newest = f"SELECT run_id {rows} ORDER BY closed_ns DESC LIMIT {REPAIRS_CHECKED_MAX}"
+            sql = f"""SELECT (SELECT count(*) {rows}), (SELECT max(closed_ns) {rows}),
+                (SELECT count(*) FROM ({newest}) AS newest WHERE {is_repaired("newest")})"""
             status = RunStatus.FAILED if error else RunStatus.TIMED_OUT
-            ((count, last_ns),) = self._rows(sql, name, status, error=error)
+            ((count, last_ns, repaired),) = self._rows(sql, name, status, error=error)
             if count:
-                yield ErrorCount(name, error, count, last_ns)
+                yield ErrorCount(name, error, count, last_ns, repaired)
 
     def _error_types(self, name: str) -> Iterator[str]:
         """Jump through the index from one error type to the next."""

@@ -236,7 +236,7 @@ def _heartbeats(machine: Machine, run_id: RunId) -> Iterator[HeartbeatView]:
 
 # -- pauses, delays and forks ---------------------------------------------------------------------
 
-_FORKS_FOLLOWED_MAX: Final = 20
+FORKS_FOLLOWED_MAX: Final = 20
 """Limits the reads for one run in a list. A run with more forks is only shown as retried."""
 
 
@@ -270,7 +270,7 @@ def with_successor(machine: Machine, view: RunView) -> RunView:
         return view
     replaced_by = successor = lineage.successor_of(workflow_id, view.run_id)
     latest, status = view.run_id, ""
-    for _ in range(_FORKS_FOLLOWED_MAX if machine.level >= FORK_STATUSES else 0):
+    for _ in range(FORKS_FOLLOWED_MAX if machine.level >= FORK_STATUSES else 0):
         fork = machine.find(workflow_id, successor) if successor else None
         origin = fork and lineage.origin_of(fork.run_id)
         if not (fork and origin and origin.run_id == latest):

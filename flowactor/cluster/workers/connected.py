@@ -67,10 +67,10 @@ from flowactor.limits import (
     WORKER_RECONNECT_SECONDS,
     WORKER_SLOTS_MAX,
 )
+from flowactor.machine.failures import LogLine
 from flowactor.machine.level import STEP_HOLDERS
 from flowactor.observability.events import Observer, WorkerJoined, WorkerLeft
 from flowactor.ports import Connection
-from flowactor.protocol.inspection import LogLine
 from flowactor.protocol.worker_views import LabelView, WorkersView, WorkerView, summed_up
 from flowactor.protocol.workers import (
     JSON,
@@ -530,9 +530,8 @@ class WorkerPool:
             level = line.level if line.level in _LEVELS else "info"
             text = shortened(line.text, LOG_LINE_BYTES_MAX)
             place = partial(LogLine, line.time_us * 1000, self._logs.node)
-            self._logs.add(
-                info.run_id, info.workflow_type, place(level, info.name, info.attempt, text)
-            )
+            kept = place(level, info.name, info.attempt, text)
+            self._logs.add(info.run_id, info.workflow_type, kept, info)
 
 
 def _messages_in(frame: bytes) -> list[FromWorker]:

@@ -30,7 +30,11 @@ from flowactor.machine.start_policy import IfTaken
 from flowactor.machine.state import RunState
 
 PAST_RUNS: Final = declare_table(
-    "past_runs", (SLOT, RUN_ID), (("workflow_id", "TEXT"), ("successor", "TEXT")), order=11
+    "past_runs",
+    (SLOT, RUN_ID),
+    (("workflow_id", "TEXT"), ("successor", "TEXT")),
+    indexes=(("run_id", "successor"),),
+    order=11,
 )
 
 

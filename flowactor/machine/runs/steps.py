@@ -17,6 +17,7 @@ from flowactor.machine.rows.tables import (
     unpack_failure,
     unpack_key,
 )
+from flowactor.machine.runs.failing_steps import FailingSteps
 from flowactor.machine.runs.holds import Holds
 from flowactor.machine.runs.part import RunLookup
 from flowactor.machine.state import PendingStep, RunState, StepState
@@ -57,7 +58,9 @@ class PendingSteps:
         progress: StepProgress,
         checkpoints: StepCheckpoints,
         queued: QueuedSteps,
+        failing: FailingSteps,
     ) -> None:
+        self._failing: Final = failing
         self._queued: Final = queued
         self.became_due: Final[dict[RunId, list[StepKey]]] = {}
         self.begun: Final[set[tuple[RunId, StepKey]]] = set()
@@ -103,6 +106,8 @@ class PendingSteps:
             self._progress.drop(run.run_id, key)
             self._checkpoints.drop(run.run_id, key)
             self._had_row.setdefault((run.run_id, key), True)
+            if step.last_failure is not None:
+                self._failing.drop(run, step)
             if step.command.place is not None:
                 self._queued.drop(run, key)
             if step.due_ns:

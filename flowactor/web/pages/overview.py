@@ -3,7 +3,9 @@
 import math
 import shlex
 from collections.abc import Awaitable, Callable, Iterator
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from itertools import pairwise
 from typing import Any, Final
 
 import anyio
@@ -13,7 +15,8 @@ from starlette.responses import Response
 from flowactor.client import Client
 from flowactor.errors import FlowactorError, InvalidInput
 from flowactor.identity import ACTOR_VERSION, describe_version
-from flowactor.limits import DELIVER_SECONDS
+from flowactor.limits import DELIVER_SECONDS, NANOSECONDS
+from flowactor.protocol.findings import FailingRuns
 from flowactor.protocol.group_health import (
     expects_replicas,
     is_silent,
@@ -22,7 +25,12 @@ from flowactor.protocol.group_health import (
     warnings,
 )
 from flowactor.protocol.problems import Problem
-from flowactor.protocol.statistics import ErrorCount, RunStatistics, TypeStatistics
+from flowactor.protocol.statistics import (
+    REPAIRS_CHECKED_MAX,
+    ErrorCount,
+    RunStatistics,
+    TypeStatistics,
+)
 from flowactor.protocol.views import ClusterView
 from flowactor.security import Role
 from flowactor.web.charts import PERIODS, Period, bucket_labels, chart_of
@@ -30,6 +38,8 @@ from flowactor.web.visit import Visit
 
 _DEFAULT_PERIOD: Final = "24h"
 _ERRORS_SHOWN: Final = 10
+_TREND: Final = timedelta(minutes=5)
+"""The change in the number of open runs is shown for this period, whichever period is chosen."""
 _ANSWER_SECONDS: Final = 5.0
 """How long the page waits for each of its parts. It is needed most when something is down."""
 
@@ -59,9 +69,11 @@ async def show(visit: Visit) -> Response:
     if name not in PERIODS:
         raise InvalidInput(f"{name!r:.40} is not a valid period: use one of {', '.join(PERIODS)}")
     period, client = PERIODS[name], visit.client
-    start = period.start(visit.site.clock.now_ns())
+    now_ns = visit.site.clock.now_ns()
+    start, now = period.start(now_ns), datetime.fromtimestamp(now_ns // NANOSECONDS, UTC)
     found, unavailable = await _read_all(
         runs=lambda: client.cluster.statistics(start, period.bucket, period.buckets),
+        recent=lambda: client.cluster.statistics(now - _TREND, _TREND, 1),
         status=lambda: _status(client),
         queues=client.queues.list,
     )
@@ -76,6 +88,10 @@ async def show(visit: Visit) -> Response:
         queues=sorted(found.get("queues", ()), key=lambda queue: -queue.waiting),
         unavailable=unavailable,
         alerts=list(_alerts(visit, view)) if view else [],
+        failing=view.failing if view else [],
+        failing_link=partial(_failing_link, visit),
+        growth=_growth(found.get("recent")),
+        trend=_TREND,
         may_start=visit.user.may(Role.OPERATOR),
         startable=_startable(visit, view) if view else [],
         **(_figures(period, start, runs) if runs else {}),
@@ -112,7 +128,9 @@ async def _status(client: Client) -> ClusterView:
 def _alerts(visit: Visit, view: ClusterView) -> Iterator[Alert]:
     """The problems, followed by everything else that ``flowactor status`` shows as wrong."""
     problems, cluster = view.problems, visit.url("/cluster")
-    yield from (Alert(each.summary, _link(visit, each), each.advice) for each in problems)
+    for each in problems:
+        if each.kind != "steps_failing":  # they have a table
+            yield Alert(each.summary, _link(visit, each), each.advice)
     told = {problem.summary for problem in problems}
     lines = [line for line in warnings(view) if line not in told and expects_replicas(view)]
     lines += [f"node {node.node} is {node_state(node)}" for node in view.nodes if is_silent(node)]
@@ -128,6 +146,20 @@ def _link(visit: Visit, problem: Problem) -> str:
         "no_worker": visit.url("/workers"),
     }
     return links.get(problem.kind, visit.url("/cluster"))
+
+
+def _failing_link(visit: Visit, runs: FailingRuns) -> str:
+    if runs.is_actor:
+        return visit.url("/actors", type=runs.workflow_type, status="failing")
+    terms = f"@error_type={shlex.quote(runs.error_type)}"
+    return visit.url("/", type=runs.workflow_type, status="failing", q=terms)
+
+
+def _growth(recent: RunStatistics | None) -> int | None:
+    """How many more runs have started than ended. None if some runs could not be counted."""
+    if recent is None or recent.missing or recent.is_moving:
+        return None
+    return sum(recent.started) - sum((*recent.completed, *recent.failed, *recent.stopped))
 
 
 def _startable(visit: Visit, view: ClusterView) -> list[str]:
@@ -146,11 +178,21 @@ def _figures(period: Period, start: datetime, runs: RunStatistics) -> dict[str, 
             "started": chart_of(period, start, {"started": runs.started}),
             "ended": chart_of(period, start, ended),
         },
-        "buckets": list(zip(bucket_labels(period, start), *series, strict=True)),
+        "buckets": list(
+            zip(bucket_labels(period, start), _spans(period, start), *series, strict=True)
+        ),
+        "repairs_checked": REPAIRS_CHECKED_MAX,
         "types": [(each, _durations(each)) for each in sorted(active, key=lambda t: -t.started)],
         "errors": runs.errors[:_ERRORS_SHOWN],
         "terms_of": _terms_of,
     }
+
+
+def _spans(period: Period, start: datetime) -> list[list[str]]:
+    """The search terms for the bounds of each bucket. The last bucket has no end."""
+    times = [f"{start + n * period.bucket:%Y-%m-%dT%H:%MZ}" for n in range(period.buckets)]
+    spans = [[f"since={first}", f"before={last}"] for first, last in pairwise(times)]
+    return [*spans, [f"since={times[-1]}"]]
 
 
 def _terms_of(error: ErrorCount) -> str:

@@ -1,13 +1,18 @@
 """The page of a run, and the actions on it."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, Final
 
+import anyio
 from attrs import evolve
 from starlette.responses import Response
 
 from flowactor.client import WorkflowHandle
-from flowactor.errors import NotFound, PromiseRejected
+from flowactor.client.family import RELATIVES_SECONDS, with_origins
+from flowactor.client.views.json_shapes import payload
+from flowactor.errors import FlowactorError, NotFound, PromiseRejected
+from flowactor.identity import ALERT_QUEUE, BUILT_IN_TYPES, actor_of
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import DeleteRun
@@ -26,7 +31,7 @@ from flowactor.web.actions import (
 )
 from flowactor.web.history_rows import HistoryRows, Row
 from flowactor.web.pages.calls import handlers_of, kinds_of
-from flowactor.web.panels import PANELS, read_run_page, types_of
+from flowactor.web.panels import PANELS, RunPage, read_run_page, types_of
 from flowactor.web.visit import Visit
 from flowactor.workflow import members_of, message_of
 
@@ -54,9 +59,20 @@ async def show(visit: Visit) -> Response:
             if visit.user.may(action.needs, run.workflow_type) and action.fits(run)
             if action not in (SIGNAL, UPDATE)  # they have pages of their own
         ],
+        parent_warning=await _parent_warning(visit, run),
+        reported=_reported_run(page),
         call_kinds=kinds_of(page),
         said=_said(visit, run),
     )
+
+
+def _reported_run(page: RunPage) -> tuple[str, str] | None:
+    """The workflow id and the run id of the run that an alert reports."""
+    if page.history.input and page.run.attributes.get("queue") == ALERT_QUEUE:
+        match payload(page.history.input):
+            case [{"workflow_id": str(workflow_id), "run_id": str(run_id)}]:
+                return workflow_id, run_id
+    return None
 
 
 async def history(visit: Visit) -> Response:
@@ -160,6 +176,31 @@ def fork_action(ended: Ended, history: HistoryRows) -> Action:
         sagas = []
     note = " If a saga has compensated because of this, its steps run again too." * bool(sagas)
     return evolve(FORK, title=title, help=f"{_KEEPS} {does}.{note}")
+
+
+async def _parent_warning(visit: Visit, run: RunView) -> tuple[str, str, str] | None:
+    """The ids of the parent that has received the run's failure, and what that means for a retry.
+    The parent of a fork is that of its origin.
+    """
+    if run.status is RunStatus.COMPLETED or not FORK.fits(run):
+        return None
+    child, parent = run, None
+    with anyio.move_on_after(RELATIVES_SECONDS), suppress(FlowactorError):
+        child = (await with_origins(visit.client, run))[-1]
+        if child.family.parent:
+            parent = await visit.client.get_handle(child.family.parent).describe()
+    name = child.family.parent
+    if not name or actor_of(name)[0] in BUILT_IN_TYPES or child.status is RunStatus.COMPLETED:
+        return None
+    if parent is None or parent.started_ns > child.closed_ns:  # it is unknown, or a later run
+        return name, "", "may already have used this failure, and would not get the new result."
+    if 0 < parent.closed_ns <= child.closed_ns and parent.status is not RunStatus.FAILED:
+        return None  # it had ended before
+    if parent.status is RunStatus.FAILED:
+        said = "has already failed. A retry of this run does not continue it, so retry the parent."
+    else:
+        said = "has already received this failure, and will not get the result of the retry."
+    return name, parent.run_id, said
 
 
 def _cause(failure: Failure | None, history: HistoryRows) -> Row | None:

@@ -41,7 +41,7 @@ from flowactor.limits import (
     TEXT_BYTES_MAX,
 )
 from flowactor.machine.failure_members import MEMBERS, members_of
-from flowactor.machine.failures import Failure, Frame
+from flowactor.machine.failures import Failure, Frame, without_log
 from flowactor.machine.level import LIBRARY_ERRORS, TRACEBACKS, WRAPPED_ERRORS
 from flowactor.workflow.engine import failure_fields, library_errors, tracebacks
 from flowactor.workflow.engine.run_level import has_level
@@ -208,12 +208,16 @@ def message_of(failure: Failure) -> str:
 
 
 def failure_lines(value: Failure, lead: str = "") -> Iterator[str]:
-    """A failure with its notes, its traceback and the members of an exception group. Its causes
-    follow.
+    """A failure with its notes, its traceback, its log and the members of an exception group. Its
+    causes follow.
     """
     yield f"{lead}{value.error_type.removeprefix('builtins.')}: {value.message}"
     yield from (f"  {note}" for note in value.notes)
     yield from tracebacks.frame_lines(value.traceback)
+    if value.log:
+        yield "  Last log lines:"
+    for line in value.log:
+        yield from (f"    {text}" for text in f"{line.level}: {line.text}".splitlines())
     for number, member in enumerate(members_of(value), 1):
         yield from (f"  {line}" for line in failure_lines(member, f"{number}: "))
     # An error that is its own cause is stored as a chain of copies, and printed once.
@@ -237,7 +241,7 @@ def _is_copy(cause: Failure, of: Failure) -> bool:
 
 def error_texts(failure: Failure) -> tuple[str, str]:
     """For a log: the failure in one line, and the lines that follow it."""
-    _, *more = failure_lines(failure)
+    _, *more = failure_lines(without_log(failure))
     return (
         shortened(summary(failure), ERROR_TEXT_BYTES_MAX),
         shortened("\n".join(more), ERROR_TEXT_BYTES_MAX),

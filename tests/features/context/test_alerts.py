@@ -180,6 +180,13 @@ async def test_alerts_begin_with_the_upgrade(nodes, autojump_clock):
         assert Counter(run.workflow_id for run, _, _ in ALERTS) == {"old": 1}
 
 
+@pytest.mark.parametrize(("handler", "after"), [(None, 5), (post, -1), (post, "5m"), (post, 1e30)])
+def test_alert_after_needs_a_handler_and_a_duration(handler, after):
+    """Otherwise the alert would silently never come."""
+    with pytest.raises(fa.ConfigurationError, match="App: alert_after"):
+        fa.App([], on_failure=handler, alert_after=after)
+
+
 @pytest.mark.parametrize("handler", [job, retired, Mailbox, print, "alarm"])
 def test_a_handler_must_take_a_failed_run(handler):
     """Anything else is refused when the app is created."""

@@ -1,5 +1,7 @@
 """A workflow that logs from every kind of place."""
 
+import trio
+
 import flowactor as fa
 
 
@@ -28,4 +30,27 @@ async def chatty(where: str) -> None:
     fa.logger.warning("for everybody")
 
 
-app = fa.App([chatty, on_worker])
+@fa.step(process=True)
+def fails_in_process(name: str) -> None:
+    fa.logger.info("last words of %s", name)
+    raise OSError(name)
+
+
+@fa.step(on="cpu")
+async def fails_on_worker(name: str) -> None:
+    fa.logger.info("last words of %s", name)
+    raise OSError(name)
+
+
+@fa.step(start_to_close=1)
+async def hangs(name: str) -> None:
+    fa.logger.info("last words of %s", name)
+    await trio.sleep_forever()
+
+
+@fa.workflow
+async def doomed() -> None:
+    await fa.gather(fails_in_process("a"), fails_on_worker("b"), hangs("c"), hangs("d"))
+
+
+app = fa.App([chatty, doomed, on_worker, fails_on_worker])

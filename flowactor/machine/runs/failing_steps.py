@@ -1,0 +1,98 @@
+"""The steps that have failed and are being retried, indexed by their last error.
+
+The index is derived from the pending steps, so that ``status`` does not have to visit the runs.
+Since level 9, a step also stores the time of its first failure, and whether it has been reported.
+
+If the app asks for it, a step is reported once when it has been failing for some time. That is
+decided at each failure, and only if the next attempt begins after that time. So a long attempt
+that is going well causes no alert, and a long backoff does not delay one.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from attrs import evolve, frozen
+
+from flowactor.codec.record_layouts import record
+from flowactor.identity import RunId, StepKey
+from flowactor.machine.rows.run_records import ResidentTable, RunRecords
+from flowactor.machine.rows.tables import pack_key
+from flowactor.machine.state import PendingStep, RunState
+from flowactor.machine.timers import DueKind, DueQueue
+
+
+@record(2070)
+@frozen
+class Failing:
+    """When a step first failed, and when its alert is due (0 if none is)."""
+
+    since_ns: int
+    alert_ns: int = 0
+    is_reported: bool = False
+
+
+FAILING: Final = ResidentTable[Failing]("failing_steps")
+
+
+class FailingSteps:
+    """The failing steps of a group's open runs.
+
+    Attributes:
+        by_error: for each workflow type and error type, since when each step has been failing.
+        alert_after_ns: returns after how long a step of this run is reported; 0 means never.
+    """
+
+    def __init__(self, records: RunRecords, due: DueQueue) -> None:
+        self._records: Final = records.table(FAILING)
+        self._due: Final = due
+        self.by_error: Final[dict[tuple[str, str], dict[tuple[RunId, StepKey], int]]] = {}
+        self.alert_after_ns: Callable[[RunState], int] = lambda _: 0
+
+    def of(self, run: RunState, step: PendingStep) -> Failing:
+        """For a step that last failed below level 9, the time of its call stands in."""
+        return self._records.get(run.run_id, _name(step)) or Failing(step.scheduled_ns)
+
+    def enter(self, run: RunState, step: PendingStep) -> None:
+        """Index a step if it has failed, and queue its alert."""
+        if step.last_failure is not None:
+            key, failing = step.command.step, self.of(run, step)
+            steps = self.by_error.setdefault((run.workflow_type, step.last_failure.error_type), {})
+            steps[run.run_id, key] = failing.since_ns
+            if failing.alert_ns:
+                self._due.add((failing.alert_ns, run.run_id, DueKind.ALERT, key))
+
+    def leave(self, run: RunState, step: PendingStep) -> None:
+        """Undo ``enter``, if it was done."""
+        if step.last_failure is not None:
+            key, error = step.command.step, (run.workflow_type, step.last_failure.error_type)
+            if (steps := self.by_error.get(error)) and steps.pop(
+                (run.run_id, key), None
+            ) is not None:
+                self._due.discard((self.of(run, step).alert_ns, run.run_id, DueKind.ALERT, key))
+                if not steps:
+                    del self.by_error[error]
+
+    def failed(self, run: RunState, step: PendingStep, now_ns: int, retry_ns: int) -> None:
+        """Record a failure of a step that has left the index, and has its previous failure."""
+        failing = Failing(now_ns) if step.last_failure is None else self.of(run, step)
+        if not failing.is_reported:
+            after_ns = self.alert_after_ns(run)
+            alert_ns = max(failing.since_ns + after_ns, now_ns)
+            failing = Failing(
+                failing.since_ns, alert_ns if after_ns and alert_ns <= retry_ns else 0
+            )
+            self._records.put(run.run_id, _name(step), failing)
+
+    def settle(self, run: RunState, step: PendingStep, *, is_reported: bool) -> None:
+        """The step's alert was due. Unless it was sent, the next failure decides again."""
+        failing = evolve(self.of(run, step), alert_ns=0, is_reported=is_reported)
+        self._records.put(run.run_id, _name(step), failing)
+
+    def drop(self, run: RunState, step: PendingStep) -> None:
+        """Forget a step that has ended."""
+        self.leave(run, step)
+        self._records.delete(run.run_id, _name(step))
+
+
+def _name(step: PendingStep) -> str:
+    return pack_key(step.command.step).hex()
