@@ -123,8 +123,8 @@ async def test_the_released_version_refuses_a_risen_directory(alone, both, refus
     """It would go on with rules that hold no more. Today's version finds the directory unharmed."""
     alone.stop(how)
     refusal = refused(*alone.options, starter=both[0].warm)
-    # The last two apply if the node has not begun to convert its log.
-    why = f"storage version 2|the state is of schema {LEVEL}|no record has the tag 89"
+    # All but the first apply if the node has not begun to convert its log.
+    why = f"storage version 2|the state is of schema {LEVEL}|no record has the tag 89|FoundCluster"
     assert re.search(f"error: .*({why})", refusal.stderr)
     alone.start()
 

@@ -149,8 +149,10 @@ def only_the_command_line_prints(source: Source) -> Iterator[str]:
 def the_world_enters_by_ports(source: Source) -> Iterator[str]:
     """Only files named ``system.py`` or ``system_clock.py`` take time and randomness from the
     operating system: they implement the ports. ``random.Random(seed)`` is allowed everywhere.
+    The supervisor of ``--cores`` is a program of its own, which imports nothing from flowactor.
     """
-    if not source.within("flowactor") or source.path.endswith(("/system.py", "/system_clock.py")):
+    exempt = ("/system.py", "/system_clock.py", "/cli/cores/supervisor.py")
+    if not source.within("flowactor") or source.path.endswith(exempt):
         return
     for node in source.of(ast.Import, ast.ImportFrom):
         for module in modules_imported(node):
@@ -234,7 +236,8 @@ def turns_the_clock(source: Source) -> bool:
     folder, _, name = source.path.rpartition("/")
     if name.startswith("test_"):
         return CLOCKS.search(source.text) is not None
-    tests = (other for other in sources() if other.path.startswith(f"{folder}/test_"))
+    prefix = f"{folder.removesuffix('/apps')}/test_"
+    tests = (other for other in sources() if other.path.startswith(prefix))
     return any(CLOCKS.search(other.text) for other in tests)
 
 

@@ -39,11 +39,16 @@ class StatusChecker:
         self._committed: Final[dict[GroupId, int]] = {}
         self._stalled: Final = Counter[GroupId]()
         self._nodes: list[Node] = []
+        self._served_ns = 0
 
     def check(self) -> None:
-        """Check now, and from then on at regular intervals."""
-        self._runtime.time.at(self._runtime.time.now_ns + _INTERVAL_NS, self.check)
+        """Check now, and from then on at regular intervals. These grow while all nodes are down, so
+        that a month without events still costs nothing.
+        """
         nodes, topology = list(self._serving().values()), self._checkers.topology.topology
+        now = self._runtime.time.now_ns
+        self._served_ns = now if nodes else self._served_ns
+        self._runtime.time.at(now + max(_INTERVAL_NS, (now - self._served_ns) // 16), self.check)
         if nodes != self._nodes:  # a process that starts or resumes has measured nothing yet
             self._nodes = nodes
             self._stalled.clear()

@@ -107,7 +107,9 @@ async def test_a_founding_node_needs_the_keys(tmp_path, autojump_clock):
 
 @pytest.mark.long
 async def test_removing_a_lost_founder_unblocks_the_cluster(tmp_path, autojump_clock):
-    """The founder never reported its version, so it might be too old for encrypted values."""
+    """An older founder does not tell its version when it meets the others. If it is then lost, it
+    might be too old for encrypted values.
+    """
 
     def lose_founder(_, event):
         if isinstance(event, LeaderChanged):
@@ -116,6 +118,7 @@ async def test_removing_a_lost_founder_unblocks_the_cluster(tmp_path, autojump_c
     async with trio.open_nursery() as nursery:
         c = Cluster(nursery, tmp_path, APP, 3, ring=K1)
         c.hooks.append(lose_founder)
+        c.members[3].level = 8
         await c.start()
         await trio.sleep(10)
         await c.stop(3)
