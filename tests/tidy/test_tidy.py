@@ -236,8 +236,8 @@ def turns_the_clock(source: Source) -> bool:
     folder, _, name = source.path.rpartition("/")
     if name.startswith("test_"):
         return CLOCKS.search(source.text) is not None
-    prefix = f"{folder.removesuffix('/apps')}/test_"
-    tests = (other for other in sources() if other.path.startswith(prefix))
+    while not (tests := [x for x in sources() if x.path.startswith(f"{folder}/test_")]) and folder:
+        folder = folder.rpartition("/")[0]
     return any(CLOCKS.search(other.text) for other in tests)
 
 
