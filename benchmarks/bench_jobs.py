@@ -1,0 +1,247 @@
+"""Background jobs of a Django site on flowactor, on Procrastinate, and on Celery with Redis.
+
+Each view enqueues one job in its transaction, and each job inserts one row (jobs_site.py). The delay
+lasts from the beginning of a view until its job inserts the row. A backlog is placed while the
+workers are stopped with SIGSTOP, and then drained. The CPU time is that of the whole machine, so run
+nothing else. Every contender gets new servers on loopback in each round.
+
+    sudo apt-get install postgresql redis-server
+    pip install -e '.[django]' 'psycopg[binary,pool]' 'celery[redis]' procrastinate
+
+    python benchmarks/bench_jobs.py --rounds 5 --steady 50
+    python benchmarks/bench_jobs.py --contenders direct queued --backlogs 3000 30000
+    python benchmarks/bench_jobs.py --contenders direct cores
+"""
+
+import argparse
+import json
+import os
+import secrets
+import shutil
+import signal
+import socket
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from importlib.metadata import version
+from pathlib import Path
+from typing import Any
+
+HERE = Path(__file__).resolve().parent
+CONTENDERS = {
+    "direct": "flowactor",
+    "queued": "flowactor, in a queue",
+    "cores": "flowactor, `--cores 2`",
+    "procrastinate": "Procrastinate",
+    "celery": "Celery with Redis",
+}
+PEERS = ("procrastinate", "celery")
+WARM_UP_JOBS, SINGLE_JOBS, STEADY_SECONDS, PATIENCE_SECONDS = 200, 30, 5, 90
+
+
+def worker_command(contender: str, folder: str, port: str) -> list[str]:
+    if contender == "celery":
+        return ["-m", "celery", "-A", "jobs_site", "worker", "-c", "4", "--without-mingle"]
+    if contender == "procrastinate":
+        return ["jobs_site.py", "procrastinate", "worker", "-c", "4"]
+    options = ["--bootstrap", "--data", f"{folder}/node", "--listen", f"127.0.0.1:{port}"]
+    return ["jobs_site.py", "flowactor", "node", *options, *["--cores=2"] * (contender == "cores")]
+
+
+def family(process: int) -> list[int]:
+    children = []
+    for path in Path(f"/proc/{process}/task").glob("*/children"):
+        with suppress(OSError):  # the thread has ended
+            children += path.read_text().split()
+    return [process, *(each for child in children for each in family(int(child)))]
+
+
+def send(processes: list[int], number: int) -> None:
+    for each in processes:
+        with suppress(ProcessLookupError):
+            os.kill(each, number)
+
+
+@contextmanager
+def running(command: list[Any], log: Path, **options: Any) -> Iterator[int]:
+    """Run a program during the block, and yield its process id."""
+    with log.open("w") as output:
+        process = subprocess.Popen(command, stdout=output, stderr=output, **options)
+    try:
+        yield process.pid
+    except Exception:
+        print(f"{log.name}:", log.read_text()[-1500:], file=sys.stderr)
+        raise
+    finally:
+        send(family(process.pid), signal.SIGKILL)
+        process.wait()
+
+
+def cpu_seconds() -> float:
+    """This includes the processes of the database that have already ended."""
+    user, nice, system, _, _, irq, soft = map(int, Path("/proc/stat").read_text().split()[1:8])
+    return (user + nice + system + irq + soft) / os.sysconf("SC_CLK_TCK")
+
+
+class Race:
+    """Measures a running worker. The site is imported only in the process of one contender."""
+
+    def __init__(self, site: Any, worker: int) -> None:
+        self.site, self.worker, self.placed = site, worker, 0
+
+    def place(self, count: int, pause: float = 0.0) -> Any:
+        """Call the view, and return a query for the receipts."""
+        before, began = self.placed, time.monotonic()
+        for number in range(count):
+            if pause:
+                time.sleep(max(0, began + number * pause - time.monotonic()))
+            self.placed = self.site.view()
+        return self.site.Receipt.objects.filter(order__gt=before)
+
+    def wait(self) -> None:
+        done, since = 0, time.monotonic()
+        while done < self.placed:
+            time.sleep(0.2)
+            if (count := self.site.Receipt.objects.count()) > done:
+                done, since = count, time.monotonic()
+            elif time.monotonic() > since + PATIENCE_SECONDS:
+                raise TimeoutError(f"the jobs have stopped after {done} of {self.placed}")
+        if done > self.placed:
+            raise RuntimeError(f"{done - self.placed} jobs have run twice")
+
+    def delay_ms(self, count: int, pause: float) -> float:
+        receipts = self.place(count, pause)
+        self.wait()
+        times = receipts.values_list("sent", "order__placed")
+        return 1000 * statistics.median(sent - placed for sent, placed in times)
+
+    def drain(self, count: int) -> dict[str, float]:
+        send(processes := family(self.worker), signal.SIGSTOP)
+        began = time.monotonic()
+        receipts = self.place(count)
+        placing, before = time.monotonic() - began, cpu_seconds()
+        send(processes, signal.SIGCONT)
+        self.wait()
+        used, times = cpu_seconds() - before, sorted(receipts.values_list("sent", flat=True))
+        return {
+            f"jobs per second from a backlog of {count:,}": count / (times[-1] - times[0]),
+            f"ms of CPU time per job, backlog of {count:,}": 1000 * used / count,
+            "ms of a view": 1000 * placing / count,
+        }
+
+
+def measure(contender: str, folder: str, chosen: argparse.Namespace) -> dict[str, float]:
+    import jobs_site as site
+    from django.core.management import call_command
+    from django.db import connection
+
+    call_command("migrate", verbosity=0)
+    with connection.schema_editor() as editor:
+        editor.create_model(site.Order)
+        editor.create_model(site.Receipt)
+    command = [sys.executable, *worker_command(contender, folder, site.BROKER)]
+    with running(command, Path(folder, "worker.log"), cwd=HERE) as worker:
+        race = Race(site, worker)
+        race.place(WARM_UP_JOBS)
+        race.wait()
+        time.sleep(8 if contender == "cores" else 1)  # the second process takes over its share
+        figures = {"ms from the view to a finished job": race.delay_ms(SINGLE_JOBS, 0.137)}
+        if rate := chosen.steady:
+            delay = race.delay_ms(STEADY_SECONDS * rate, 1 / rate)
+            figures[f"the same, at {rate} jobs per second"] = delay
+        for count in chosen.backlogs:
+            figures |= race.drain(count)
+        return figures
+
+
+def free_port() -> int:
+    """The next ports are free too, since each process of a node needs one."""
+    for _ in range(100):
+        first = 15_000 + secrets.randbelow(10_000)
+        with suppress(OSError), ExitStack() as bound:
+            for port in range(first, first + 4):
+                bound.enter_context(socket.create_server(("127.0.0.1", port)))
+            return first
+    raise OSError("there is no free port")
+
+
+def run_once(contender: str, programs: Path) -> dict[str, float]:
+    """Start the servers, and measure in a new process. PostgreSQL keeps its defaults."""
+    with tempfile.TemporaryDirectory() as folder, ExitStack() as servers:
+        options: dict[str, Any] = {"cwd": folder}
+        if os.geteuid() == 0:  # PostgreSQL refuses to run as root
+            options["user"] = "postgres"
+            shutil.chown(folder, "postgres")
+        Path(folder, "password").write_text("benchmark")
+        port = free_port()
+        postgres, broker = str(port), str(port + 1)
+
+        def run(program: str, *arguments: str) -> None:
+            command = [programs / program, "-D", "data", *arguments]
+            subprocess.run(command, check=True, stdout=subprocess.DEVNULL, **options)
+
+        run("initdb", "-U", "postgres", "-A", "scram-sha-256", "--pwfile=password", "--no-sync")
+        os.sync()
+        run("pg_ctl", "start", "-l", "log", "-o", f"-h 127.0.0.1 -p {postgres} -k ''")
+        servers.callback(run, "pg_ctl", "stop", "--mode=immediate")
+        if contender == "celery":
+            redis = ["redis-server", "--bind", "127.0.0.1", "--port", broker, "--appendonly", "yes"]
+            servers.enter_context(running(redis, Path(folder, "redis.log"), cwd=folder))
+        output = subprocess.check_output(
+            [sys.executable, __file__, *sys.argv[1:], "--measure", folder],
+            env=os.environ | {"CONTENDER": contender, "PORTS": f"{postgres} {broker}"},
+        )
+        return json.loads(output)
+
+
+def print_results(results: dict[str, list[dict[str, float]]]) -> None:
+    """Each cell has the median of the rounds, with the lowest and the highest."""
+
+    def cell(values: list[float]) -> str:
+        digits = 0 if min(values) >= 20 else 1
+        numbers = (statistics.median(values), min(values), max(values))
+        return "{} ({}-{})".format(*(f"{each:,.{digits}f}" for each in numbers))
+
+    print("| |", " | ".join(CONTENDERS[each] for each in results), "|")
+    print("| --- " * (len(results) + 1) + "|")
+    for figure in next(iter(results.values()))[0]:
+        cells = (cell([each[figure] for each in rounds]) for rounds in results.values())
+        print(f"| {figure} |", " | ".join(cells), "|")
+    names = ["flowactor", "django", "psycopg", *(each for each in PEERS if each in results)]
+    versions = ", ".join(f"{name} {version(name)}" for name in names)
+    print(f"\n{os.cpu_count()} cores, Python {sys.version.split()[0]}, {versions}")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    add = parser.add_argument
+    add("--contenders", nargs="+", choices=CONTENDERS, default=["direct", "queued", *PEERS])
+    add("--rounds", type=int, default=3, help="the order is reversed from round to round")
+    add("--backlogs", nargs="*", type=int, default=[3000], metavar="JOBS")
+    add("--steady", type=int, metavar="RATE", help="also measure the delay at this many jobs/s")
+    add("--postgres", type=Path, metavar="FOLDER", help="the folder of initdb and pg_ctl")
+    add("--measure", help=argparse.SUPPRESS)
+    chosen = parser.parse_args()
+    if chosen.measure:
+        print(json.dumps(measure(os.environ["CONTENDER"], chosen.measure, chosen)))
+        return
+    programs = chosen.postgres or max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
+    if programs is None or min(chosen.rounds, *(count - 1 for count in chosen.backlogs), 1) < 1:
+        parser.error("this needs PostgreSQL (see --postgres), a round, and two jobs in a backlog")
+    results: dict[str, list[dict[str, float]]] = {each: [] for each in chosen.contenders}
+    for number in range(chosen.rounds):
+        for contender in reversed(results) if number % 2 else results:
+            results[contender].append(figures := run_once(contender, programs))
+            rounded = [round(each, 1) for each in figures.values()]
+            print(f"round {number + 1}, {contender}: {rounded}", file=sys.stderr)
+    print_results(results)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,103 @@
+"""The Django site of bench_jobs.py, and its ``manage.py``. A view enqueues one job in its
+transaction, and the job inserts one row.
+"""
+
+import os
+import sys
+import time
+
+import django
+from django.conf import settings
+from django.core.management import execute_from_command_line
+from django.db import models, transaction
+
+if __name__ == "__main__":
+    import jobs_site  # noqa: F401  # the workers find the job under this name
+
+    execute_from_command_line()
+    sys.exit()
+
+CONTENDER = os.environ["CONTENDER"]
+POSTGRES, BROKER = os.environ["PORTS"].split()
+APPS = {"celery": [], "procrastinate": ["procrastinate.contrib.django"]}
+settings.configure(
+    DATABASES={
+        "default": {
+            "ENGINE": "django.db.backends.postgresql",
+            "NAME": "postgres",
+            "USER": "postgres",
+            "PASSWORD": "benchmark",
+            "HOST": "127.0.0.1",
+            "PORT": POSTGRES,
+            "CONN_MAX_AGE": 60,
+        }
+    },
+    INSTALLED_APPS=APPS.get(CONTENDER, ["flowactor.ext.django"]),
+    FLOWACTOR={"connect": f"127.0.0.1:{BROKER}", "app": "jobs_site:app"},
+    USE_TZ=True,
+)
+django.setup()
+
+
+class Order(models.Model):
+    email = models.TextField()
+    placed = models.FloatField()
+
+    class Meta:
+        app_label = "shop"
+
+    def __str__(self):
+        return self.email
+
+
+class Receipt(models.Model):
+    order = models.ForeignKey(Order, models.CASCADE)
+    sent = models.FloatField()
+
+    class Meta:
+        app_label = "shop"
+
+    def __str__(self):
+        return f"receipt for {self.order}"
+
+
+def receipt(order: int) -> None:
+    Receipt.objects.create(order_id=order, sent=time.time())
+
+
+if CONTENDER == "celery":
+    from celery import Celery
+
+    os.environ["DJANGO_SETTINGS_MODULE"] = "jobs_site"  # Celery then manages Django's connections
+    app = Celery(broker=f"redis://127.0.0.1:{BROKER}")
+    app.conf.update(CELERY_ACKS_LATE=True, CELERY_IGNORE_RESULT=True, CELERY_DB_REUSE_MAX=100_000)
+    task = app.task(receipt, name="receipt")
+
+    def enqueue(order):
+        transaction.on_commit(lambda: task.delay(order))
+
+elif CONTENDER == "procrastinate":
+    from procrastinate.contrib.django import app
+
+    task = app.task(name="receipt")(receipt)
+
+    def enqueue(order):
+        task.defer(order=order)
+
+else:
+    import flowactor as fa
+    from flowactor.ext.django import make_app, start
+
+    task, mails = fa.step(receipt), fa.Queue("mails", concurrency=16)
+    app = make_app([task], queues=[mails])
+
+    def enqueue(order):
+        call = fa.call(task.run, order, queue=mails if CONTENDER == "queued" else None)
+        start(call, id=f"receipt-{order}")
+
+
+def view() -> int:
+    with transaction.atomic():
+        order = Order.objects.create(email="ann@example.com", placed=time.time())
+        enqueue(order.pk)
+    return order.pk
