@@ -1,9 +1,9 @@
 """Background jobs of a Django site on flowactor, on Procrastinate, and on Celery with Redis.
 
-Each view enqueues one job in its transaction, and each job inserts one row (jobs_site.py). The delay
-lasts from the beginning of a view until its job inserts the row. A backlog is placed while the
-workers are stopped with SIGSTOP, and then drained. The CPU time is that of the whole machine, so run
-nothing else. Every contender gets new servers on loopback in each round.
+Each view enqueues one job in its transaction, and each job inserts one row (jobs_site.py). The
+delay lasts from the beginning of a view until its job inserts the row. A backlog is placed while
+the workers are stopped with SIGSTOP, and then drained. The CPU time is that of the whole machine,
+so run nothing else. Every contender gets new servers on loopback in each round.
 
     sudo apt-get install postgresql redis-server
     pip install -e '.[django]' 'psycopg[binary,pool]' 'celery[redis]' procrastinate

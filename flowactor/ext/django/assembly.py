@@ -42,7 +42,8 @@ def make_app(
     for alias in config.databases:
         databases.warn_if_untested(connections[alias].vendor, repr(alias))
         name = "django_outbox" if alias == DEFAULT_DB_ALIAS else f"django_outbox_{alias}"
-        relay, schedule = outbox.relay_of(name, Tables(alias).use, config.keep, "asyncio")
+        tables = Tables(alias)
+        relay, schedule = outbox.relay_of(name, tables.use, config.keep, "asyncio", tables.listen)
         workflows.append(relay)
         schedules.append(schedule)
     if config.queues and (find_spec("django.tasks") or find_spec("django_tasks")):

@@ -16,7 +16,7 @@ from django.conf import settings
 from django.utils import timezone
 
 import flowactor as fa
-from flowactor.ext import outbox, system
+from flowactor.ext import outbox
 from flowactor.ext.django import conf
 from flowactor.ext.django.framework import (
     BaseTaskBackend,
@@ -81,7 +81,7 @@ class Backend(BaseTaskBackend):
             attributes={"task": job.task},
             retention=conf.load().retention,
         )
-        result_id = system.unique_id()
+        result_id = outbox.new_key(call)
         not_before = 0.0 if job.run_after is None else job.run_after.timestamp()
         start_row(
             attrs.evolve(outbox.Start.of(call, result_id), key=result_id, not_before=not_before)

@@ -91,7 +91,7 @@ def send(message: fa.Message, *, using: str | None = None) -> None:
     values = outbox.Message.values_of(message)
     alias = routing.deciding_alias(using) or using
     alias = alias or next(iter(conf.load().databases), DEFAULT_DB_ALIAS)
-    routing.tables_of(alias).insert("messages", [values])
+    routing.tables_of(alias).add("messages", values)
 
 
 async def asend(message: fa.Message, *, using: str | None = None) -> None:
@@ -108,7 +108,7 @@ def start_row(row: outbox.Start, using: str | None = None, *, is_new_id: bool = 
         alias = _alias_of_cancellation(row.id, [using] if using else config.databases[:1])
     unsent = row if alias else _send_directly(config, row)
     if unsent is not None:
-        routing.tables_of(alias or using or config.databases[0]).insert("starts", [asdict(unsent)])
+        routing.tables_of(alias or using or config.databases[0]).add("starts", asdict(unsent))
 
 
 def _alias_of_cancellation(workflow_id: str, aliases: Iterable[str]) -> str | None:

@@ -3,8 +3,8 @@
 Django imports the package before it can load models, so this module imports them on first use.
 """
 
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakKeyDictionary
@@ -12,12 +12,14 @@ from weakref import WeakKeyDictionary
 from asgiref.sync import sync_to_async
 from attrs import frozen
 from django.apps import apps
-from django.db import connections, transaction
+from django.db import Error, connections, transaction
 from django.db.models import BinaryField, F, Func
 from django.db.models.functions import Length
 
 from flowactor.ext import databases, outbox
+from flowactor.ext.django import under_test
 from flowactor.ext.django.schemas import at_home, raw_query, table_names
+from flowactor.ext.outbox import waking
 
 if TYPE_CHECKING:
     from django.db.models import QuerySet
@@ -80,6 +82,37 @@ class Tables:
         if not (connection.in_atomic_block or connection.get_autocommit()):
             connection.commit()
         return result
+
+    @asynccontextmanager
+    async def listen(self) -> AsyncIterator[waking.Wait]:
+        """See ``waking.Listen``. This uses the relay's own connection."""
+        async with waking.hearing(await sync_to_async(self._subscribe)()) as wait:
+            yield wait
+
+    def _subscribe(self) -> Any:
+        connection = connections[self.alias]
+        if connection.vendor == "postgresql" and connection.get_autocommit():
+            driver = connection.connection
+            with suppress(Error), connection.wrap_database_errors, driver.cursor() as cursor:
+                return driver if waking.subscribe(cursor, driver.info.backend_pid) else None
+        return None
+
+    def add(self, table: outbox.Table, row: Mapping[str, Any]) -> None:
+        """Insert a start or a message, and wake the relay once the row is committed."""
+
+        def wake() -> None:
+            if vars(connection).pop("flowactor_has_rows", False):  # once for each transaction
+                with suppress(Error):  # the relay also polls
+                    raw_query(connection, waking.NOTIFY)
+
+        self.insert(table, [row])
+        connection = connections[self.alias]
+        # Tests may count the callbacks, and without autocommit Django may never call them.
+        if connection.vendor == "postgresql" and not under_test.is_testing():
+            is_atomic = connection.in_atomic_block
+            if connection.commit_on_exit if is_atomic else connection.get_autocommit():
+                vars(connection)["flowactor_has_rows"] = True
+                connection.on_commit(wake, robust=True)
 
     def check_server(self) -> None:
         """See ``databases.check_server``."""

@@ -8,7 +8,7 @@ The application inserts a row in its own transaction (``rows``). The relay, a sc
 
 from flowactor.ext.outbox.delivery import has_cancellation
 from flowactor.ext.outbox.relay import KEEP, relay_of
-from flowactor.ext.outbox.rows import IfClosed, IfRunning, Message, Start, seconds_of
+from flowactor.ext.outbox.rows import IfClosed, IfRunning, Message, Start, new_key, seconds_of
 from flowactor.ext.outbox.tables import PAYLOADS, SIZE, Condition, Subquery, Table, Tables
 
 __all__ = [
@@ -24,6 +24,7 @@ __all__ = [
     "Table",
     "Tables",
     "has_cancellation",
+    "new_key",
     "relay_of",
     "seconds_of",
 ]

@@ -27,7 +27,7 @@ from attrs import frozen
 import flowactor as fa
 from flowactor.errors import MalformedDataError
 from flowactor.ext import system
-from flowactor.ext.outbox.rows import Message, Row, Start
+from flowactor.ext.outbox.rows import LANE_LENGTH, LANES, Message, Row, Start
 from flowactor.ext.outbox.tables import (
     BATCH_BYTES,
     SIZE,
@@ -128,6 +128,7 @@ def next_batch(
     tables: Tables, now: float, *, has_messages: bool, overtaken: Collection[str] | None = None
 ) -> Batch:
     """Read the oldest rows that are due, except those that have to wait for a refused row.
+    In a backlog, every lane of starts gets a share of the batch.
 
     Args:
         tables: the database.
@@ -152,6 +153,8 @@ def next_batch(
     starts, has_more_starts = load_batch(
         tables, "starts", Start, *where, order=["due", "created"], limit=BATCH_ROWS
     )
+    if has_more_starts:
+        starts += _from_other_lanes(tables, where, starts)
     if has_more_starts and messages:
         count = _count_with_starts(tables, messages)
         messages, has_more_messages = messages[:count], has_more_messages or count < len(messages)
@@ -160,10 +163,36 @@ def next_batch(
         starts = [each for each in starts if each.id not in ids]
         starts += load(tables, "starts", Start, ("id", "in", sorted(ids)), order=["created"])
     if has_more_messages:  # an unread cancellation may precede a later start
-        starts = [each for each in starts if each.id in ids or each.created <= messages[-1].created]
+        late = {each.id for each in starts if each.created > messages[-1].created} - ids
+        is_unread: list[Condition] = [("id", "in", sorted(late)), ("due", "lt", NEVER)]
+        held = {x for (x,) in tables.select("messages", ["id"], *is_unread)} if late else set()
+        starts = [x for x in starts if x.id not in held or x.created <= messages[-1].created]
     sequences = in_order(starts, messages)
     is_cut = sum(map(len, sequences)) < len(starts) + len(messages)
     return Batch(sequences, has_more_starts or has_more_messages or is_cut)
+
+
+def _from_other_lanes(tables: Tables, where: list[Condition], oldest: list[Start]) -> list[Start]:
+    """Read the first starts of each lane that has less than its share of the ``oldest`` ones."""
+    lanes = {"": LANES}  # with the end of their keys
+    while len(lanes) < BATCH_ROWS:
+        is_next: Condition = ("key", "gt", max(lanes.values()))
+        found = tables.select("starts", ["key"], is_next, order=["key"], limit=1)
+        if not found or (lane := found[0][0][:LANE_LENGTH]) in lanes:
+            break
+        lanes[lane] = f"{lane}g"
+    share, order, ids = max(1, BATCH_ROWS // len(lanes)), ["due", "created"], set[str]()
+    for lane, end in lanes.items():
+        if sum(lane < each.key < end for each in oldest) < min(share, len(oldest)):
+            own: list[Condition] = [*where, ("key", "gt", lane), ("key", "lt", end)]
+            ids.update(
+                x for (x,) in tables.select("starts", ["id"], *own, order=order, limit=share)
+            )
+    if not (ids := ids - {each.id for each in oldest}):
+        return []
+    # An earlier start of the same id may be in any lane, and must not be overtaken.
+    is_chosen: Condition = ("id", "in", sorted(ids))
+    return load_batch(tables, "starts", Start, *where, is_chosen, order=order, limit=BATCH_ROWS)[0]
 
 
 def _count_with_starts(tables: Tables, messages: Sequence[Message]) -> int:

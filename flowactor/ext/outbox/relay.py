@@ -17,7 +17,7 @@ from attrs import asdict, astuple, evolve, frozen
 
 import flowactor as fa
 from flowactor.ext import system
-from flowactor.ext.outbox import delivery, journal, pruning
+from flowactor.ext.outbox import delivery, journal, pruning, waking
 from flowactor.ext.outbox.lease import LEASE_SECONDS, Lease, Watch, claimed
 from flowactor.ext.outbox.rows import seconds_of
 from flowactor.ext.outbox.tables import Condition, Table, Tables, UseTables, load, retrying
@@ -28,7 +28,9 @@ ROUND_SECONDS: Final = 5
 _OVERTIME_SECONDS: Final = 20
 """For how much longer a relay that was started by hand works on a backlog. No other run follows."""
 POLL_SECONDS: Final = 0.15
-"""On average, a row waits half of this time before the relay sees it."""
+"""On average, a row waits half of this time, unless its commit wakes the relay."""
+_LISTENING_POLL_SECONDS: Final = 0.25
+"""A relay that listens polls only for retries, and for the rows whose notification was lost."""
 KEEP: Final = timedelta(days=7)
 """The default age at which the row of a step, or a delivered row, may be pruned."""
 _GAP_SECONDS: Final = 86_400
@@ -46,6 +48,7 @@ def relay_of(
     use_tables: UseTables,
     keep: float | timedelta = KEEP,
     loop: Literal["asyncio"] | None = None,
+    listen: waking.Listen = lambda: waking.hearing(None),
 ) -> tuple[fa.Step[..., None], fa.Schedule]:
     """Return the relay's step, and the schedule that keeps it running. Both are called ``name``.
 
@@ -54,6 +57,7 @@ def relay_of(
         use_tables: the access to the database.
         keep: the age at which the row of a step, or a delivered row, may be pruned.
         loop: the event loop that ``use_tables`` needs, if it does not work in both.
+        listen: lets a commit wake the relay.
     """
     keep_seconds = seconds_of("keep", keep, may_be_infinite=True)
 
@@ -66,9 +70,10 @@ def relay_of(
         client = fa.step_client()
         impatient = without_waiting(client)
         try:
-            report = await Round(name, client, use_tables, keep_seconds, impatient).run(
-                is_told=take_over, is_scheduled=is_scheduled
-            )
+            async with listen() if is_scheduled else waking.hearing(None) as wait:
+                report = await Round(name, client, use_tables, keep_seconds, impatient).run(
+                    is_told=take_over, is_scheduled=is_scheduled, wait=wait
+                )
         except Exception as error:
             trouble = f"its relay fails with {type(error).__name__}: {error}"[:_TEXT_MAX]
             advice = "Check that every node can reach the database, and may write to it."
@@ -137,7 +142,9 @@ class Round:
         self._lease: Lease | None = None  # None with the tables of version 0.3.0
         self._overtaken: set[str] | None = None  # see delivery.next_batch
 
-    async def run(self, *, is_told: bool, is_scheduled: bool) -> OutboxReport | None:
+    async def run(
+        self, *, is_told: bool, is_scheduled: bool, wait: waking.Wait = anyio.sleep_forever
+    ) -> OutboxReport | None:
         """Work for one round, and return what to report. None if the database has no outbox."""
         until = anyio.current_time() + ROUND_SECONDS
         has_starts, has_lease = await self._use(lambda x: (x.has("starts"), x.has("lease")))
@@ -163,14 +170,16 @@ class Round:
             state, is_pruning = State(), False
         has_more = False
         overtime = 0 if is_scheduled else _OVERTIME_SECONDS
+        pause = POLL_SECONDS if wait is anyio.sleep_forever else _LISTENING_POLL_SECONDS
         while anyio.current_time() < until + overtime * has_more:
-            next_poll = min(anyio.current_time() + POLL_SECONDS, until)
+            next_poll = min(anyio.current_time() + pause, until)
             has_more = await self.deliver_batch()
             is_pruning = is_pruning and await self._prune(state)
             if not (has_more or is_pruning):
                 if not is_scheduled:
                     break
-                await anyio.sleep_until(next_poll)
+                with anyio.CancelScope(deadline=next_poll):
+                    await wait()
         return await self._report(state)
 
     # -- the state in the cluster -----------------------------------------------------------------

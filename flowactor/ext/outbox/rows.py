@@ -1,6 +1,7 @@
 """The rows that an application writes to the outbox."""
 
 import math
+import zlib
 from datetime import timedelta
 from typing import Any, ClassVar, Final, Literal, get_args
 
@@ -16,6 +17,12 @@ ID_BYTES_MAX: Final = 1024
 
 IfRunning = Literal["attach", "refuse", "replace"]
 IfClosed = Literal["attach", "refuse", "replace", "retry"]
+LANES: Final = "fff"
+LANE_LENGTH: Final = len(LANES) + 4
+"""The key of a start begins with its *lane*: ``LANES`` and four digits that stand for its queue, or
+for its workflow type if it has no queue. So the primary key is an index of the lanes, and the table
+needs no new column. Older relays ignore lanes, and all keys of older writers count as one lane.
+"""
 _POLICIES: Final = b"policies "
 """Begins a line before the serialized call. The table cannot get new columns, and an older relay
 must refuse such a row, whereas it would ignore a new field of the call.
@@ -70,7 +77,7 @@ class Start:
             closed = _checked_policy("if_closed", if_closed, get_args(IfClosed))
             data = _POLICIES + f"{running},{closed}\n".encode() + data
         not_before = 0.0 if delay is None else now + seconds_of("delay", delay)
-        return Start(system.unique_id(), workflow_id, data, now, not_before)
+        return Start(new_key(call), workflow_id, data, now, not_before)
 
     @property
     def policies(self) -> dict[str, Any]:
@@ -159,6 +166,13 @@ class Message:
 
 
 Row = Start | Message
+
+
+def new_key(call: fa.Call) -> str:
+    """Return 32 hexadecimal digits for the key of a start, of which 25 are random."""
+    lane = (call.place.queue, call.place.priority > 0) if call.place else call.name
+    number = zlib.crc32(ascii(lane).encode()) % 10_000
+    return f"{LANES}{number:04}{system.unique_id()[LANE_LENGTH:]}"
 
 
 def seconds_of(name: str, span: object, *, may_be_infinite: bool = False) -> float:

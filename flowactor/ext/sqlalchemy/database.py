@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Coroutine
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, TypeVar, overload
 
 import anyio.to_thread
@@ -11,7 +12,7 @@ from sqlalchemy.orm import Session, scoped_session
 
 import flowactor as fa
 from flowactor.ext import databases, outbox
-from flowactor.ext.sqlalchemy import engines, sessions, tables
+from flowactor.ext.sqlalchemy import engines, sessions, tables, waking
 from flowactor.ext.sqlalchemy.loan import Loan
 from flowactor.ext.sqlalchemy.once import Transactions
 
@@ -67,7 +68,8 @@ class Database:
         self.messages: Final = self._tables["messages"]
         self._transactions: Final = Transactions(engine, self.steps, session_factory)
         loop: Any = "asyncio" if self._is_async else None
-        self.relay, self.schedule = outbox.relay_of(name, self._use_tables, keep, loop)
+        listen = partial(waking.listen, engine)
+        self.relay, self.schedule = outbox.relay_of(name, self._use_tables, keep, loop, listen)
 
     def once(self, function: Callable[Concatenate[Any, P], R]) -> Callable[P, R]:
         """Make the writes of a step take effect exactly once. Put this below ``@fa.step``.

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, cast
 import sqlalchemy as sql
 
 import flowactor as fa
-from flowactor.ext.sqlalchemy import engines
+from flowactor.ext.sqlalchemy import engines, waking
 
 if TYPE_CHECKING:  # importing this needs greenlet
     from sqlalchemy.ext.asyncio import AsyncEngine
@@ -43,6 +43,7 @@ def insert(
         connection = _connection_to(ours, target, statement, caller)
         options = engines.home_options(ours, table, connection)
         connection.execute(statement, values, execution_options=options)
+        waking.wake_relay_later(connection)
 
     if is_scoped(session):
         session = session()

@@ -156,9 +156,9 @@ class World:
         table = "messages"
         if target == "new":
             target, name, table = f"run-{len(self.committed)}", "start", "starts"
-            row = outbox.Start.of(fa.call("Order"), target)
+            row = outbox.Start.of(fa.call(self.random.choice(["Order", "Mail", "Mail"])), target)
             values = {
-                "key": row.key,
+                "key": row.key if self.random.random() < 0.8 else row.key[::-1],  # an older writer
                 "id": target,
                 "call": row.call,
                 "created": now(),
@@ -182,10 +182,15 @@ class World:
         await self.fault()
         return result
 
+    async def wait(self):
+        """Notifications come at any time, also without a new row."""
+        await self.fault()
+        await trio.sleep(self.random.choice([0, 1]))
+
     async def relay(self):
         with suppress(ConnectionError, fa.FlowactorError, ExceptionGroup):
             await Round("outbox", self.cluster, self.use, 1000 * DAY).run(
-                is_told=False, is_scheduled=False
+                is_told=False, is_scheduled=self.happens(0.03), wait=self.wait
             )
 
     async def play(self):

@@ -1,0 +1,80 @@
+"""On PostgreSQL, a commit wakes the relay with ``NOTIFY``.
+
+The notification follows the application's transaction. Inside it, ``NOTIFY`` would hold a lock of
+the whole server until the commit is on disk, and could make that commit fail. So a notification may
+be lost, and the relay still polls. It only polls behind a pooler, where ``LISTEN`` would stay with
+a session that other clients get.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from typing import Any, Final
+
+import anyio
+
+_CHANNEL: Final = "flowactor_outbox"
+NOTIFY: Final = f"NOTIFY {_CHANNEL}"
+
+Wait = Callable[[], Awaitable[object]]
+"""Returns once a row may have been committed since the previous call."""
+Listen = Callable[[], AbstractAsyncContextManager[Wait]]
+
+
+def subscribe(cursor: Any, process: int) -> bool:
+    """Let a connection in autocommit listen, unless it leads to a pooler.
+
+    Args:
+        cursor: a cursor of that connection.
+        process: the id of the server's process, as the connection was told when it was opened.
+    """
+    cursor.execute(f"SELECT 1 WHERE pg_catalog.pg_backend_pid() = {process:d}")
+    if is_direct := bool(cursor.fetchall()):
+        cursor.execute(f"LISTEN {_CHANNEL}")
+    return is_direct
+
+
+@asynccontextmanager
+async def hearing(driver: Any) -> AsyncIterator[Wait]:
+    """Wait for the notifications of a connection of psycopg or asyncpg, or forever if it is None.
+    The connection may execute statements between the waits.
+    """
+    if driver is None:
+        yield anyio.sleep_forever
+        return
+    if hasattr(driver, "add_listener"):  # asyncpg reads its socket itself
+        event = asyncio.Event()
+
+        async def wait_for_event() -> None:
+            await event.wait()
+            event.clear()
+
+        await driver.add_listener(_CHANNEL, lambda *_: event.set())
+        yield wait_for_event
+        return
+    pgconn = getattr(driver, "pgconn", None)
+    heard: list[object] = driver.notifies if pgconn is None else []
+
+    def read() -> None:
+        if pgconn is None:
+            driver.poll()
+        else:
+            pgconn.consume_input()
+            heard.extend(iter(pgconn.notifies, None))
+
+    async def wait() -> None:
+        with suppress(driver.Error, OSError):
+            while not heard:
+                await anyio.wait_readable(driver.fileno())
+                read()
+            heard.clear()
+            return
+        await anyio.sleep_forever()  # the connection is lost, and the next round has a new one
+
+    if pgconn is not None:
+        driver.add_notify_handler(heard.append)
+    try:
+        yield wait
+    finally:
+        if pgconn is not None:
+            driver.remove_notify_handler(heard.append)

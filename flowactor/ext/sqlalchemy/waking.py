@@ -1,0 +1,67 @@
+"""Lets a commit wake the relay. See ``outbox.waking``.
+
+SQLAlchemy has no event after the commit of a connection. So the notification is sent when the
+connection returns to its pool, which a session does as soon as it has committed.
+"""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from typing import Any, Final
+
+import anyio
+import anyio.to_thread
+import sqlalchemy as sql
+
+from flowactor.ext.outbox import waking
+
+_HAS_ROWS: Final = "flowactor_has_rows"
+
+
+def wake_relay_later(connection: sql.Connection) -> None:
+    """Call this after inserting a row."""
+    if connection.dialect.name == "postgresql":
+        connection.info[_HAS_ROWS] = True
+
+
+@sql.event.listens_for(sql.Pool, "reset")
+def _notify(driver: Any, record: Any, state: Any) -> None:
+    if record and record.info.pop(_HAS_ROWS, False) and state.asyncio_safe:
+        with suppress(Exception):  # each driver has its own errors, and the relay also polls
+            before, driver.autocommit = driver.autocommit, True
+            try:
+                driver.cursor().execute(waking.NOTIFY)
+            finally:
+                driver.autocommit = before
+
+
+@asynccontextmanager
+async def listen(engine: Any) -> AsyncIterator[waking.Wait]:
+    """See ``waking.Listen``. The connection is outside the engine's pool, which may be small."""
+    ours = getattr(engine, "sync_engine", engine)
+    if ours.dialect.driver not in ("psycopg", "psycopg2", "asyncpg"):
+        yield anyio.sleep_forever
+        return
+    call: Any = anyio.to_thread.run_sync if ours is engine else sql.util.greenlet_spawn
+    pool, driver, opened = ours.pool.recreate(), None, list[Any]()
+
+    def connect() -> Any:
+        opened.append(pooled := pool.connect())
+        pooled.rollback()
+        pooled.dbapi_connection.autocommit = True
+        return pooled.driver_connection
+
+    def subscribe() -> bool:
+        is_asyncpg = ours.dialect.driver == "asyncpg"
+        process = found.get_server_pid() if is_asyncpg else found.info.backend_pid
+        return waking.subscribe(opened[0].cursor(), process)
+
+    try:
+        with suppress(Exception):  # each driver has its own errors, and the relay also polls
+            found = await call(connect)
+            driver = found if await call(subscribe) else None
+        async with waking.hearing(driver) as wait:
+            yield wait
+    finally:
+        with anyio.CancelScope(shield=True):
+            for each in opened:
+                await call(each.invalidate)
