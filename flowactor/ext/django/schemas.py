@@ -25,16 +25,21 @@ def at_home(alias: str) -> Iterator[None]:
         ImproperlyConfigured: only the schemas of tenants have the tables.
     """
     connection = connections[alias]
-    if (schema := _home_of(connection)) is None:
+    if not (prefix := home_prefix(connection)):
         yield
         return
-    prefix = '"{}".'.format(schema.replace('"', '""').replace("%", "%%"))
 
     def qualify(execute: Callable[..., Any], sql: str, *rest: object) -> Any:
         return execute(_TABLE_NAME.sub(lambda found: found[0] + prefix, sql), *rest)
 
     with connection.execute_wrapper(qualify):
         yield
+
+
+def home_prefix(connection: Any) -> str:
+    """What precedes the name of a table in a statement with parameters. Raises like ``at_home``."""
+    schema = _home_of(connection)
+    return "" if schema is None else '"{}".'.format(schema.replace('"', '""').replace("%", "%%"))
 
 
 def table_names(alias: str) -> list[str]:

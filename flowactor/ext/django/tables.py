@@ -1,6 +1,6 @@
 """The statements on the bookkeeping tables of one database. They bypass the project's routers.
 
-Django imports the package before it can load models, so this module imports them on first use.
+They are plain SQL, because the ORM takes longer to build them than a server takes to execute them.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -13,12 +13,10 @@ from asgiref.sync import sync_to_async
 from attrs import frozen
 from django.apps import apps
 from django.db import Error, connections, transaction
-from django.db.models import BinaryField, F, Func
-from django.db.models.functions import Length
 
 from flowactor.ext import databases, outbox
 from flowactor.ext.django import under_test
-from flowactor.ext.django.schemas import at_home, raw_query, table_names
+from flowactor.ext.django.schemas import home_prefix, raw_query, table_names
 from flowactor.ext.outbox import waking
 
 if TYPE_CHECKING:
@@ -26,16 +24,15 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 
-_MODELS: Final[dict[outbox.Table, str]] = {
-    "steps": "Step",
-    "starts": "Start",
-    "messages": "Message",
-    "journal": "Journal",
-    "lease": "Lease",
-}
+_NEW: Final = {"attempted": 0.0, "due": 0.0, "error": ""}
+_DEFAULTS: Final = {"starts": _NEW, "messages": {**_NEW, "refused": 0.0, "patience": 0.0}}
+"""Django does not tell the database about the defaults of columns."""
+_SIGNS: Final = {"exact": "=", "gt": ">", "lt": "<", "lte": "<="}
+_PARAMETERS_MAX: Final = 999
+"""The limit of older versions of SQLite for one statement."""
 _SEEN: Final[WeakKeyDictionary[object, list[str]]] = WeakKeyDictionary()
 """The tables that each connection has seen."""
-_BYTES: Final = "CAST(CONVERT(%(expressions)s USING utf8mb4) AS BINARY)"
+_BYTES: Final = "CAST(CONVERT({} USING utf8mb4) AS BINARY)"
 
 
 @frozen
@@ -53,7 +50,8 @@ class Tables:
     @property
     def steps(self) -> "QuerySet[Any]":
         """The rows of ``once``. Query them inside ``at_home``."""
-        return self._rows("steps")
+        rows: QuerySet[Any] = apps.get_model("flowactor", "Step").objects.using(self.alias)
+        return rows
 
     async def use(self, function: Callable[[outbox.Tables], R], /) -> R:
         """See ``outbox.UseTables``. A round of the relay keeps one thread and one connection."""
@@ -121,8 +119,7 @@ class Tables:
 
     def has(self, table: outbox.Table) -> bool:
         """See ``outbox.Tables``. Some databases, such as another system's, are never migrated."""
-        connection = connections[self.alias]
-        name = self._rows(table).model._meta.db_table  # noqa: SLF001  # Django's public API
+        connection, name = connections[self.alias], _name(table)
         if name not in _SEEN.get(connection, ()):
             _SEEN[connection] = table_names(self.alias)
         return name in _SEEN[connection]
@@ -136,42 +133,51 @@ class Tables:
         limit: int | None = None,
     ) -> Sequence[Sequence[Any]]:
         """See ``outbox.Tables``."""
-        rows = self._rows(table, where).order_by(*order)
-        chosen = (
-            Length(outbox.PAYLOADS[table]) if x == outbox.SIZE else _field(x) for x in columns
+        sql = _Statement(connections[self.alias])
+        chosen = ", ".join(
+            f"LENGTH({sql.column(outbox.PAYLOADS[table])})" if x == outbox.SIZE else sql.column(x)
+            for x in columns
         )
-        with at_home(self.alias):
-            return list(rows.values_list(*chosen)[:limit])
+        keys = ", ".join(
+            f"{sql.column(x[1:])} DESC" if x[0] == "-" else sql.column(x) for x in order
+        )
+        end = sql.connection.ops.limit_offset_sql(0, limit)
+        return sql.read(
+            "SELECT", chosen, "FROM", sql.rows(table, where), keys and f"ORDER BY {keys}", end
+        )
 
     def count(self, table: outbox.Table, *where: outbox.Condition) -> int:
         """See ``outbox.Tables``."""
-        with at_home(self.alias):
-            return self._rows(table, where).count()
+        sql = _Statement(connections[self.alias])
+        return int(sql.read("SELECT COUNT(*) FROM", sql.rows(table, where))[0][0])
 
     def insert(self, table: outbox.Table, rows: Sequence[Mapping[str, Any]]) -> None:
         """See ``outbox.Tables``."""
         self._before_write()
-        target = self._rows(table)
-        fields = [{_field(name): value for name, value in row.items()} for row in rows]
-        with at_home(self.alias):
-            if len(fields) == 1:  # unlike bulk_create, this needs no transaction of its own
-                target.create(**fields[0])
-            else:
-                target.bulk_create(target.model(**each) for each in fields)
+        rows = [{**_DEFAULTS.get(table, {}), **row} for row in rows]
+        names = list(rows[0])
+        for first in range(0, len(rows), count := _PARAMETERS_MAX // len(names)):
+            sql = _Statement(connections[self.alias])
+            tuples = ", ".join(
+                [sql.listed([row[x] for x in names]) for row in rows[first : first + count]]
+            )
+            columns = ", ".join(map(sql.column, names))
+            sql.write("INSERT INTO", sql.rows(table), f"({columns}) VALUES", tuples)
 
     def update(self, table: outbox.Table, *where: outbox.Condition, **values: Any) -> int:
         """See ``outbox.Tables``."""
         self._before_write()
-        with at_home(self.alias):
-            return self._rows(table, where).update(**values)
+        sql = _Statement(connections[self.alias])
+        changes = ", ".join(f"{sql.column(x)} = {sql.listed([new])}" for x, new in values.items())
+        return sql.write("UPDATE", sql.rows(table), "SET", changes, sql.where(where))
 
     def delete(self, table: outbox.Table, keys: Sequence[str], *where: outbox.Condition) -> None:
         """See ``outbox.Tables``."""
         self._before_write()
-        is_mysql = connections[self.alias].vendor == "mysql"
-        with at_home(self.alias):
-            for some in [[key] for key in keys] if is_mysql else [keys]:
-                self._rows(table, where).filter(key__in=some).delete()
+        connection = connections[self.alias]
+        for some in [[key] for key in keys] if connection.vendor == "mysql" else [keys]:
+            sql = _Statement(connection)
+            sql.write("DELETE FROM", sql.rows(table, [("key", "in", some), *where]))
 
     def commit_durably(self) -> None:
         """See ``outbox.Tables``."""
@@ -179,29 +185,59 @@ class Tables:
         if (connection := connections[self.alias]).vendor == "postgresql":
             raw_query(connection, databases.COMMIT_DURABLY)
 
-    def _rows(self, table: outbox.Table, where: Sequence[outbox.Condition] = ()) -> "QuerySet[Any]":
-        model = apps.get_model("flowactor", _MODELS[table])
-        rows: QuerySet[Any] = model.objects.using(self.alias)
-        for column, how, given in where:
-            value, field = given, _field(column)
-            compared: Any = field
-            if field == "workflow_id" and connections[self.alias].vendor == "mysql":
-                compared = Func(F(field), template=_BYTES, output_field=BinaryField())
-                rows, field = rows.alias(exact_id=compared), "exact_id"
-                if not isinstance(given, outbox.Subquery):
-                    value = (
-                        given.encode() if isinstance(given, str) else [x.encode() for x in given]
-                    )
-            if isinstance(given, outbox.Subquery):
-                value = self._rows(given.table, given.where).values_list(compared)
-            lookup = {f"{field}__{how.removeprefix('not ')}": value}
-            rows = rows.exclude(**lookup) if how == "not in" else rows.filter(**lookup)
-        return rows
+
+class _Statement:
+    """Builds the parts of one statement, in the order of their parameters, and executes it."""
+
+    def __init__(self, connection: Any) -> None:
+        self.connection: Final = connection
+        self._values: Final[list[object]] = []
+
+    def column(self, name: str) -> str:
+        return str(self.connection.ops.quote_name("workflow_id" if name == "id" else name))
+
+    def listed(self, values: Sequence[object]) -> str:
+        self._values.extend(values)
+        return f"({', '.join(['%s'] * len(values))})"
+
+    def rows(self, table: outbox.Table, where: Sequence[outbox.Condition] = ()) -> str:
+        return (
+            f"{home_prefix(self.connection)}{self.column(_name(table))} {self.where(where)}".strip()
+        )
+
+    def where(self, where: Sequence[outbox.Condition]) -> str:
+        return f"WHERE {' AND '.join([self._condition(*each) for each in where])}" if where else ""
+
+    def _condition(self, name: str, how: str, given: Any) -> str:
+        is_binary = name in ("id", "workflow_id") and self.connection.vendor == "mysql"
+        compared = (_BYTES if is_binary else "{}").format
+        if isinstance(given, outbox.Subquery):
+            rows = self.rows(given.table, given.where)
+            value = f"(SELECT {compared(self.column(given.column))} FROM {rows})"  # noqa: S608
+        elif values := [given] if how in _SIGNS else given:
+            value = self.listed([x.encode() for x in values] if is_binary else values)
+        else:
+            return "1 = 0" if how == "in" else "1 = 1"
+        return f"{compared(self.column(name))} {_SIGNS.get(how, how)} {value}"
+
+    def read(self, *parts: str) -> list[Any]:
+        with self.connection.cursor() as cursor:
+            cursor.execute(" ".join(parts), self._values)
+            return list(cursor.fetchall())
+
+    def write(self, *parts: str) -> int:
+        connection = self.connection
+        with (
+            transaction.mark_for_rollback_on_error(connection.alias),
+            connection.cursor() as cursor,
+        ):
+            cursor.execute(" ".join(parts), self._values)
+            return int(cursor.rowcount)
 
 
 def _force_index(execute: Callable[..., Any], statement: str, *rest: object) -> Any:
     return execute(databases.with_forced_index(statement, "`key`"), *rest)
 
 
-def _field(column: str) -> str:
-    return "workflow_id" if column == "id" else column
+def _name(table: outbox.Table) -> str:
+    return f"flowactor_{table.removesuffix('s')}"

@@ -249,8 +249,11 @@ def mark(tables: Tables, batch: Batch, now: float) -> None:
     rows = [row for sequence in batch.sequences for row in sequence]
     for table in sorted({row.table for row in rows}):
         keys = [row.key for row in rows if row.table == table]
-        tables.update(table, ("key", "in", keys), ("attempted", "exact", 0), attempted=now)
-        tables.update(table, ("key", "in", keys), ("due", "lte", now), due=-now)
+        is_listed: Condition = ("key", "in", keys)
+        is_new: list[Condition] = [("attempted", "exact", 0), ("due", "lte", now)]
+        if tables.update(table, is_listed, *is_new, attempted=now, due=-now) < len(keys):
+            tables.update(table, is_listed, ("attempted", "exact", 0), attempted=now)
+            tables.update(table, is_listed, ("due", "lte", now), due=-now)
 
 
 async def send(client: fa.Client, batch: Batch) -> list[Outcome]:

@@ -100,7 +100,11 @@ def record(tables: Tables, rows: Sequence[Row], span: Span) -> None:
             row[0]: row[1] for row in tables.select(table, ["key", "attempted"], is_listed)
         }
     new = [row for row in rows if row.key in attempts and row.key not in known]
-    insert_all(tables, "journal", [asdict(_entry(row, attempts[row.key], span)) for row in new])
+    insert_all(
+        tables,
+        "journal",
+        [asdict(_entry(row, attempts[row.key], span), recurse=False) for row in new],
+    )
 
 
 def _entry(row: Row, attempted: float, span: Span) -> Entry:
