@@ -7,8 +7,8 @@ object, such as a tenant, can leak. The session is reset when its step ends, whi
 locks at once. If in doubt, it is closed.
 
 **Connections that are never passed on.** Behind a pooler, a reset could reach the session of
-another client. MySQL has no statement that resets a session. Its protocol has a command for that,
-but neither mysqlclient nor PyMySQL offers it.
+another client. MySQL has no statement that resets a session, and neither mysqlclient nor PyMySQL
+offers ``COM_RESET_CONNECTION``. Only mysqlclient has ``change_user``, which logs in again.
 """
 
 import math

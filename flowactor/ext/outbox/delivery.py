@@ -174,14 +174,15 @@ def next_batch(
 
 def _from_other_lanes(tables: Tables, where: list[Condition], oldest: list[Start]) -> list[Start]:
     """Read the first starts of each lane that has less than its share of the ``oldest`` ones."""
-    lanes = {"": LANES}  # with the end of their keys
-    while len(lanes) < BATCH_ROWS:
-        is_next: Condition = ("key", "gt", max(lanes.values()))
-        found = tables.select("starts", ["key"], is_next, order=["key"], limit=1)
-        if not found or (lane := found[0][0][:LANE_LENGTH]) in lanes:
+    lanes, end = dict[str, str](), ""  # the keys of each lane are between these two strings
+    while len(lanes) < BATCH_ROWS and (
+        found := tables.select("starts", ["key"], ("key", "gt", end), order=["key"], limit=1)
+    ):
+        lane = found[0][0][:LANE_LENGTH] if found[0][0].startswith(LANES) else ""
+        if lane in lanes:
             break
-        lanes[lane] = f"{lane}g"
-    share, order, ids = max(1, BATCH_ROWS // len(lanes)), ["due", "created"], set[str]()
+        lanes[lane] = end = f"{lane}g" if lane else LANES
+    share, order, ids = BATCH_ROWS // max(1, len(lanes)), ["due", "created"], set[str]()
     for lane, end in lanes.items():
         if sum(lane < each.key < end for each in oldest) < min(share, len(oldest)):
             own: list[Condition] = [*where, ("key", "gt", lane), ("key", "lt", end)]

@@ -172,10 +172,10 @@ def test_a_request_on_a_database_without_an_outbox_still_counts(configure):
 
 
 @pytest.mark.parametrize(
-    ("pool", "warnings"), [(True, 1), ({"max_size": 10}, 1), ({"min_size": 11}, 0), (False, 0)]
+    ("pool", "warnings"), [(True, 1), ({"max_size": 10}, 1), ({"min_size": 31}, 0), (False, 0)]
 )
 def test_a_check_compares_the_concurrency_with_the_pool(configure, pool, warnings):
-    """The project's two queues run up to 11 tasks."""
+    """The project's four queues run up to 31 tasks."""
     configure("postgres", {"OPTIONS": {"pool": pool}, "CONN_MAX_AGE": 0})
     with override_settings(FLOWACTOR={}):
         assert [each.id for each in checks.run_checks()] == ["flowactor.W001"] * warnings
