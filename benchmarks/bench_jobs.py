@@ -40,7 +40,8 @@ CONTENDERS = {
     "celery": "Celery with Redis",
 }
 PEERS = ("procrastinate", "celery")
-WARM_UP_JOBS, SINGLE_JOBS, STEADY_SECONDS, PATIENCE_SECONDS = 200, 30, 5, 90
+WARM_UP_JOBS, SINGLE_JOBS, TIMED_VIEWS = 200, 20, 200
+STEADY_SECONDS, PATIENCE_SECONDS = 3, 90
 
 
 def worker_command(contender: str, folder: str, port: str) -> list[str]:
@@ -121,16 +122,19 @@ class Race:
 
     def drain(self, count: int) -> dict[str, float]:
         send(processes := family(self.worker), signal.SIGSTOP)
-        began = time.monotonic()
-        receipts = self.place(count)
-        placing, before = time.monotonic() - began, cpu_seconds()
+        began, timed = time.monotonic(), min(count, TIMED_VIEWS)
+        receipts = self.place(timed)
+        placing = time.monotonic() - began
+        with self.site.transaction.atomic():  # this only saves time
+            self.place(count - timed)
+        before = cpu_seconds()
         send(processes, signal.SIGCONT)
         self.wait()
         used, times = cpu_seconds() - before, sorted(receipts.values_list("sent", flat=True))
         return {
             f"jobs per second from a backlog of {count:,}": count / (times[-1] - times[0]),
             f"ms of CPU time per job, backlog of {count:,}": 1000 * used / count,
-            "ms of a view": 1000 * placing / count,
+            "ms of a view": 1000 * placing / timed,
         }
 
 

@@ -57,6 +57,16 @@ def test_only_committed_starts_run(shop):
     assert client.select(type=ship).count() == 1
 
 
+def test_each_start_without_an_id_gets_its_own_run(small_shop):
+    """Even if the calls are equal."""
+    with small_shop.engine.begin() as connection:
+        for _ in range(2):
+            small_shop.db.start(connection, fa.call(ship, 1))
+    ids, client = set(small_shop.column(small_shop.db.starts.c.id)), small_shop.client(ship)
+    assert relay(client, small_shop) == []
+    assert [client.get_handle(each).result() for each in ids] == ["1 for None"] * 2
+
+
 def test_refused_starts_stay_and_block_nothing(small_shop, monkeypatch):
     """Each keeps its error, also beyond a full batch, and starts once its cause is gone."""
     shop, starts = small_shop, small_shop.db.starts
