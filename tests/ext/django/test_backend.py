@@ -209,11 +209,13 @@ def test_retries_and_timeouts_follow_the_queue(queue, errors, attempts, last):
         heard.append((task_result.id, task_result.status))
 
     signals.task_finished.connect(listen)
+    tasks.GO.clear()
     done = finished(tasks.flaky.using(queue_name=queue).enqueue(errors=errors))
     assert done.attempts == attempts
     assert [each.exception_class for each in done.errors] == ([last] if last else [])
     statuses = [status for result_id, status in heard if result_id == done.id]
     assert statuses == ([] if last is fa.StepTimedOut else [done.status])
+    tasks.GO.set()  # ends an attempt that hangs
 
 
 @pytest.mark.parametrize(

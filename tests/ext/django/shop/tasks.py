@@ -1,5 +1,4 @@
 import threading
-import time
 
 import flowactor as fa
 from flowactor.ext.django import once
@@ -50,7 +49,7 @@ def flaky(context, *, errors):
     """Each attempt fails with the next of ``errors``."""
     for kind in errors[context.attempt - 1 :][:1]:
         if kind == "hang":
-            time.sleep(2)
+            GO.wait(60)
         raise {
             "later": fa.RetryAfter(0.01),
             "final": fa.NonRetryableError("never"),
