@@ -20,6 +20,7 @@ from flowactor.machine.events import RunStarted, StepCompleted
 from flowactor.machine.operations import Advance, Consumed, InboxRef, OpenSession
 from flowactor.machine.replies import Moved, Rejected
 from flowactor.machine.requests import ClientRequest, StartRun, WriteVariable
+from flowactor.machine.retention.attributes import Filing
 from flowactor.raft import Entry, EntryKind, LogWrite
 from flowactor.storage import DirectoryDisk, InlineWorker, LogStore, StateFiles
 from flowactor.workflow import Interpreter, RunInfo, WorkflowDefinition
@@ -63,18 +64,25 @@ class Past:
 
     def start_runs(self, count: int, definition: WorkflowDefinition) -> None:
         """So many runs, started without arguments, which have come to their first wait."""
-        arguments = definition.run.encode((), {})
         for number in range(count):
-            run_id, workflow_id = RunId(f"{number:032x}"), f"run {number}"
-            name, version = definition.name, definition.version
-            self._request(StartRun(workflow_id, run_id, name, version, arguments, NODE))
-            now_ns = self._now_ns
-            interpreter = Interpreter(
-                definition, RunInfo(workflow_id, run_id, name, version, now_ns)
-            )
-            commands = interpreter.activate(now_ns, [RunStarted(arguments)]).commands
-            self._add(Advance(run_id, 1, 0, now_ns, (InboxRef(1),), commands))
-            interpreter.close()
+            self.start_run(f"run {number}", RunId(f"{number:032x}"), definition)
+
+    def start_run(
+        self,
+        workflow_id: str,
+        run_id: RunId,
+        definition: WorkflowDefinition,
+        filing: Filing | None = None,
+    ) -> None:
+        """A run without arguments, which has come to its first wait or to its end."""
+        ids = (workflow_id, run_id, definition.name, definition.version)
+        arguments = definition.run.encode((), {})
+        self._request(StartRun(*ids, arguments, NODE, filing=filing))
+        now_ns = self._now_ns
+        interpreter = Interpreter(definition, RunInfo(*ids, now_ns))
+        commands = interpreter.activate(now_ns, [RunStarted(arguments)]).commands
+        self._add(Advance(run_id, 1, 0, now_ns, (InboxRef(1),), commands))
+        interpreter.close()
 
     def long_run(self, workflow_id: str, definition: WorkflowDefinition, steps: int) -> None:
         """A run with the argument ``steps`` after so many in a row, which returned 1, 2, ..."""

@@ -1,11 +1,13 @@
 """Lines and tables of runs, steps and events."""
 
-from collections.abc import Iterator, Sequence
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from textwrap import indent
 from typing import Final
 
 from flowactor.cli.output import Output
+from flowactor.client.queue_lines import Line
 from flowactor.client.views.family import Branch, tree_rows
 from flowactor.client.views.json_shapes import payload, time
 from flowactor.client.views.runs import failed_count, failure_line, sequel
@@ -157,6 +159,18 @@ def print_logged_attempt(output: Output, history: Sequence[EventView]) -> None:
         output.text(f"failed attempt {failure.log[0].attempt} of {failure.log[0].step}")
         for line in failure_lines(failure):
             output.block(indent(line, "  "))
+
+
+def print_lines(output: Output, view: RunView, lines: Mapping[str, Line]) -> None:
+    """Print the limits that hold the run or its steps in queues, and what has the slots."""
+    if view.paused or view.repair.delayed_until_ns:
+        return
+    queues = {"": view.repair.queued_in} | {step.key: step.queue for step in view.steps}
+    for (queue, key), line in {(queues[step], x.view.key): x for step, x in lines.items()}.items():
+        why = "; ".join(line.limits.values()) or "no limit is reached"
+        output.text(f"queued    in {queue}{key and f' with the key {key}'}: {why}")
+        if terms := line.holders(queue):
+            output.text(f"          its slots: flowactor list {shlex.quote(terms)}")
 
 
 def print_failed_messages(output: Output, view: RunView, messages: Sequence[FailedMessage]) -> None:

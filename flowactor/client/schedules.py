@@ -1,6 +1,6 @@
 """``client.schedules``: schedules at run time."""
 
-from datetime import UTC, datetime
+from datetime import date
 from typing import Any, cast
 
 from flowactor.client.calls.built_in_actors import BuiltInActors
@@ -8,13 +8,13 @@ from flowactor.client.calls.checked import check_call
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.handle import WorkflowHandle
 from flowactor.client.queues import Queues
-from flowactor.client.search import moment_ns
+from flowactor.client.views.starting import backfill_span
 from flowactor.errors import InvalidInput, NotFound, UnknownWorkflowType
 from flowactor.identity import SCHEDULE_TYPE
 from flowactor.protocol.run_views import SelectedRuns
 from flowactor.protocol.selection import Criteria, SelectRuns
 from flowactor.workflow import Schedule, ScheduleView
-from flowactor.workflow.starting.schedules import YEARS, schedule_name
+from flowactor.workflow.starting.schedules import schedule_name
 
 
 class Schedules:
@@ -76,19 +76,17 @@ class Schedules:
         workflow_id, run_id = await self._update(schedule, "trigger")
         return WorkflowHandle(self._sender, workflow_id, run_id, Any)
 
-    async def backfill(self, schedule: Schedule | str, start: datetime, end: datetime) -> int:
-        """Start runs for the past scheduled times from ``start`` to ``end``, inclusive.
+    async def backfill(self, schedule: Schedule | str, start: date, end: date) -> int:
+        """Start runs for the past scheduled times from ``start`` to ``end``, inclusive. Each is
+        a ``datetime``, or a ``date`` for that whole day in the schedule's time zone.
 
         They run one after another, or concurrently with ``allow_all``. Times that already have a
         run are skipped, and so are times that ``since``, ``until`` or ``skip`` exclude. Returns the
         number of times, without waiting for the runs.
         """
-        if moment_ns("start", start) > moment_ns("end", end):
-            raise InvalidInput(f"the start of a backfill, {start}, is after its end, {end}")
-        if start.year < YEARS.start or end.year not in YEARS:
-            raise InvalidInput(f"a backfill must be within the years {YEARS[0]} to {YEARS[-1]}")
-        span = (start.astimezone(UTC), end.astimezone(UTC))
-        return int(await self._update(schedule, "backfill", *span))
+        view = await self.describe(schedule)
+        span = backfill_span(view.schedule, start, end)
+        return int(await self._actors.update(view.name, "backfill", *span))
 
     async def delete(self, schedule: Schedule | str) -> bool:
         """Delete the schedule. Its open runs continue. Returns False if there is no such

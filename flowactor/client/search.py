@@ -9,7 +9,7 @@ import re
 import shlex
 from collections.abc import Collection
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 from typing import Any, Final
 
 from attrs import evolve
@@ -21,6 +21,7 @@ from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.replies import RunStatus
 from flowactor.protocol.selection import OPERATORS
 from flowactor.workflow.functions import WorkflowType
+from flowactor.workflow.starting.schedules import first_moment, last_moment
 
 Types = str | WorkflowType | Collection[str | WorkflowType] | None
 Statuses = RunStatus | str | Collection[RunStatus | str] | None
@@ -33,7 +34,10 @@ _MOMENTS: Final = {
     "closed_before": "closed_before",
 }
 _FLAGS: Final = ("failing", "paused")
-_MARKED: Final = {"@parent": "parent", "@error_type": "error_type", "@repaired": "repaired"}
+_MARKED: Final = {
+    f"@{name}": name
+    for name in ("parent", "error_type", "repaired", "waiting_in", "running_in", "key")
+}
 """New criteria begin with ``@``, because a plain name already searches for an attribute."""
 _NAMES: Final = ("type", "status", "version", "id_prefix", "queue", *_FLAGS, *_MOMENTS, *_MARKED)
 _ATTRIBUTE: Final = "attr."
@@ -80,7 +84,7 @@ def parse_terms(text: str, now: datetime) -> dict[str, Any]:
         else:
             is_quoted = re.match(r"[^<>]*[<>]=?['\"].", written) is not None
             into[key] = _narrowed(
-                into.get(key), term, operator, _bound(term, value, is_quoted, now)
+                into.get(key), term, operator, _bound(term, operator, value, is_quoted, now)
             )
     return options | ({"attributes": attributes} if attributes else {})
 
@@ -92,7 +96,7 @@ def _split(term: str) -> tuple[str, str, str]:
     if name == "queue" and not value:  # only the attribute can be empty
         name = _ATTRIBUTE + name
     is_unknown = not name or (name.startswith("@") and name not in _MARKED)
-    if is_unknown or (name in _NAMES and not value):
+    if is_unknown or (name in _NAMES and not value and name != "@key"):
         raise InvalidInput(
             f"{term!r:.80} is not a valid search term: write NAME=VALUE, where NAME is an"
             f" attribute or one of: {', '.join(_NAMES)}. Attributes also take <, <=, > and >=,"
@@ -106,11 +110,14 @@ def _split(term: str) -> tuple[str, str, str]:
     return name, operator, value
 
 
-def _bound(term: str, text: str, is_quoted: bool, now: datetime) -> str | float | datetime:
+def _bound(
+    term: str, operator: str, text: str, is_quoted: bool, now: datetime
+) -> str | float | datetime:
     """Parse a bound. A mistyped number or time must not be compared as a string."""
     with suppress(InvalidInput, ValueError, OverflowError):
         if re.match(r"[0-9]{4}-[0-9]{2}-[0-9]{2}", text):
-            return parse_time(text).astimezone(UTC)
+            edge = last_moment if operator in ("<=", ">") else first_moment
+            return edge(parse_day_or_time(text), UTC).astimezone(UTC)
         if not is_quoted and _NUMBER.fullmatch(text):
             return int(text) if text.lstrip("+-").isdecimal() else float(text)
         if not is_quoted and (relative := re.fullmatch(r"now(?:([-+])(.*))?", text)):
@@ -238,6 +245,14 @@ def parse_time(text: str) -> datetime:
             f"{text!r} is not a valid time: use the form 2026-03-01T02:00Z"
         ) from None
     return time if time.tzinfo else time.replace(tzinfo=UTC)
+
+
+def parse_day_or_time(text: str) -> date:
+    """Like ``parse_time``, but return a ``date`` if the string has no time of day."""
+    try:
+        return date.fromisoformat(text)
+    except ValueError:
+        return parse_time(text)
 
 
 def moment_ns(name: str, given: object) -> int:

@@ -67,7 +67,7 @@ News = tuple[str, str, str, int, str, int]
 If it waits for a child, the run id of the child is in place of the key.
 """
 Place = tuple[str, int, int]
-"""Key, negated priority, and the number of arrival."""
+"""Key, negated priority, and the number of arrival. ``cluster.service.queue_sql`` counts them."""
 Turn = tuple[int, int]
 """The negated priority of a key's first run, and a number that rises with each turn."""
 Window = tuple[str, int]
@@ -226,16 +226,43 @@ class QueueActor:
         """The first keys with this prefix that have their own limits or are held back."""
         found = groupby(merge(self.own_limits.keys_from(prefix), self.held.keys_from(prefix)))
         keys = takewhile(lambda key: key.startswith(prefix), (key for key, _ in found))
-        return [
-            QueueKeyView(
-                key,
-                *self._limits_of(key),
-                tuple(self.own_limits.get(key, ((),))[0]),
-                self.keys.get(key, (0, None))[0],
-                _moment(self.held[key]) if self.held.get(key, 0) > time_ns() else None,
-            )
-            for key in islice(keys, limit)
-        ]
+        return list(map(self._view_key, islice(keys, limit)))
+
+    @query
+    def view_limits(self, keys: list[str]) -> list[tuple[QueueKeyView, dict[str, str]]]:
+        """For each key, the limits that keep its next run from beginning, with a description."""
+        if (queue := self.queue) is None:
+            return []
+        whole = "the queue" if queue.shards == 1 else "this shard of the queue"
+        common = {}
+        if self.pause_note is not None:
+            common["paused"] = f"the queue is paused: {self.pause_note}".removesuffix(": ")
+        if self._is_full(queue):
+            share = self._share(queue, queue.concurrency or 0)
+            common["concurrency"] = f"{whole} has reached its concurrency of {share:,}"
+        if queue.rate and self._rate_seconds(queue) >= 0:
+            rate = f"{self._share(queue, queue.rate.count)}/{queue.rate.per:.12g}s"
+            common["rate"] = f"{whole} has reached its rate of {rate}"
+        return [(view, self._reached_by(view) | common) for view in map(self._view_key, keys)]
+
+    def _view_key(self, key: str) -> QueueKeyView:
+        return QueueKeyView(
+            key,
+            *self._limits_of(key),
+            tuple(self.own_limits.get(key, ((),))[0]),
+            self.keys.get(key, (0, None))[0],
+            _moment(self.held[key]) if self.held.get(key, 0) > time_ns() else None,
+        )
+
+    def _reached_by(self, view: QueueKeyView) -> dict[str, str]:
+        reached, rate = {}, view.rate_per_key
+        if view.per_key and view.running >= view.per_key:
+            reached["per_key"] = f"the key has reached its per_key limit of {view.per_key:,}"
+        if rate and self.tokens.get(_window(view.key, rate), 0) >= rate.count:
+            reached["rate_per_key"] = f"the key has reached its rate_per_key of {rate}"
+        if until := view.held_until:
+            reached["RetryAfter"] = f"a RetryAfter holds the key until {until:%Y-%m-%d %X} UTC"
+        return reached
 
     async def _configure(self, queue: Queue) -> None:
         before, self.queue = self.queue, queue
@@ -322,17 +349,24 @@ class QueueActor:
 
     def _has_room(self, queue: Queue) -> bool:
         """If only time is lacking, this sets the reminder."""
-        if queue.concurrency and len(self.running) >= self._share(queue, queue.concurrency):
+        if self._is_full(queue):
             return False
-        if queue.rate is None:
-            return True
-        free = self._share(queue, queue.rate.count) - self.starting
-        if free <= 0 or len(self.begun) < free:
-            return free > 0
-        seconds = queue.rate.per - (time_ns() - self.begun[-free]) / 1e9
-        if seconds >= 0:
+        if 0 <= (seconds := self._rate_seconds(queue)) < math.inf:
             remind(self.admit, after=seconds + 1e-6)
         return seconds < 0
+
+    def _is_full(self, queue: Queue) -> bool:
+        limit = queue.concurrency
+        return limit is not None and len(self.running) >= self._share(queue, limit)
+
+    def _rate_seconds(self, queue: Queue) -> float:
+        """The time until the rate allows a run; infinite until an admitted run has begun."""
+        if queue.rate is None:
+            return -1
+        free = self._share(queue, queue.rate.count) - self.starting
+        if free <= 0 or len(self.begun) < free:
+            return -1 if free > 0 else math.inf
+        return queue.rate.per - (time_ns() - self.begun[-free]) / 1e9
 
     def _share(self, queue: Queue, limit: int) -> int:
         """This shard's part of a limit."""

@@ -407,6 +407,11 @@ attempts of runs that start at this level keep their last log lines. Searches ca
 error of a failing step, and by whether a run was repaired.
 """
 
+EXPLAINED_WAITS: Final = 9
+"""From this level on, views of runs name their place in a queue and the class of their error, and
+searches find the runs that wait in a queue or hold its slots. No replicated rule depends on it.
+"""
+
 AGREED_LEVEL: Final = 9
 """Founders that all support this level begin at their common level, rather than at level 1."""
 

@@ -10,7 +10,13 @@ from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import CHECKED_CALLS, FAILED_MESSAGES, FAITHFUL_FORKS, UPDATES
+from flowactor.machine.level import (
+    CHECKED_CALLS,
+    EXPLAINED_WAITS,
+    FAILED_MESSAGES,
+    FAITHFUL_FORKS,
+    UPDATES,
+)
 from flowactor.security import Role
 
 
@@ -187,6 +193,31 @@ class ReadFailedMessages:
     limit: int
 
 
+@record(2050)
+@frozen
+class ReadBacklog:
+    """Count what waits in a shard of a queue: for the ``limit`` keys with this prefix that have the
+    largest backlog, and for the given ``keys``.
+    """
+
+    needs = Role.READER
+    level = EXPLAINED_WAITS
+
+    workflow_id: str
+    run_id: str
+    prefix: str
+    limit: int
+    keys: tuple[str, ...]
+
+
+@record(2051)
+@frozen
+class Backlog:
+    """Keys with the number of their waiting runs and steps."""
+
+    counts: tuple[tuple[str, int], ...]
+
+
 @record(916)
 @frozen
 class FailedMessage:
@@ -269,5 +300,13 @@ class AnswersPage:
     following: str = ""
 
 
-CallRead = ReadAnswers | CheckCall | GetUpdate | ReadStream | ReadActorRows | ReadFailedMessages
-CallAnswer = AnswersPage | UpdateState | StreamPage | ActorRowsPage | FailedMessagePage
+CallRead = (
+    ReadAnswers
+    | CheckCall
+    | GetUpdate
+    | ReadStream
+    | ReadActorRows
+    | ReadFailedMessages
+    | ReadBacklog
+)
+CallAnswer = AnswersPage | UpdateState | StreamPage | ActorRowsPage | FailedMessagePage | Backlog

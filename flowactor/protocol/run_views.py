@@ -8,6 +8,7 @@ from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import NodeId, RunId
 from flowactor.machine.failures import Failure
+from flowactor.machine.level import EXPLAINED_WAITS
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import Attribute, Filing, decode_attributes
 from flowactor.protocol.calls import (
@@ -62,6 +63,10 @@ class RunView:
             It is empty if there is no such fork.
         fork_id, fork_run_id: set if ``fork_status`` is that of a fork with another workflow id.
         cancel_requested: the run is open, and is being cancelled. Lists do not show this.
+        error_type: the class of the error with which the run has failed, with its module.
+        needs_resume: the run is parked, and will not continue by itself once the cause is fixed.
+        in_line: what waits in a queue, as the key of a step (empty for the run itself), the id of
+            the queue's shard, and the key in the queue. Lists show neither of the last two fields.
     """
 
     workflow_id: str
@@ -92,6 +97,9 @@ class RunView:
     fork_id: str = since(FORK_STATUSES, default="")
     fork_run_id: str = since(FORK_STATUSES, default="")
     cancel_requested: bool = since(8, default=False)
+    error_type: str = since(EXPLAINED_WAITS, default="")
+    needs_resume: bool = since(EXPLAINED_WAITS, default=False)
+    in_line: tuple[tuple[str, str, str], ...] = since(EXPLAINED_WAITS, default=())
 
     @property
     def attributes(self) -> dict[str, Attribute]:

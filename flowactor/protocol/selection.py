@@ -5,7 +5,7 @@ from typing import Final, Protocol
 from attrs import evolve, frozen
 
 from flowactor.codec.record_layouts import record, since
-from flowactor.machine.level import FAILING_STEPS, QUEUE_APART, RANGE_SEARCHES
+from flowactor.machine.level import EXPLAINED_WAITS, FAILING_STEPS, QUEUE_APART, RANGE_SEARCHES
 from flowactor.machine.retention.attributes import Attributes
 from flowactor.security import Role
 
@@ -53,6 +53,8 @@ class Criteria:
             ``failing``, it is the class of the last error of a failing step.
         actors: only keyed actors, or only other runs.
         repaired: only runs whose retry has completed, or only the others.
+        waiting_in, running_in: the queue in which the run or one of its steps waits, or has a slot.
+        key: the key under which it does so.
     """
 
     types: tuple[str, ...] = ()
@@ -73,6 +75,9 @@ class Criteria:
     error_type: str = since(RANGE_SEARCHES, default="")
     actors: bool | None = since(RANGE_SEARCHES, default=None)
     repaired: bool | None = since(FAILING_STEPS, default=None)
+    waiting_in: str = since(EXPLAINED_WAITS, default="")
+    running_in: str = since(EXPLAINED_WAITS, default="")
+    key: str | None = since(EXPLAINED_WAITS, default=None)
 
     @property
     def feature(self) -> str:
@@ -80,6 +85,7 @@ class Criteria:
         used = {
             "a search that includes or excludes repaired runs": self.repaired is not None,
             "a search by the error of a failing step": self.failing and self.error_type,
+            "a search by waiting_in or running_in": self.waiting_in or self.running_in,
             "a search by a range": self.bounds,
             "a search by parent": self.parent,
             "a search by error_type": self.error_type,
@@ -92,6 +98,8 @@ class Criteria:
         """The lowest level of a node that understands the criteria."""
         if self.repaired is not None or (self.failing and self.error_type):
             return FAILING_STEPS
+        if self.waiting_in or self.running_in:
+            return EXPLAINED_WAITS
         return RANGE_SEARCHES if self.feature else 4
 
     def by_attribute(self) -> "Criteria":

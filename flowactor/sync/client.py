@@ -36,6 +36,7 @@ from flowactor.client.search import (
 )
 from flowactor.client.version_uses import VersionUse, version_uses
 from flowactor.codec.payloads import api as payloads
+from flowactor.errors import InvalidInput
 from flowactor.identity import DEBOUNCE_TYPE, UNIQUE_ID_PREFIX, NodeId, RunId
 from flowactor.machine.interaction.promises import parse_token
 from flowactor.machine.replies import Done, Received, RunStatus, Started
@@ -73,7 +74,7 @@ from flowactor.workflow import (
 from flowactor.workflow.functions import Startable, WorkflowType
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.starting.checks import checked_seconds
-from flowactor.workflow.starting.queues import queue_name
+from flowactor.workflow.starting.queues import checked_key, queue_name
 
 if TYPE_CHECKING:
     from flowactor.backups.blob_collection import BlobLocations
@@ -377,6 +378,9 @@ class Client:
         error_type: str | type[BaseException] | None = None,
         actors: bool | None = None,
         repaired: bool | None = None,
+        waiting_in: Queue | str | None = None,
+        running_in: Queue | str | None = None,
+        key: str | None = None,
     ) -> Selection:
         """Select the runs that match all the given filters, so that you can count them or iterate
         over them. This does not send a request.
@@ -392,7 +396,12 @@ class Client:
 
         ``actors`` selects only keyed actors if it is True, and excludes them if it is False.
         ``repaired`` does the same for the runs that did not complete, but whose retry did.
+
+        ``waiting_in`` selects the runs that wait in this queue, or have a step that does.
+        ``running_in`` selects those that hold its slots. ``key`` narrows both to one key.
         """
+        if key is not None and waiting_in is None and running_in is None:
+            raise InvalidInput("a search by key needs a queue: add waiting_in or running_in")
         is_term = isinstance(queue, QueueTerm)  # it may be any value of an attribute
         values, bounds = encode_conditions(attributes)
         criteria = Criteria(
@@ -414,6 +423,9 @@ class Client:
             error_type=error_name(error_type),
             actors=actors,
             repaired=repaired,
+            waiting_in="" if waiting_in is None else queue_name(waiting_in),
+            running_in="" if running_in is None else queue_name(running_in),
+            key=None if key is None else checked_key(key),
         )
         return Selection(self._sender, criteria)
 

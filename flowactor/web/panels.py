@@ -13,9 +13,10 @@ from attrs import evolve, field, frozen
 from flowactor.client import ActorHandle, WorkflowHandle
 from flowactor.client.event_types import EventTypes
 from flowactor.client.family import RELATIVES_SECONDS, read_tree, with_origins
+from flowactor.client.queue_lines import lines_of
 from flowactor.client.views.family import tree_rows
 from flowactor.errors import FlowactorError, Forbidden, NotFound, UnsealError
-from flowactor.identity import ACTOR_VERSION, describe_version
+from flowactor.identity import ACTOR_VERSION, QUEUE_TYPE, describe_version
 from flowactor.limits import PAGE_ITEMS_MAX
 from flowactor.protocol.family import ChildView, FamilyView
 from flowactor.protocol.requests import Ended
@@ -140,6 +141,8 @@ async def _waits(page: RunPage) -> Values | None:
         _Wait(step.key, step.name, "retrying" if step.last_failure else step.state, step=step)
         for step in run.steps
     ]
+    if run.family.awaited or run.family.messages:
+        waits.append(_Wait("other runs", "other runs", "open", "have not answered, see below"))
     if run.calls.promises:
         waits.append(_Wait("promises", "promises", "open", "not answered yet, see below"))
     if any(child.pending for child in run.family.children):
@@ -152,6 +155,7 @@ async def _waits(page: RunPage) -> Values | None:
     return {
         "groups": [each for each in items if isinstance(each, Group)],
         "singles": page.slice(singles, f"{PAGE_PREFIX}waits"),
+        "lines": await lines_of(page.visit.client, run) if page.visit.may_see(QUEUE_TYPE) else {},
     }
 
 

@@ -8,6 +8,7 @@ from typing import Final
 import jinja2
 from starlette.responses import Response
 
+from flowactor.client.queue_lines import queue_search
 from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.web import texts
 
@@ -20,6 +21,7 @@ TEMPLATES: Final = jinja2.Environment(
     auto_reload=False,
 )
 TEMPLATES.filters |= {**texts.FILTERS, "doubtful_call": doubtful_call}
+TEMPLATES.globals["queue_search"] = queue_search
 RUN_PAGE_COMPILED: Final = Event()
 _TYPES: Final = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 

@@ -1,6 +1,7 @@
 """Times, durations and values as people read them: the filters of the templates."""
 
 import json
+import re
 from collections.abc import Callable
 from datetime import UTC, datetime
 from itertools import pairwise
@@ -11,6 +12,7 @@ from flowactor.client.views.json_shapes import payload
 from flowactor.client.views.runs import failed_count, sequel
 from flowactor.client.views.starting import activity
 from flowactor.client.views.values import size, without_declared_types, without_outer_type
+from flowactor.codec.escaping import escaped, escaped_block
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus
@@ -23,6 +25,7 @@ _UNITS: Final = ((86_400, "d"), (3_600, "h"), (60, "min"))
 _SECOND: Final = float(NANOSECONDS)
 _TEXT_MAX: Final = 100_000
 """Characters of a value in a page."""
+_MARKUP: Final = re.compile(r"(<textarea[^>]*>[^<]*|<[^>]*>)")
 
 
 def duration(length_ns: float) -> str:
@@ -144,7 +147,19 @@ def note(run: RunView) -> str:
             return f"{step.key}, attempt {step.attempt}: {summary(step.last_failure)}"
     if run.failed_messages and run.status is RunStatus.RUNNING:
         return failed_count(run)
-    return " ".join(run.reason.split())
+    error = run.error_type.removeprefix("builtins.")
+    return ": ".join(filter(None, (error, " ".join(run.reason.split()))))
+
+
+def with_visible_controls(page: str) -> str:
+    """Escape the control characters in the text of a page, as the command line does. Some of them
+    would reverse the text that follows. Attributes and form fields keep their exact values.
+    """
+    if escaped_block(page) == page:
+        return page
+    pieces = _MARKUP.split(page)
+    pieces[::2] = (escaped_block(text.replace("\r\n", "\n")) for text in pieces[::2])
+    return "".join(pieces)
 
 
 def traceback(failure: Failure) -> str:
@@ -160,6 +175,7 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "cut": cut,
     "date_time": date_time,
     "duration": duration,
+    "escaped": escaped,
     "iso": iso,
     "note": note,
     "sequel": sequel,

@@ -24,6 +24,7 @@ from flowactor.web.guard import FORM_FIELD
 from flowactor.web.histories import Histories
 from flowactor.web.proxies import is_encrypted
 from flowactor.web.rendering import TEMPLATES, Assets
+from flowactor.web.texts import with_visible_controls
 from flowactor.web.visitors import ANYBODY, Visitors, remote_of
 
 _FOLDER: Final = Path(__file__).parent
@@ -145,7 +146,7 @@ class Visit:
 
     def render(self, template: str, **values: Any) -> str:
         """A template as text."""
-        return TEMPLATES.get_template(template).render(
+        page = TEMPLATES.get_template(template).render(
             visit=self,
             url=self.url,
             assets=self.site.assets,
@@ -155,6 +156,7 @@ class Visit:
             now_ns=self.site.clock.now_ns(),
             **values,
         )
+        return with_visible_controls(page)
 
     def set_cookie(self, response: Response, name: str, value: str) -> None:
         """Give the browser a cookie that scripts cannot read and that other sites cannot send. An

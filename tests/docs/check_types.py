@@ -14,6 +14,7 @@ from tests.docs.blocks import DOCS, PAGES, ROOT, files_of, name
 
 MYPY_OPTIONS = "# mypy: allow-untyped-defs, allow-incomplete-defs, allow-untyped-calls\n"
 """Examples need not annotate every function. Their bodies are checked anyway."""
+ANY_MODULE = "from typing import Any\n\ndef __getattr__(name: str) -> Any: ...\n"
 
 
 def write_package(page, folder):
@@ -36,6 +37,7 @@ def main(arguments):
         folder = Path(temporary)
         for page in pages:
             write_package(page, folder)
+        (folder / "pandas.pyi").write_text(ANY_MODULE)  # it is too large to install for one recipe
         packages = sorted(map(str, folder.iterdir()))
         paths = [str(path) for path in (ROOT, *(DOCS / "examples").glob("*/"))]
         (folder / "pyrightconfig.json").write_text(json.dumps({"extraPaths": paths}))

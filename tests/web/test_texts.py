@@ -8,12 +8,13 @@ import cbor2
 import pytest
 from pydantic import BaseModel
 
+import flowactor as fa
 from flowactor.cli.run_tables import shortened
 from flowactor.client.views.values import brief, without_declared_types
 from flowactor.codec.blob_ids import HIDDEN_KEY
 from flowactor.codec.payloads.api import encode_payload, payload_to_json
 from flowactor.web.http_api.problems import readable_json
-from flowactor.web.texts import ago, duration, pretty, shown
+from flowactor.web.texts import ago, duration, pretty, shown, with_visible_controls
 
 SECOND, HOUR, DAY = 1_000_000_000, 3600, 86_400
 
@@ -87,6 +88,24 @@ CASH = {"$type": f"{__name__}.Cash", "cents": 2}
 def test_only_declared_types_are_left_out(value, hint, expected):
     """The name of a class stays wherever the hint does not tell it."""
     assert json.loads(shown(encode_payload(value, hint, "test"), hint).text) == expected
+
+
+class Sheet:
+    pass
+
+
+def test_a_converted_value_keeps_its_type():
+    """Its bytes alone would say nothing, whether or not the hint is known."""
+    fa.register_converter(Sheet, encode=lambda _: b"PAR1", decode=lambda _: Sheet())
+    for value, hint in ((Sheet(), Sheet), ([Sheet()], list[Sheet]), (Sheet(), Sheet | None)):
+        for known in (hint, None):
+            assert ".Sheet" in pretty(encode_payload(value, hint, "test"), known)
+
+
+def test_controls_are_escaped_only_in_the_text_of_a_page():
+    """A form must still send the exact value."""
+    fields = '<input value="\u202e"><textarea>\u202e</textarea>'
+    assert with_visible_controls(f"{fields}a\u202e\r\n") == f"{fields}a\\u202e\n"
 
 
 def test_a_blob_is_shown_with_its_size():

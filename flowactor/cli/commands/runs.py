@@ -17,6 +17,7 @@ from flowactor.client import ActorHandle, Client, WorkflowHandle
 from flowactor.client.calls.results import check_readable
 from flowactor.client.calls.start_policy import IfClosed, IfRunning
 from flowactor.client.family import read_tree
+from flowactor.client.queue_lines import lines_of
 from flowactor.client.search import parse_span
 from flowactor.client.views import runs as run_views
 from flowactor.client.views.json_shapes import payload
@@ -246,6 +247,7 @@ async def show(
     run_tables.print_run(output, view, failure)
     if not view.steps:
         run_tables.print_logged_attempt(output, history)
+    run_tables.print_lines(output, view, await lines_of(client, view))
     if failed:
         run_tables.print_failed_messages(output, view, failed)
     print_family(output, view, tree)

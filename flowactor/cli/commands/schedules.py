@@ -16,7 +16,7 @@ from flowactor.cli.commands.queues import (
 from flowactor.cli.options import arguments, client_command
 from flowactor.cli.output import Output
 from flowactor.client import Client
-from flowactor.client.search import parse_span, parse_time
+from flowactor.client.search import parse_day_or_time, parse_span
 from flowactor.client.views import starting
 from flowactor.errors import InvalidInput
 from flowactor.workflow import Schedule, ScheduleView
@@ -32,9 +32,9 @@ def _span(_: click.Context, __: click.Parameter, text: str | None) -> timedelta 
     return span
 
 
-def _time(_: click.Context, __: click.Parameter, text: str | None) -> datetime | None:
+def _time(_: click.Context, __: click.Parameter, text: str | None) -> date | None:
     try:
-        return None if text is None else parse_time(text)
+        return None if text is None else parse_day_or_time(text)
     except InvalidInput as error:
         raise click.BadParameter(str(error)) from None
 
@@ -133,7 +133,7 @@ async def put(
     """Create or replace a schedule that starts the newest version of TYPE.
 
     JSON is an array with its arguments, or a single argument. Times are ISO 8601, in UTC unless
-    they have an offset.
+    they have an offset. A date stands for that whole day in --timezone.
     """
     start = await client.call_json(
         workflow_type, arguments_json, queue=queue, key=queue_key, priority=priority
@@ -179,18 +179,21 @@ async def trigger(client: Client, output: Output, name: str) -> None:
 @click.argument("start", callback=_time)
 @click.argument("end", callback=_time)
 @client_command
-async def backfill(
-    client: Client, output: Output, name: str, start: datetime, end: datetime
-) -> None:
+async def backfill(client: Client, output: Output, name: str, start: date, end: date) -> None:
     """Start the runs for past occurrences, from START to END inclusive.
 
-    Times are ISO 8601, in UTC unless they have an offset. Occurrences that already ran are skipped.
+    Times are ISO 8601, in UTC unless they have an offset. A date stands for that whole day in the
+    schedule's time zone. Occurrences that already ran are skipped.
     """
+    view = await client.schedules.describe(name)
     times = await client.schedules.backfill(name, start, end)
+    first, last = starting.backfilled(view.schedule, start, times)
     if output.as_json:
-        output.document({"name": name, "times": times})
+        output.document({"name": name, "times": times, "first": first, "last": last})
     else:
         output.text(f"{name}: occurrences to backfill: {times}")
+        if times:
+            output.text(f"first {first}, last {last}")
 
 
 @schedules.command()

@@ -28,6 +28,7 @@ Terms:
   type=A,B  status=failed,timed_out (or open, closed)  version=2
   id_prefix=order-  failing=true  @parent=import-7  @error_type=CardDeclined
   @repaired=false (leaves out the runs whose retry has completed)
+  @waiting_in=mails  @running_in=mails, each with an optional @key=acme
   since=2h  before=2026-03-01  closed_since=15m  closed_before=7d
   Any other NAME=VALUE is an attribute; so is attr.NAME=VALUE.
   Attributes have ranges: 'amount>=100' 'amount<500' 'due<now+2d' 'name>m'
@@ -147,6 +148,7 @@ def _show(
     else:
         optional = {
             "successor": [run.fork_id or run.repair.replaced_by for run in runs],
+            "error": [run.error_type.removeprefix("builtins.") for run in runs],
             "attributes": [
                 describe_attributes(x.filing.attributes) if x.filing else "" for x in runs
             ],

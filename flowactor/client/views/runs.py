@@ -92,6 +92,8 @@ def run(view: RunView) -> Json:
         document["failed_message_count"] = view.failed_messages
     if view.repair.queued_in:
         document["queued_in"] = view.repair.queued_in
+    if view.error_type:
+        document["error_type"] = view.error_type
     if view.paused:
         document["paused"] = True
     if view.repair.replaced_by:

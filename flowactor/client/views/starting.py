@@ -1,14 +1,17 @@
 """Queues and schedules as JSON, and a parser for the queue limits that users type."""
 
-from datetime import datetime
+from datetime import UTC, date, datetime, timedelta
+from itertools import islice
 from typing import Any
 
 from attrs import asdict
 
-from flowactor.client.search import parse_span
+from flowactor.client.search import moment_ns, parse_span
 from flowactor.client.views.json_shapes import payload
 from flowactor.errors import InvalidInput
-from flowactor.workflow import QueueKeyView, QueueView, Rate, ScheduleView
+from flowactor.workflow import QueueKeyView, QueueView, Rate, Schedule, ScheduleView
+from flowactor.workflow.starting.cron import zone_named
+from flowactor.workflow.starting.schedules import YEARS, first_moment, last_moment
 
 
 def time_text(time: datetime | None) -> str | None:
@@ -65,6 +68,25 @@ def bounds(view: ScheduleView) -> str:
         given.skip and f"not on {', '.join(map(str, given.skip))}",
     )
     return "; ".join(part for part in parts if isinstance(part, str))
+
+
+def backfill_span(given: Schedule, start: date, end: date) -> tuple[datetime, datetime]:
+    """The first and the last moment of a backfill, in UTC. Raises ``InvalidInput``."""
+    if any(getattr(each, "year", YEARS[0]) not in YEARS for each in (start, end)):
+        raise InvalidInput(f"a backfill must be within the years {YEARS[0]} to {YEARS[-1]}")
+    zone = zone_named(given.timezone)
+    first, last = first_moment(start, zone), last_moment(end, zone)
+    if moment_ns("start", first) > moment_ns("end", last):
+        raise InvalidInput(f"the start of a backfill, {start}, is after its end, {end}")
+    return first.astimezone(UTC), last.astimezone(UTC)
+
+
+def backfilled(given: Schedule, start: date, count: int) -> tuple[str | None, str | None]:
+    """The first and the last of the ``count`` times of a backfill, in the schedule's time zone."""
+    zone = zone_named(given.timezone)
+    after = first_moment(start, zone).astimezone(UTC) - timedelta.resolution
+    times = [time.astimezone(zone) for time in islice(given.times_after(after), count)]
+    return (time_text(times[0]), time_text(times[-1])) if times else (None, None)
 
 
 def parse_limits(**texts: str | None) -> dict[str, Any]:

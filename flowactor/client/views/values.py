@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from flowactor.codec.blob_ids import is_shown_blob
 from flowactor.codec.json.untyped import VALUE_KEY
+from flowactor.codec.payloads.converter_registry import has_converter
 from flowactor.codec.payloads.fields import field_hints
 from flowactor.codec.payloads.types import (
     bare,
@@ -28,7 +29,8 @@ _TYPE_KEY: Final = "$type"
 def without_declared_types(value: Any, hint: Any) -> Any:
     """Remove each ``"$type"`` that only repeats a type hint from the JSON of a payload.
 
-    It stays where it adds information: for ``Any``, for a union, and for a subclass.
+    It stays where it adds information: for ``Any``, for a union, for a subclass, and for a class
+    with a converter, whose value may be mere bytes.
     """
     if not isinstance(value, list | dict):
         return value
@@ -39,7 +41,7 @@ def without_declared_types(value: Any, hint: Any) -> Any:
         members, _ = members_of(hint)
         hint = members[0] if len(members) == 1 else Any
     if name := _name_in(value):
-        if is_any(hint) or not same_name(name, type_name(origin_of(hint))):
+        if is_any(hint) or has_converter(hint) or not same_name(name, type_name(origin_of(hint))):
             return _inside(value, find_imported(name))
         value = _body_of(value)
     return _inside(value, hint)
@@ -52,7 +54,10 @@ def without_outer_type(value: Any) -> tuple[Any, str]:
     if is_shown_blob(value):
         return _blob_text(value), ""
     if name := _name_in(value):
-        return _inside(_body_of(value), find_imported(name)), name
+        cls = find_imported(name)
+        if VALUE_KEY in value and (has_converter(cls) if cls else "." in name):
+            return _inside(value, Any), ""  # a converter has written it, or may have
+        return _inside(_body_of(value), cls), name
     items = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
     names = set(map(_name_in, items))
     if len(names) != 1 or not (name := names.pop()):

@@ -481,4 +481,5 @@ def check_reader(body: requests.Body) -> None:
 def _describes_queue_or_schedule(query: requests.Query) -> bool:
     """The handler of the query removes the arguments of a schedule."""
     actor_type, key = actor_of(query.workflow_id)
-    return bool(key) and actor_type in (QUEUE_TYPE, SCHEDULE_TYPE) and query.name == "view"
+    is_view = query.name in ("view", "view_keys", "view_limits")
+    return bool(key) and actor_type in (QUEUE_TYPE, SCHEDULE_TYPE) and is_view

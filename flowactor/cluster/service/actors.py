@@ -52,6 +52,7 @@ from flowactor.protocol.calls import (
     FailedMessage,
     FailedMessagePage,
     ReadActorRows,
+    ReadBacklog,
     ReadFailedMessages,
     UpdateRunJson,
 )
@@ -310,7 +311,14 @@ def _failed_message(kept: KeptMessage) -> FailedMessage:
     return FailedMessage(kept.number, kind, name, key, payload, kept.failure, kept.failed_ns)
 
 
-HANDLERS: Final = (read_rows, read_failed)
+async def read_backlog(context: RequestContext, request: Request, body: ReadBacklog) -> Answer:
+    """Return the number of waiting runs and steps for some keys of a queue."""
+    await context.barrier(request)
+    run = await context.locate(request, body.workflow_id, body.run_id)
+    return await context.queries.backlog(run.run_id, body)
+
+
+HANDLERS: Final = (read_rows, read_failed, read_backlog)
 
 MESSAGE_HANDLERS: Final = (send_message, query)
 """These are used instead of the handlers for runs if ``is_for_actor`` is true."""

@@ -36,6 +36,7 @@ from typing import Any, Final, NamedTuple
 from attrs import evolve
 
 from flowactor.cluster.service.cell_search import SHORT_MAX, Cell, CellSearch, Key
+from flowactor.cluster.service.queue_sql import in_queue
 from flowactor.cluster.service.range_sql import check_bounds
 from flowactor.cluster.service.views import FORKS_FOLLOWED_MAX, run_view
 from flowactor.codec import records
@@ -141,7 +142,8 @@ def select_runs(
 def _is_specific(criteria: Criteria) -> bool:
     """True if the search names what it looks for, rather than only a status or a period."""
     names = (criteria.types, criteria.id_prefix, criteria.parent, criteria.error_type)
-    return any((*names, criteria.attributes, criteria.bounds, criteria.queue))
+    queues = (criteria.queue, criteria.waiting_in, criteria.running_in)
+    return any((*names, *queues, criteria.attributes, criteria.bounds))
 
 
 def _needs_attention(name: str, status: str) -> bool:
@@ -198,14 +200,19 @@ class _Cells:
             self._require(_failing_with(criteria.error_type) if criteria.error_type else _FAILING)
         if criteria.paused:
             self._require(_PAUSED)
+        if criteria.waiting_in:
+            self._require(in_queue(criteria.waiting_in, criteria.key, "waiting"))
+        if criteria.running_in:
+            self._require(in_queue(criteria.running_in, criteria.key, "running"))
 
     def _is_selected(self, name: str, status: str) -> bool:
         criteria = self._criteria
+        flags = (criteria.failing, criteria.paused, criteria.waiting_in, criteria.running_in)
         return (
             (name in criteria.types if criteria.types else name not in BUILT_IN_TYPES)
             and (name not in self._housekeeping or _needs_attention(name, status))
             and (not criteria.statuses or status in criteria.statuses)
-            and (not (criteria.failing or criteria.paused) or RunStatus(status).is_open)
+            and (not any(flags) or RunStatus(status).is_open)
             and (not criteria.repaired or _may_be_repaired(status))
         )
 

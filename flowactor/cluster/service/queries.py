@@ -17,6 +17,7 @@ from flowactor.cluster.runs.large_sealing import by_size
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.service.event_views import HistoryRow, event_bytes, event_views
 from flowactor.cluster.service.listing import check_selection, select_runs
+from flowactor.cluster.service.queue_sql import count_backlog
 from flowactor.cluster.service.revealing import Reveal
 from flowactor.cluster.service.statistics import check_period, compute_statistics
 from flowactor.cluster.service.views import (
@@ -31,6 +32,7 @@ from flowactor.cluster.service.views import (
     with_hold,
     with_lineage,
     with_successor,
+    with_waits,
 )
 from flowactor.cluster.user_code import UserCode
 from flowactor.cluster.workers.loans import Loan
@@ -40,12 +42,13 @@ from flowactor.concurrency import Promise
 from flowactor.errors import InvalidInput, NotFound, StorageError, Unavailable
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey
 from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
-from flowactor.machine.level import REPEATABLE_CANCELLATIONS, WORKERS
+from flowactor.machine.level import EXPLAINED_WAITS, REPEATABLE_CANCELLATIONS, WORKERS
 from flowactor.machine.state import RunState, RunSummary
 from flowactor.machine.values.record_values import Conversion, converted
 from flowactor.machine.values.sealed_failures import names_a_key
 from flowactor.machine.values.sealed_records import opening, plain_bytes
 from flowactor.machine.values.shared_values import restored
+from flowactor.protocol.calls import Backlog, ReadBacklog
 from flowactor.protocol.requests import (
     EventPage,
     EventPlace,
@@ -145,6 +148,10 @@ class RunQueries:
             view = evolve(view, steps=tuple(self._with_worker(live, *each) for each in steps))
         if live is not None and self._group.machine.level >= REPEATABLE_CANCELLATIONS:
             view = evolve(view, cancel_requested=live.cancel_requested)
+        if self._group.machine.level < EXPLAINED_WAITS:
+            view = evolve(view, error_type="")
+        elif live is not None:
+            view = with_waits(self._group.machine, live, view)
         is_actor = summary.version == ACTOR_VERSION
         return actor_view(view, self._group.machine.actors) if is_actor else view
 
@@ -206,6 +213,10 @@ class RunQueries:
             partial(compute_statistics, asked, housekeeping=housekeeping)
         )
 
+    async def backlog(self, shard: RunId, asked: ReadBacklog) -> Backlog:
+        """Count what waits in a shard of a queue."""
+        return await self._read_in_background(partial(count_backlog, shard, asked))
+
     async def _find(
         self, asked: SelectRuns, housekeeping: Collection[str], offset: int = 0
     ) -> SelectedRuns:
@@ -215,6 +226,8 @@ class RunQueries:
         )
         machine = self._group.machine
         runs = (listed_view(with_hold(machine, run), machine.actors) for run in found.runs)
+        if machine.level < EXPLAINED_WAITS:  # an older node may have to merge the list
+            runs = (evolve(run, error_type="") for run in runs)
         return evolve(found, runs=tuple(with_successor(machine, run) for run in runs))
 
     async def _read_in_background(self, job: Callable[[Select], T]) -> T:

@@ -31,10 +31,11 @@ from flowactor.machine.events import (
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.imported import RunDetails
 from flowactor.machine.interaction.promises import token_of
-from flowactor.machine.level import IMPORTS
+from flowactor.machine.level import IMPORTS, level_awaited
 from flowactor.machine.messages.kinds import describe_message
+from flowactor.machine.queues.queued_runs import QUEUED_RUNS
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.state import PendingStep, StepState
+from flowactor.machine.state import Parking, PendingStep, StepState
 from flowactor.protocol.calls import (
     CallsView,
     HeartbeatView,
@@ -106,6 +107,7 @@ def run_view(
         inbox=len(live.inbox) if live else 0,
         diverged=diverged,
         large=large,
+        error_type=summary.failure.error_type if summary.failure else "",
     )
 
 
@@ -250,6 +252,19 @@ def with_hold(machine: Machine, view: RunView) -> RunView:
     return evolve(
         view, repair=RepairView(hold.paused, hold.note, hold.until_ns, queued_in=hold.queue)
     )
+
+
+def with_waits(machine: Machine, run: RunState, view: RunView) -> RunView:
+    """Add an open run's places in queues, and whether an operator has to resume it."""
+    queued = machine.records.table(QUEUED_RUNS).get(run.run_id)
+    in_line = [("", queued.actor, queued.place.key)] if queued and view.repair.queued_in else []
+    for key, step in sorted(run.steps.items()):
+        place = step.command.place if step.state is StepState.QUEUED else None
+        if place and (joined := machine.queued_steps.of(run, key)) and joined.status == "waiting":
+            in_line.append((describe_key(key), joined.actor, place.key))
+    recovers = run.has_mismatch or level_awaited(run.reason)
+    needs_resume = run.parking in (Parking.BY_OWNER, Parking.KILLS) and not recovers
+    return evolve(view, in_line=tuple(in_line), needs_resume=needs_resume)
 
 
 def with_lineage(machine: Machine, view: RunView) -> RunView:

@@ -1,14 +1,18 @@
 """Queues with their depth and limits, and schedules with their next and past times."""
 
+from datetime import date
 from typing import Final
 
 from starlette.responses import Response
 
-from flowactor.client.search import parse_time
-from flowactor.client.views.starting import bounds, parse_limits
+from flowactor.client.queue_lines import longest_lines
+from flowactor.client.search import parse_day_or_time, parse_time
+from flowactor.client.views.starting import backfilled, bounds, parse_limits
 from flowactor.errors import InvalidInput
 from flowactor.security import Role
 from flowactor.web.visit import Visit
+from flowactor.workflow import Schedule
+from flowactor.workflow.starting.cron import zone_named
 
 _KEYS_SHOWN_MAX: Final = 20
 
@@ -18,9 +22,8 @@ async def show_queues(visit: Visit) -> Response:
     queues = await visit.client.queues.list()
     prefix, may_act = visit.asked("key"), visit.user.may(Role.OPERATOR)
     keys = {
-        view.name: await visit.client.queues.keys(view.name, prefix=prefix, limit=_KEYS_SHOWN_MAX)
+        view.name: await longest_lines(visit.client, view, prefix, _KEYS_SHOWN_MAX)
         for view in queues
-        if view.has_key_limits
     }
     return visit.page("queues.html", queues=queues, keys=keys, prefix=prefix, may_act=may_act)
 
@@ -29,18 +32,19 @@ async def change_queue(visit: Visit) -> Response:
     """Pause, resume or change a queue or one of its keys."""
     await visit.require(Role.OPERATOR, "change a queue")
     queues, name, get = visit.client.queues, visit.asked("name"), visit.form.get
+    key = visit.asked("key") or get("key")  # a browser changes the line breaks in a form's fields
     match get("action"):
         case "pause":
             await queues.pause(name, get("note", ""))
         case "resume":
-            await queues.resume(name, key=get("key"))
+            await queues.resume(name, key=key)
         case "change":
             texts = {each: get(each) for each in ("concurrency", "per_key", "rate", "rate_per_key")}
-            if (key := get("key")) is not None:  # an empty field leaves the key's limit as it is
+            if key is not None:  # an empty field leaves the key's limit as it is
                 texts = {each: text for each, text in texts.items() if text and text.strip()}
             await queues.change(name, key=key, **parse_limits(**texts))
         case "reset":
-            await queues.reset(name, key=get("key", ""))
+            await queues.reset(name, key=key or "")
         case other:
             raise InvalidInput(f"a queue has no action {other!r}")
     return visit.redirect("/queues")
@@ -68,10 +72,20 @@ async def change_schedule(visit: Visit) -> Response:
             run = await schedules.trigger(name)
             return visit.redirect("/run", id=run.id, run=run.run_id)
         case "backfill":
-            start, end = (parse_time(visit.form.get(key, "").strip()) for key in ("start", "end"))
-            if not await schedules.backfill(name, start, end):
+            schedule = (await schedules.describe(name)).schedule
+            start, end = (_bound(visit, field, schedule) for field in ("start", "end"))
+            if not (count := await schedules.backfill(name, start, end)):
                 raise InvalidInput(f"schedule {name} has no past time from {start} to {end}")
-            return visit.redirect("/", q=f"schedule={name}")
+            first, last = backfilled(schedule, start, count)
+            return visit.redirect("/", q=f"schedule={name}", did=f"{count} {first} {last}")
         case other:
             raise InvalidInput(f"a schedule has no action {other!r}")
     return visit.redirect("/schedules", prefix=visit.asked("prefix"))
+
+
+def _bound(visit: Visit, field: str, schedule: Schedule) -> date:
+    """One end of a backfill: a day, perhaps with a time of day in the schedule's time zone."""
+    day, time = (visit.form.get(name, "").strip() for name in (field, f"{field}_time"))
+    if not time:
+        return parse_day_or_time(day)
+    return parse_time(f"{day}T{time}").replace(tzinfo=zone_named(schedule.timezone))

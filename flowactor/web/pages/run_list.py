@@ -22,6 +22,7 @@ from flowactor.web.visit import Visit
 ROWS: Final = 50
 _RUN_ID: Final = re.compile(r"[0-9a-f]{32}")
 _TYPE_TERM: Final = re.compile(r"type=[^\s/]+")
+_BACKFILL: Final = re.compile(r"(\d+) ([-+:\dTZ]+) ([-+:\dTZ]+)")
 _ONLY_FOR_ACTORS: Final = ("skip", "redeliver", "discard")
 
 
@@ -44,6 +45,7 @@ async def show(visit: Visit) -> Response:
         runs=runs,
         has_more=len(found.runs) > ROWS,
         is_first=after is None,
+        backfill=_BACKFILL.fullmatch(visit.asked("did")),
         heading=wanted.describe(found),
         statuses=await status_numbers(visit, kinds, wanted, every),
         periods=PERIODS,

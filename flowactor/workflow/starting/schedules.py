@@ -4,7 +4,7 @@ import datetime as dt
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import count, groupby
-from typing import Any, Final, Literal, get_args
+from typing import Any, Final, Literal, cast, get_args
 
 from attrs import field, frozen
 
@@ -52,10 +52,26 @@ def _jitter(span: Span) -> float:
     return checked_seconds("Schedule: jitter", span)
 
 
-def _bound(time: dt.datetime | None) -> dt.datetime | None:
+def first_moment(bound: dt.date, zone: dt.tzinfo) -> dt.datetime:
+    """The beginning of a day in a time zone. A ``datetime`` is returned as it is."""
+    if type(bound) is not dt.date:
+        return cast("dt.datetime", bound)
+    return dt.datetime.combine(bound, dt.time(), zone).astimezone(dt.UTC)
+
+
+def last_moment(bound: dt.date, zone: dt.tzinfo) -> dt.datetime:
+    """Like ``first_moment``, for the end of a range that includes the whole day."""
+    if type(bound) is not dt.date:
+        return cast("dt.datetime", bound)
+    if bound == dt.date.max:
+        return dt.datetime.max.replace(tzinfo=dt.UTC)
+    return first_moment(bound + dt.timedelta(1), zone) - dt.timedelta.resolution
+
+
+def _bound(time: dt.date | None) -> Any:
     given: object = time
-    if given is None:
-        return None
+    if given is None or (type(given) is dt.date and given.year in YEARS):
+        return given  # a date is converted once the time zone is known
     if not isinstance(given, dt.datetime) or given.utcoffset() is None or given.year not in YEARS:
         raise InvalidInput(
             f"Schedule: since and until must be datetimes with a time zone, in the years {YEARS[0]}"
@@ -126,7 +142,8 @@ class Schedule(_Unstored):
             that, it counts as missed.
         jitter: delays each start by up to this many seconds, but always to before the next
             scheduled time.
-        since, until: no run is due before or after these times. Both are inclusive.
+        since, until: no run is due before or after these times. Both are inclusive. A ``date``
+            stands for that whole day in ``timezone``.
         runs: the schedule ends after it has started this many runs. Triggers and backfills do not
             count. Replacing the schedule keeps the count, unless the new one has no such limit.
         skip: the dates, in ``timezone``, on which no run is due.
@@ -165,6 +182,9 @@ class Schedule(_Unstored):
             raise InvalidInput(
                 f"{where}: overlap is {self.overlap!r}, {worded('but it must be')} one of {known}"
             )
+        for name, edge in (("since", first_moment), ("until", last_moment)):
+            if bound := getattr(self, name):
+                object.__setattr__(self, name, edge(bound, zone_named(self.timezone)))
         if self.since and self.until and self.since > self.until:
             raise InvalidInput(f"{where}: since ({self.since}) is after until ({self.until})")
         if self.runs is not None:
@@ -214,8 +234,7 @@ class Schedule(_Unstored):
             if not self.skip or (day := time.astimezone(zone).date()) not in self.skip:
                 yield time
             else:  # a short interval has too many times to try them all
-                end = dt.datetime.combine(day + dt.timedelta(1), dt.time(), zone).astimezone(dt.UTC)
-                times = self._all_times_after(max(time, end - dt.timedelta.resolution))
+                times = self._all_times_after(max(time, last_moment(day, zone)))
 
     def _all_times_after(self, moment: dt.datetime) -> Iterator[dt.datetime]:
         if self.every:

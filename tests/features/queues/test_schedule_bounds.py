@@ -9,6 +9,7 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
+from flowactor.client.views.starting import backfill_span, backfilled
 from flowactor.observability.events import DeclarationIgnored
 from flowactor.workflow.starting.declared import declares_the_same
 from tests.cluster.harness import cluster
@@ -42,6 +43,22 @@ def test_skipping_a_date_leaves_all_other_times(zone):
             assert list(found) == [x for x in times if x.astimezone(ZoneInfo(zone)).date() != date]
 
 
+@pytest.mark.parametrize("zone", ["UTC", "America/Santiago", "America/Havana", "Asia/Tokyo"])
+def test_a_date_stands_for_its_whole_day_in_the_zone(zone):
+    """That holds for both ends of a schedule and of a backfill, also where the clocks change."""
+    plain = fa.Schedule("s", CALL, cron="*/30 * * * *", timezone=zone)
+    for day in map(dt.date.fromisoformat, ("2024-03-10", "2024-04-06", "2024-09-08", "2024-11-03")):
+        begin = at(f"{day}T00:00Z") - dt.timedelta(1)
+        times = list(islice(plain.times_after(begin), 150))
+        wanted = [time for time in times if time.astimezone(ZoneInfo(zone)).date() == day]
+        assert list(evolve(plain, since=day, until=day).times_after(begin)) == wanted
+        first, last = backfill_span(plain, day, day)
+        assert [time for time in times if first <= time <= last] == wanted
+        assert [*map(at, backfilled(plain, day, len(wanted)))] == [
+            at(time.isoformat()) for time in (wanted[0], wanted[-1])
+        ]
+
+
 def test_a_short_interval_jumps_over_skipped_dates():
     """Trying each of its times would take minutes."""
     dates = [dt.date(2030, 1, 1) + dt.timedelta(number) for number in range(365)]
@@ -53,7 +70,7 @@ def test_a_short_interval_jumps_over_skipped_dates():
     ("bounds", "text"),
     [
         ({"since": at("2030-01-01")}, "with a time zone"),
-        ({"until": dt.date(2030, 1, 1)}, "must be datetimes"),
+        ({"until": "2030-01-01"}, "must be datetimes"),
         ({"until": dt.datetime.max.replace(tzinfo=dt.UTC)}, "in the years"),
         ({"since": at("2031-01-01T00:00Z"), "until": at("2030-01-01T00:00Z")}, "is after until"),
         ({"runs": 0}, "runs"),

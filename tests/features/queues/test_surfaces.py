@@ -27,7 +27,7 @@ def test_commands(node):
     command = Commands(node.address)
     assert command.json("queues", "pause", "q", "--note", "wait")["changed"]
     command.json("start", "Job", "0", "--id", "j", "--queue", "q", "--key", "k", "--priority", "-2")
-    assert "queue q" in command("show", "j").output
+    assert "in q with the key k: the queue is paused: wait" in command("show", "j").output
     assert "queued" in command("list", "queue=q").output
     assert command.json("list")["runs"][0]["queued_in"] == "q"
     changed = command.json("queues", "change", "q", "--rate", "5/m", "--per-key", "none")
@@ -43,6 +43,10 @@ def test_commands(node):
     run = command.json("schedules", "trigger", "s")
     assert run["id"] in command("schedules", "show", "s").output
     assert command.json("schedules", "backfill", "s", "2020-01-01", "2021-01-01")["times"] == 2
+    nightly = ("Report", "--cron", "0 2 * * *", "--timezone", "Asia/Tokyo", "--until", "2024-03-04")
+    assert command.json("schedules", "put", "s", *nightly)["until"] == "2024-03-04T14:59:59Z"
+    said = command("schedules", "backfill", "s", "2024-03-03", "2024-03-04").output
+    assert "2\nfirst 2024-03-03T02:00:00+09:00, last 2024-03-04T02:00:00+09:00" in said
     for action in ("resume", "pause", "delete"):
         assert command.json("schedules", action, "s")["changed"]
     assert command.json("schedules", "list") == {"schedules": []}
@@ -172,6 +176,10 @@ def test_the_page_backfills(node):
         assert not node.client.schedules.describe("s").started
         page = backfill(start="2019-06-01T00:00", end="2020-01-01T00:00")
         assert any("s@2020-01-01" in visitor.get(page.url).text for _ in range(2_000))
+        when = {"cron": "0 2 * * *", "timezone": "Asia/Tokyo"}
+        node.client.schedules.put(fa.Schedule("s", fa.call(Report.run), **when))
+        page = backfill(start="2024-03-01", start_time="02:01", end="2024-03-03", end_time="")
+        assert "is 2024-03-02T02:00:00+09:00, and the last is 2024-03-03T02:00:00" in page.text
 
 
 async def test_an_account_starts_only_its_own_types(autojump_clock, nodes):
@@ -236,7 +244,7 @@ def test_bounds_and_prefixes_of_schedules(node):
     command, put = Commands(node.address), ("Report", "0", "--cron", "@daily")
     bounds = ("--since", "2090-01-01", "--until", "2091-01-01", "--runs", "3")
     made = command.json("schedules", "put", "acme.new", *put, *bounds, "--skip", "2090-01-01")
-    assert (made["next"], made["until"]) == ("2090-01-02T00:00:00Z", "2091-01-01T00:00:00Z")
+    assert (made["next"], made["until"]) == ("2090-01-02T00:00:00Z", "2091-01-01T23:59:59Z")
     assert (made["skip"], made["runs"], made["runs_left"]) == (["2090-01-01"], 3, 3)
     assert "3 of 3 runs left; not on 2090-01-01" in command("schedules", "show", "acme.new").output
     ended = command("schedules", "put", "old", *put, "--until", "2020-01-01").output

@@ -216,3 +216,14 @@ async def test_columns_stay_in_the_address(autojump_clock, tmp_path, monkeypatch
         page = await http.get("/?columns=due")
         address = re.search(r'href="([^"]*)" title="2026-03-01 00:00:00 UTC"', page.text)[1]
         assert listed(await http.get(html.unescape(address))) == ["due"]
+
+
+def test_a_date_in_a_search_stands_for_its_whole_day():
+    """Each moment of the day is inside ``<=`` and ``>=``, and outside ``<`` and ``>``."""
+    first = datetime(2026, 3, 1, tzinfo=UTC)
+    last = datetime(2026, 3, 1, 23, 59, 59, 999_999, UTC)
+    found = parse_terms("a>=2026-03-01 a<=2026-03-01 b<2026-03-01 b>2026-03-01", first)
+    assert found["attributes"] == {
+        "a": fa.Range(ge=first, le=last),
+        "b": fa.Range(lt=first, gt=last),
+    }
