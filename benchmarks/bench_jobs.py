@@ -92,7 +92,7 @@ class Race:
     """Measures a running worker. The site is imported only in the process of one contender."""
 
     def __init__(self, site: Any, worker: int) -> None:
-        self.site, self.worker, self.placed = site, worker, 0
+        self.site, self.worker, self.placed, self.repeated = site, worker, 0, 0
 
     def place(self, count: int, pause: float = 0.0) -> Any:
         """Call the view, and return a query for the receipts."""
@@ -105,14 +105,16 @@ class Race:
 
     def wait(self) -> None:
         done, since = 0, time.monotonic()
-        while done < self.placed:
+        orders = self.site.Receipt.objects.values("order").distinct()  # a job may run twice
+        while done < self.placed or orders.count() < self.placed:
             time.sleep(0.2)
             if (count := self.site.Receipt.objects.count()) > done:
                 done, since = count, time.monotonic()
             elif time.monotonic() > since + PATIENCE_SECONDS:
                 raise TimeoutError(f"the jobs have stopped after {done} of {self.placed}")
-        if done > self.placed:
-            raise RuntimeError(f"{done - self.placed} jobs have run twice")
+        if (repeated := self.site.Receipt.objects.count() - self.placed) > self.repeated:
+            print(f"{repeated} of the first {self.placed} jobs have run twice", file=sys.stderr)
+            self.repeated = repeated
 
     def delay_ms(self, count: int, pause: float) -> float:
         receipts = self.place(count, pause)
@@ -159,7 +161,7 @@ def measure(contender: str, folder: str, chosen: argparse.Namespace) -> dict[str
             figures[f"the same, at {rate} jobs per second"] = delay
         for count in chosen.backlogs:
             figures |= race.drain(count)
-        return figures
+        return figures | {"jobs that ran twice": race.repeated}
 
 
 def free_port() -> int:
