@@ -131,12 +131,12 @@ async def test_each_number_links_to_as_many_runs(tmp_path, autojump_clock, page_
         site = fa.web.asgi(client)
         page = await get(site, "/overview?period=1h")
         assert await check_numbers(site, page) >= 16
-        assert "Open now 1 growing: +1 in the last 5 min" in words(page)
+        assert "Open now 1 Open runs growing (last 5 min) +1" in words(page)
         group.members[1].clock.ahead_seconds = page_clock.ahead_seconds = 2 * 3600 + 400
         await trio.sleep(1)
-        assert "Open now 1 steady" in words(await get(site))
+        assert "Open runs steady" in words(await get(site))
         await client.get_handle("order-4").terminate()
-        assert "Open now 0 shrinking: -1 in" in words(await get(site))
+        assert "Open runs shrinking (last 5 min) -1" in words(await get(site))
 
 
 @pytest.mark.long

@@ -141,7 +141,7 @@ async def test_searches_agree_with_lists_about_repairs(nodes, autojump_clock, se
         assert {run.run_id async for run in client.search("@repaired=true")} == repaired
         assert await client.search("@repaired=false").count() == len(runs) - len(repaired)
         errors = section(await get(client), "errors")
-        assert f">{len(repaired)}</a> <small><a" in errors
+        assert f">{len(repaired)}</a> <small>(<a" in errors
         assert await check_numbers(client, errors) == 2
 
 
