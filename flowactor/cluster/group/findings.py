@@ -58,7 +58,7 @@ def outboxes_of(machine: Machine, now_ns: int, sealer: Sealer | None) -> tuple[O
 
 def failing_of(machine: Machine) -> tuple[FailingRuns, ...]:
     """The most frequent errors of the steps that are being retried. No Python code runs for each
-    step, so 20,000 of them take about 3 ms.
+    step, so 20,000 of them take about 7 ms.
     """
     found = []
     errors = (each for each in machine.failing.by_error.items() if each[0][0] not in BUILT_IN_TYPES)

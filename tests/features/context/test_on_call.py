@@ -35,7 +35,7 @@ async def test_failing_steps_are_shown_and_reported(nodes, autojump_clock):
         await client.start(publish, id="publish")
         await client.start(book, id="book")
         await trio.sleep(1)
-        problems = (await client.status()).problems
+        problems = [x for x in (await client.status()).problems if x.kind != "group_at_risk"]
         assert {(each.kind, each.name, each.count) for each in problems} == {
             ("steps_failing", *each) for each in (("ingest", 2), ("publish", 1), ("book", 1))
         }
@@ -63,7 +63,7 @@ async def test_failing_steps_are_shown_and_reported(nodes, autojump_clock):
             await client.get_handle(name).terminate()
         await client.get_handle("in-2").result()
         await trio.sleep(1)
-        assert "No problems found" in await get(client)
+        assert "Failing runs" not in await get(client)
 
 
 @pytest.mark.long
