@@ -2,7 +2,7 @@
 
     python -m docs.images.take FOLDER
 
-The documentation shows ``run.png`` and ``runs-dark.png``.
+The documentation shows ``overview.png``, ``run.png`` and ``runs-dark.png``.
 """
 
 import sys
@@ -20,6 +20,7 @@ from tests.processes.nodes import start_cold
 from tests.processes.tab import Tab
 
 PAGES = {
+    "overview": ("/overview?period=1h", 640),
     "run": ("/run?id=order-7041", 826),
     "whole-run": ("/run?id=order-7043", 1700),
     "runs": ("/", 620),
