@@ -317,7 +317,9 @@ class Matching:
         has_next_item = any(x is not failed for x in self._of_kind[failed.kind].values())
         if following.has_work and following.kind == new.kind and not has_next_item:
             return False  # this may be a summary that now mentions the item
-        return all((values - own).isdisjoint(x) for x in (values_of(following), *nearest))
+        # The next item may have failed too, and its call may have been rerun with other values.
+        ahead = following, next((x for x in self._ahead(place) if x.has_work), following)
+        return all((values - own).isdisjoint(x) for x in (*map(values_of, ahead), *nearest))
 
     def _is_changed(self, place: Place, new: EarlierCall, failed: EarlierCall) -> bool:
         """True if the call repeats the next earlier call, which had failed, with other values."""

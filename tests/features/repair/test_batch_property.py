@@ -225,6 +225,7 @@ def test_a_script_has_the_effects_of_one_that_never_failed(seeds):
         pytest.param(check_runs, 1792, id="another worker's item has the total of a failed call"),
         pytest.param(check_runs, 3804, id="a step that has got another key is retried again"),
         pytest.param(check_runs, 4407, id="a rerun call fails, and draws another's random value"),
+        pytest.param(check_runs, 4844, id="the next item has failed too, and the amount changes"),
         pytest.param(check_runs, 4991, id="a saga begins in the activation of a failure"),
     ],
 )
