@@ -360,7 +360,7 @@ def _problem(found: Finding) -> Problem:
                 " Deploy code that matches the runs, or add the encryption key that they need."
                 " If they stay parked, use `flowactor resume`."
             )
-            if doubtful_call(detail):
+            if doubtful_call(detail.rpartition(": ")[2]):
                 advice = (
                     "See `flowactor show ID` for both calls, and choose `flowactor reuse` or"
                     " `flowactor rerun`."

@@ -105,6 +105,7 @@ def test_pending_steps_and_log_lines_are_folded(node, visitor):
     page = visitor.get("/run?id=pending").text
     assert page.count('title="25 retrying"') == 2
     assert page.count('<tr id="wait-') == 20
+    assert re.search(r"</span> <span class=.error.>[^<]+</span></summary>", page)
     assert ">in 3 d<" in page
     assert "10 earlier lines" in page
 

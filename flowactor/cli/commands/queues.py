@@ -40,7 +40,8 @@ def state_of(view: QueueView | ScheduleView) -> str:
 def queues() -> None:
     """Show, change and pause queues.
 
-    An app declares its queues. 'flowactor list queue=NAME' lists the runs in a queue.
+    An app declares its queues. 'flowactor list @waiting_in=NAME' lists the runs that wait in a
+    queue, or whose steps do.
     """
 
 

@@ -194,6 +194,7 @@ async def backfill(client: Client, output: Output, name: str, start: date, end: 
         output.text(f"{name}: occurrences to backfill: {times}")
         if times:
             output.text(f"first {first}, last {last}")
+            output.text("those that already have a run are skipped")
 
 
 @schedules.command()

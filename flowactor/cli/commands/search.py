@@ -49,8 +49,8 @@ Example:
 @click.option(
     "--failing",
     is_flag=True,
-    help="Only runs with a failing step or a failed message. Shows each such step with its"
-    " last error and the time of its next attempt.",
+    help="Only runs with a failing step or a failed message. Shows up to five such steps of a"
+    " run, each with its last error and the time of its next attempt.",
 )
 @click.option(
     "--limit",

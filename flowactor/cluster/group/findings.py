@@ -20,6 +20,7 @@ from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, SCHEDULE_TYPE, Run
 from flowactor.limits import ACTOR_PAGE_ROWS, FINDINGS_MAX, NANOSECONDS, QUEUE_STALLED_SECONDS
 from flowactor.machine import Machine
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, PAST_ALL, ActorRows, reminder_key
+from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.machine.queues.counts import queue_sizes
 from flowactor.machine.queues.scheduled_times import time_in_id
 from flowactor.machine.queues.watch import ADMITTED
@@ -85,7 +86,8 @@ def failing_of(machine: Machine) -> tuple[FailingRuns, ...]:
 
 def _parked_runs(machine: Machine) -> Iterator[Finding]:
     for run in islice(machine.parked.values(), 1):
-        example = shortened(f"{run.workflow_id}: {run.reason}", _DETAIL_BYTES_MAX)
+        reason = run.reason.partition("\n")[0] if doubtful_call(run.reason) else run.reason
+        example = shortened(f"{run.workflow_id}: {reason}", _DETAIL_BYTES_MAX)
         yield Finding(Cause.PARKED, "", len(machine.parked), example)
 
 

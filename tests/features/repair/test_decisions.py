@@ -138,6 +138,9 @@ async def test_each_decision_applies_to_the_call_that_was_named(node, autojump_c
         reason = await question(run)
         assert reason.startswith("the retry needs a decision about next_number\n")
         assert "reuse to give it the result of the failed run's next_number, or rerun" in reason
+        (problem,) = (await client.cluster.view(everywhere=True)).problems
+        assert problem.summary.endswith("a decision about next_number")
+        assert "`flowactor reuse`" in problem.advice
         assert await run.resume()
         assert await question(run) == reason
         assert not await run.decide("reuse", call="next_number#1")
