@@ -53,7 +53,12 @@ def built_in_actor_is_the_parent(_original: Original, self: Alerts, run: RunStat
 
 @mutant(FailingSteps.failed, rule="one_alert_per_failure", workload=ALERTS)
 def each_failure_counts_as_the_first(
-    original: Original, self: FailingSteps, run: RunState, step: PendingStep, *times: int
+    original: Original,
+    self: FailingSteps,
+    run: RunState,
+    step: PendingStep,
+    now_ns: int,
+    retry_ns: int,
 ) -> None:
     """A step that is retried quickly never seems to have been failing for long."""
-    original(self, run, evolve(step, last_failure=None), *times)
+    original(self, run, evolve(step, last_failure=None), now_ns, retry_ns)

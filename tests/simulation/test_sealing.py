@@ -24,7 +24,7 @@ KINDS = OVERWRITTEN | {
     *("step argument", "step result", "direct result", "step error", "step attempt error"),
     *("step checkpoint", "step stream value", "computed value", "run variable"),
     *("worker argument", "worker result", "worker attempt error", "worker checkpoint"),
-    *("worker stream value", "run stream value"),
+    *("worker stream value", "run stream value", "log line"),
     *("error attribute", "error cause", "error note", "traceback", "error before a timeout"),
     *("compensation argument", "compensation result", "saga error"),
     *("child argument", "child result", "run signal", "run update", "refusal for a run"),
