@@ -103,7 +103,7 @@ async def newest_events(
 
 
 async def read_logs(sender: RequestSender, workflow_id: str, run_id: str) -> RunLogs:
-    """The lines that nodes have in memory, and those of the failed attempts in the last events."""
+    """The log lines that nodes have in memory, and the stored lines of recent failed attempts."""
     logs = expect(await sender.read(ReadLogs(workflow_id, run_id)), RunLogs)
     events: tuple[EventView, ...] = ()
     with suppress(NotFound):  # the lines in memory outlast their run

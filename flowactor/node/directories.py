@@ -31,8 +31,8 @@ _OWN_FILES: Final = (
     *(flight_recorder.FILE, MARKS_FILE, ENCRYPTED_FILE, PEER_KEYS_FILE, f"{PEER_KEYS_FILE}.new"),
     *(JOINING_FILE, f"{LOG_FILE}-wal", f"{LOG_FILE}-journal", LOG_FILE, IDENTITY_FILE),
 )
-"""In the order of their deletion, which follows that of the groups' files. So an interrupted
-deletion can be continued.
+"""These are deleted in this order, after the files of the groups, so that an interrupted deletion
+can be continued.
 """
 
 

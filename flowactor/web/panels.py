@@ -191,8 +191,8 @@ async def _family(page: RunPage) -> Values | None:
 
 
 async def _repaired_children(page: RunPage) -> dict[str, RunView]:
-    """The children whose retry has completed, by workflow id. A fork has those of its origins too.
-    Other runs with the same workflow id have their own, which started at other times.
+    """The children whose retry has completed, by workflow id. A fork also inherits the children of
+    its origins. Children of other runs with the same workflow id started at other times.
     """
     found: dict[str, RunView] = {}
     ended = (row for row in page.history.rows if row.outcome in ("failed", "cancelled"))

@@ -114,7 +114,7 @@ class Trial:
         is_on_node: a node has run a step, so there are not only direct calls.
         is_in_wide_fixture: a fixture is being set up that repetitions do not set up again.
         alive: the attempts whose bodies are executing.
-        clients: those of the nodes that have run steps.
+        clients: the clients of the nodes that have run steps.
         has_timed_out: the watchdog has given up, so no attempt may begin.
         error, statement: why the test has failed, if it has, and the source of that statement.
     """

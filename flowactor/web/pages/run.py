@@ -180,7 +180,7 @@ def fork_action(ended: Ended, history: HistoryRows) -> Action:
 
 async def _parent_warning(visit: Visit, run: RunView) -> tuple[str, str, str] | None:
     """The ids of the parent that has received the run's failure, and what that means for a retry.
-    The parent of a fork is that of its origin.
+    A fork has the same parent as its origin.
     """
     if run.status is RunStatus.COMPLETED or not FORK.fits(run):
         return None

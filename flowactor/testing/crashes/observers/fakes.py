@@ -111,7 +111,7 @@ def _observed(function: Any, name: str) -> Any:
         __tracebackhide__ = True
         if (begun := begin(args, kwargs)) is None:
             return function(*args, **kwargs)
-        calls = getattr(function, "calls", None)  # a recorder, such as those of pretend
+        calls = getattr(function, "calls", None)  # such as pretend.call_recorder
         if begun[0].earlier is None or type(calls) is not list:
             return begun[0].make(begun[1], lambda: function(*args, **kwargs))
         count = len(calls)
