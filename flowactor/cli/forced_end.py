@@ -7,7 +7,6 @@ import os
 import select
 import signal
 import threading
-from _queue import Empty, SimpleQueue  # gevent replaces the class in ``queue``
 from collections.abc import Iterable
 from functools import partial
 from types import FrameType
@@ -16,6 +15,7 @@ from typing import Final
 from attrs import frozen
 
 from flowactor._support.thread_errors import keep_running
+from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.cli.exit_codes import Exit
 from flowactor.limits import EXIT_SECONDS
 
@@ -38,7 +38,7 @@ class ForcedEnd:
     def __init__(self, *, as_json: bool = False) -> None:
         self._as_json: Final = as_json
         # Signal handlers may put into it at any time, also in the middle of another ``put``.
-        self._changes: Final[SimpleQueue[None]] = SimpleQueue()
+        self._changes: Final[TimedQueue[None]] = TimedQueue()
         self._order = _Order(None)
         threading.Thread(
             target=keep_running, args=(self._watch,), name="forced end", daemon=True

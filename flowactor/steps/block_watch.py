@@ -5,7 +5,6 @@ bodies run. It reads the running task of the loop and changes nothing.
 """
 
 import asyncio
-from _queue import Empty, SimpleQueue  # gevent replaces the class in ``queue``
 from collections.abc import Callable
 from threading import Thread, get_ident
 from typing import Any, Final, Protocol
@@ -19,6 +18,7 @@ from trio._core._run import GLOBAL_RUN_CONTEXT
 
 from flowactor._support.stack_frames import current_frames, user_line
 from flowactor._support.thread_errors import keep_running
+from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.concurrency.bridge.crossing import Crossing
 from flowactor.concurrency.gil import Enrolled
 from flowactor.limits import BLOCKED_REPORT_SECONDS, NANOSECONDS, WATCH_SECONDS
@@ -127,7 +127,7 @@ class BlockWatch:
         self._observer: Final = observer
         self._loops: Final[dict[WatchedLoop, Enrolled]] = {}
         self._places: Final[set[str]] = set()
-        self._wake: Final[SimpleQueue[None]] = SimpleQueue()
+        self._wake: Final[TimedQueue[None]] = TimedQueue()
         self._rests, self._is_closed = True, False
         Thread(
             target=keep_running, args=(self._run,), name="flowactor step watch", daemon=True

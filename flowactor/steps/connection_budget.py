@@ -23,7 +23,6 @@ for ten. Closing the idle connection of a waiting step would lose its session se
 import asyncio
 import math
 import sys
-from _queue import Empty, SimpleQueue  # gevent replaces the class in ``queue``
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -36,6 +35,7 @@ from weakref import WeakValueDictionary, ref
 from attrs import define, field
 
 from flowactor._support.fork_safety import after_fork
+from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.concurrency.gil.system import monotonic
 from flowactor.limits import CONNECTIONS_LONG_SECONDS, CONNECTIONS_MIN, CONNECTIONS_RESERVED_SHARE
 from flowactor.steps.jobs import Job
@@ -113,7 +113,7 @@ class _Claim:
     is_probe: bool = False
     is_extra: bool = False
     session: Session | None = None
-    news: "SimpleQueue[None]" = field(factory=SimpleQueue)
+    news: "TimedQueue[None]" = field(factory=TimedQueue)
 
     @property
     def is_cancelled(self) -> bool:

@@ -20,7 +20,8 @@ from copy import copy
 from threading import Lock, Thread
 from typing import Any, Final
 
-from flowactor.concurrency.gil.system import monotonic, sleep
+from flowactor._support.timed_queue import sleep
+from flowactor.concurrency.gil.system import monotonic
 from flowactor.limits import CONNECTIONS_IDLE_SECONDS, CONNECTIONS_MIN
 
 _RESET_SETTINGS: Final = "RESET ALL; RESET ROLE"

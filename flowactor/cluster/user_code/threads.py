@@ -10,7 +10,6 @@ and the GIL is free. Answers come back in bursts, too.
 """
 
 import threading
-from _queue import Empty, SimpleQueue  # gevent replaces the class in ``queue``
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -20,6 +19,7 @@ from typing import Any, Final, Protocol, TypeVar, TypeVarTuple
 
 import trio
 
+from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.cluster.user_code.hosted_actor import hosted
 from flowactor.cluster.user_code.hosted_run import sendable_error
 from flowactor.cluster.user_code.inline import InlineCode
@@ -78,7 +78,7 @@ class _Worker(Watched):
 
     def __init__(self, serve: "Callable[[_Worker], None]") -> None:
         super().__init__()
-        self.inbox: Final[SimpleQueue[bool]] = SimpleQueue()  # False ends the thread
+        self.inbox: Final[TimedQueue[bool]] = TimedQueue()  # False ends the thread
         name = f"flowactor workflows {next(_NUMBERS)}"
         self.thread = threading.Thread(target=serve, args=(self,), name=name, daemon=True)
         self.thread.start()
@@ -114,7 +114,7 @@ class CodeThreads(trio.abc.Instrument):
         """See ``UserCode``."""
 
         def call(*args: *Ts) -> T:
-            outcome: SimpleQueue[T | Exception] = SimpleQueue()
+            outcome: TimedQueue[T | Exception] = TimedQueue()
             self.back.put(_run_into, outcome, function, *args)
             self.back.flush()
             while not self._is_closed:
@@ -243,7 +243,7 @@ class CodeThreads(trio.abc.Instrument):
         back.flush()
 
 
-def _run_into(outcome: "SimpleQueue[Any]", function: Callable[..., Any], *args: Any) -> None:
+def _run_into(outcome: "TimedQueue[Any]", function: Callable[..., Any], *args: Any) -> None:
     try:
         outcome.put(function(*args))
     except Exception as error:  # noqa: BLE001  # raised in the thread that waits

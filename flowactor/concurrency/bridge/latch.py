@@ -1,10 +1,10 @@
 """``Latch``: a flag that is set once, which any event loop or thread can wait for."""
 
-from _queue import Empty, SimpleQueue  # gevent replaces the class in ``queue``
 from collections.abc import Callable
 from threading import Lock
 from typing import Final
 
+from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.concurrency.bridge.event_loops import EventLoop, Reply, current_loop
 
 
@@ -52,7 +52,7 @@ class Latch:
 
     def wait_blocking(self, seconds: float | None = None) -> bool:
         """Wait for the flag in a thread without an event loop. Returns False on timeout."""
-        queue: SimpleQueue[None] = SimpleQueue()  # a late gevent patch would break an Event
+        queue: TimedQueue[None] = TimedQueue()  # a late gevent patch would break an Event
         self.then(lambda: queue.put(None))
         try:
             queue.get(timeout=seconds)

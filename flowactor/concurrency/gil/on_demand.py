@@ -7,7 +7,8 @@ from functools import partial
 from threading import Lock, Thread
 from typing import Final
 
-from flowactor.concurrency.gil.system import monotonic, release_tool, sleep
+from flowactor._support.timed_queue import sleep
+from flowactor.concurrency.gil.system import monotonic, release_tool
 
 _IDLE_SECONDS: Final = 0.4
 _RECOVERY_SECONDS: Final = 0.1

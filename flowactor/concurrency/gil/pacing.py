@@ -3,7 +3,8 @@
 The engine releases the GIL for every system call, and then waits behind each thread that computes.
 So a body needs a *permit* to start. It holds one while it computes, and only for its first
 ``PERMIT_SECONDS`` of CPU time, so that long steps do not keep short ones from starting. The number
-of permits follows from how long the pacer's own thread waits for the GIL.
+of permits follows from how long the pacer's own thread waits for the GIL. A backlog of short jobs
+therefore runs in a few threads, since more would only add switches.
 
 Most steps wait first and compute afterwards. So the number of recent starts is limited too, by a
 *window* that grows while the GIL is easy to get, like the slow start of TCP. Bodies that still end
@@ -22,7 +23,6 @@ priorities have no effect on who gets the GIL, and a longer lease would only del
 """
 
 import math
-from _queue import Empty, SimpleQueue  # gevent replaces the class in ``queue``
 from collections import deque
 from contextlib import suppress
 from typing import Final
@@ -30,28 +30,29 @@ from typing import Final
 import trio
 
 from flowactor._support.fork_safety import after_fork
+from flowactor._support.timed_queue import Empty, TimedQueue, sleep
 from flowactor.concurrency.gil.bodies import PacedBody
 from flowactor.concurrency.gil.on_demand import OnDemandThread
 from flowactor.concurrency.gil.pauses import Pauses
 from flowactor.concurrency.gil.switch_interval import SWITCH_INTERVAL
-from flowactor.concurrency.gil.system import monotonic, process_time, sleep
+from flowactor.concurrency.gil.system import monotonic, process_time
 from flowactor.concurrency.gil.watch import GIL_WATCH
 from flowactor.concurrency.system_clock import cpu_ns_of, thread_cpu_clock
-from flowactor.limits import NANOSECONDS, PERMIT_SECONDS, PERMITS_MAX, PERMITS_MIN
+from flowactor.limits import NANOSECONDS, PERMITS_MAX, PERMITS_MIN
 
 _LOOK_SECONDS: Final = 0.003
 """Several switch intervals, so a thread that waits for the GIL uses CPU time between two looks."""
+_FLOWING_SECONDS: Final = 0.012
+"""Between two looks while short bodies pass their permits on."""
 _REST_SECONDS: Final = 0.05
 """Between two looks while no body waits. Each look takes the GIL away from the engine."""
 _WINDOW_SECONDS: Final = 0.2
 _WINDOW_MIN: Final = 8
-_STALLED_SECONDS: Final = 30.0
-"""If no body has ended for this long, they may be waiting for the next ones in a busy loop."""
 _GIL_WAIT_SECONDS: Final = 0.001
 _GIL_WAIT_SECONDS_MAX: Final = 0.015
 """A request needs the GIL some dozens of times, and must be answered within a second."""
-_STEPS_SHARE: Final = 0.65
-"""Bodies may claim this share of the CPU time from other busy threads of the program. Up to it, the
+_OWN_SHARE: Final = 0.6
+"""Engines and bodies may claim this share of the CPU time from other busy threads. Up to it, the
 longer of the two waits above is acceptable.
 """
 _LONG_PASS_SECONDS: Final = 0.01
@@ -109,15 +110,15 @@ class _Pacer:
         """Forget all bodies, since a forked child has none of their threads."""
         self.engines: dict[EngineLoop, None] = {}
         self._thread = OnDemandThread("flowactor pacer", self._has_work, self._look, self._release)
-        self._alarm: SimpleQueue[None] = SimpleQueue()
+        self._alarm: TimedQueue[None] = TimedQueue()
         self._pauses = Pauses(self._on_pause)
         self._queue = deque[PacedBody]()
         self._holders: dict[PacedBody, None] = {}
         self._recent: dict[PacedBody, float] = {}
         self._limit = self._window = PERMITS_MAX
-        self._is_engine_behind = False
-        self._caught_up_at = self._ended_at = self._measured_at = 0.0
-        self._steps_seconds = self._shared_seconds = 0.0
+        self._is_engine_behind = self._has_stalled = False
+        self._caught_up_at = self._ended_at = self._passed_on_at = self._measured_at = 0.0
+        self._own_seconds = self._all_seconds = 0.0
 
     def backlog(self) -> tuple[int, float]:
         """Return how many bodies wait for CPU time, and for how long some have been waiting."""
@@ -130,7 +131,7 @@ class _Pacer:
 
     def start(self, body: PacedBody) -> None:
         """Launch the body's thread once it has a permit."""
-        if not (self._queue or self._holders):
+        if not (self._queue or self._holders or self._thread.is_running()):
             self._limit, self._window = PERMITS_MAX, max(self._window, PERMITS_MAX)
         if self._queue or not (self._has_room() and self._launch(body)):
             body.set_waiting(True)
@@ -156,11 +157,12 @@ class _Pacer:
     def end(self, body: PacedBody) -> None:
         """Pass on the permit of a body that has ended, or was never begun."""
         body.has_ended, self._ended_at = True, monotonic()
-        self._holders.pop(body, None)
+        if self._holders.pop(body, False) is None:
+            self._passed_on_at = self._ended_at
         self._forget_start(body)
         self._pauses.remove(body)
         if self._thread.is_running():
-            self._steps_seconds += body.measure()
+            self._own_seconds += body.measure()
         self._hand_out()
 
     def _forget_start(self, body: PacedBody) -> None:
@@ -169,8 +171,10 @@ class _Pacer:
             self._window += 1
 
     def _has_room(self) -> bool:
+        """If nothing starts or ends, the holders may be waiting for the next bodies in a loop."""
+        is_stalled = len(self._recent) < PERMITS_MIN and self._has_stalled
         is_full = len(self._holders) >= self._limit or len(self._recent) >= self._window
-        return not (is_full or self._is_engine_behind)
+        return (is_stalled or not is_full) and not self._is_engine_behind
 
     def _has_work(self) -> bool:
         in_progress = len(self._pauses.awake) + len(self._pauses.asleep)
@@ -224,18 +228,21 @@ class _Pacer:
                 self._alarm.get(timeout=_REST_SECONDS)
             self._caught_up_at = monotonic()
         pause = _LOOK_SECONDS / 3 if self._pauses.is_hurrying else _LOOK_SECONDS
+        if began - self._passed_on_at < _FLOWING_SECONDS and not self._pauses.paused:
+            pause = _FLOWING_SECONDS
         due = monotonic() + pause
         sleep(pause)
         now = monotonic()
         engines = [engine.measure(now) for engine in list(self.engines)]
-        self._shared_seconds += max(0, process_time() - cpu_time - sum(x for x, _ in engines))
+        self._own_seconds += sum(x for x, _ in engines)
+        self._all_seconds += process_time() - cpu_time
         self._measure_bodies(now - due)
-        is_mostly_steps = self._steps_seconds > _STEPS_SHARE * self._shared_seconds
-        self._steps_seconds *= 0.9  # so that older looks count less
-        self._shared_seconds *= 0.9
-        bearable = _GIL_WAIT_SECONDS if is_mostly_steps else _GIL_WAIT_SECONDS_MAX
+        is_mostly_own = self._own_seconds > _OWN_SHARE * self._all_seconds
+        self._own_seconds *= 0.9  # so that older looks count less
+        self._all_seconds *= 0.9
+        bearable = _GIL_WAIT_SECONDS if is_mostly_own else _GIL_WAIT_SECONDS_MAX
         self._update_permits(now, is_bearable=now - due < bearable)
-        pass_seconds = max((x for _, x in engines), default=0) if is_mostly_steps else 0
+        pass_seconds = max((x for _, x in engines), default=0) if is_mostly_own else 0
         self._is_engine_behind = pass_seconds > _LONG_PASS_SECONDS and self._has_work()
         is_stuck = pass_seconds > _STUCK_PASS_SECONDS
         self._pauses.balance(now - began, now - due, is_engine_stuck=is_stuck)
@@ -246,7 +253,7 @@ class _Pacer:
         used = {body: x for body in list(self._pauses.awake) if (x := body.measure())}
         now = monotonic()
         seconds, self._measured_at = now - self._measured_at, now
-        self._steps_seconds += sum(used.values())
+        self._own_seconds += sum(used.values())
         if used:
             GIL_WATCH.stir()
         used = {body: own for body, own in used.items() if body.is_computing}
@@ -257,17 +264,16 @@ class _Pacer:
                 body.note_wait(lost * own / total)
 
     def _update_permits(self, now: float, *, is_bearable: bool) -> None:
-        is_stalled = now - max(self._ended_at, self._caught_up_at) > _STALLED_SECONDS
-        cpu_seconds_max = PERMIT_SECONDS / 100 if is_stalled else PERMIT_SECONDS
-        for body in list(self._pauses.awake) + list(self._holders if is_stalled else ()):
-            if body.is_computing and body.cpu_seconds < cpu_seconds_max:
+        for body in list(self._pauses.awake):
+            if body.is_computing and body.needs_permit:
                 self._holders[body] = None
             else:
                 self._holders.pop(body, None)
             if body.has_ended:
                 self._holders.pop(body, None)
                 self._pauses.remove(body)
-        if self._queue and now - self._ended_at > _WINDOW_SECONDS:
+        self._has_stalled = bool(self._queue) and now - self._ended_at > _WINDOW_SECONDS
+        if self._has_stalled:
             for body in self._pauses.idle():  # enough bodies that poll look as if they computed
                 self._holders.pop(body, None)
         for body, began in list(self._recent.items()):

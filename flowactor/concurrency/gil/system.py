@@ -10,14 +10,13 @@ import resource
 import sys
 import threading
 import time
-from _queue import Empty, SimpleQueue
 from collections.abc import Callable
-from contextlib import suppress
 from functools import cache
 from types import CodeType, FrameType
 from typing import Any, Final
 
 from flowactor._support.fork_safety import after_fork
+from flowactor._support.timed_queue import sleep
 from flowactor.concurrency import system_clock
 from flowactor.concurrency.cpu_limit import throttling_statistics
 from flowactor.concurrency.gil.starvation import Usage
@@ -28,12 +27,6 @@ OnLine = Callable[[FrameType], None]
 monotonic: Final = system_clock.monotonic
 process_time: Final = time.process_time
 _LIBC: Final = ctypes.PyDLL(None)
-
-
-def sleep(seconds: float) -> None:
-    """Like ``time.sleep``, which gevent replaces with one that opens files in each thread."""
-    with suppress(Empty):
-        SimpleQueue().get(timeout=seconds)
 
 
 def usage() -> Usage:

@@ -37,9 +37,10 @@ from attrs import define
 
 from flowactor._support.fork_safety import after_fork
 from flowactor._support.stack_frames import current_frames, user_line
+from flowactor._support.timed_queue import sleep
 from flowactor.concurrency.gil.on_demand import OnDemandThread, warn
 from flowactor.concurrency.gil.starvation import Starvation, starved_seconds
-from flowactor.concurrency.gil.system import LineHook, OnLine, monotonic, process_time, sleep, usage
+from flowactor.concurrency.gil.system import LineHook, OnLine, monotonic, process_time, usage
 from flowactor.limits import (
     GIL_HELD_CPU_SECONDS,
     GIL_HELD_SECONDS,

@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from queue import Empty, SimpleQueue
 from typing import Any, Final, TypeVar
 
 import trio
 from attrs import evolve
 
+from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.blobs.simulated import blobs_in_memory
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.concurrency.bridge.event_loops import current_loop
@@ -70,7 +70,7 @@ class Outside:
         self._worker_app: Final = worker_app or app
         self._resources: Final[dict[App, object]] = {}
         self._fault_seconds: Final = fault_seconds
-        self._posted: Final[SimpleQueue[Callable[[], None]]] = SimpleQueue()
+        self._posted: Final[TimedQueue[Callable[[], None]]] = TimedQueue()
         self._bodies: Final[list[RealBody]] = []
         self._last: Final[dict[tuple[str, str], RealBody]] = {}
         self._failures: Final = Counter[tuple[str, str]]()

@@ -9,7 +9,7 @@ import time
 import pytest
 import trio
 
-from flowactor.concurrency.gil import PACER, EngineLoop, pacing, pauses
+from flowactor.concurrency.gil import PACER, EngineLoop, pauses
 from flowactor.concurrency.gil.stacks import gate_frames, may_pause
 from flowactor.limits import PERMITS_MAX
 from tests.concurrency.gil.paced import Bodies, compute, until
@@ -51,9 +51,8 @@ def test_long_bodies_do_not_keep_short_ones_from_starting():
 
 @pytest.mark.long
 def test_bodies_that_wait_for_each_other_in_a_busy_loop_all_start(monkeypatch):
-    """Once none has ended for a while, they give up their permits almost at once."""
-    monkeypatch.setattr(pacing, "_STALLED_SECONDS", 0.2)
-    monkeypatch.setattr(pacing, "PERMIT_SECONDS", 1)
+    """While none ends, a few more start in each window, although no permit is free."""
+    monkeypatch.setattr("flowactor.concurrency.gil.bodies.PERMIT_SECONDS", 1000)
     started = []
 
     def body():
