@@ -226,8 +226,10 @@ def check_verdicts(world: World) -> None:
             raise CheckFailed("results", f"{name} ended with {verdict!r}")
 
 
-def with_queued(scenario: Scenario, depth: Depth) -> Scenario:
-    """Add the workload. Nodes of the first release have no queues."""
+def with_queued(scenario: Scenario, depth: Depth, keyless_share: float = 0.25) -> Scenario:
+    """Add the workload. Nodes of the first release have no queues. In some scenarios, the guests
+    have no keys.
+    """
     if scenario.old:
         return scenario
     chance = Random(f"queued {scenario.seed}")
@@ -238,9 +240,11 @@ def with_queued(scenario: Scenario, depth: Depth) -> Scenario:
     )
     begin = round(chance.uniform(0, scenario.seconds / 3), 3)
     acts: list[Act] = [Start(begin, "Bouncer", "bouncer")]
+    has_keys = Random(f"keys {scenario.seed}").random() >= keyless_share
     for number in range(6):
-        at, key = round(begin + chance.random(), 3), chance.choice("abc")
-        start = Start(at, "Guest", f"guest:{number}", ("club", key), client=1 + number % 3)
+        at, key = round(begin + chance.random(), 3), chance.choice("abc") * has_keys
+        name = f"guest:{number}"
+        start = Start(at, "Guest", name, ("club", key or name), client=1 + number % 3)
         acts.append(evolve(start, queue="club", key=key, priority=chance.randrange(2)))
         if chance.random() < 0.3:
             acts += [

@@ -293,7 +293,9 @@ class QueueActor:
                 self.places[run_id] = place = (key, -priority, self.number)
                 self.lines[place] = (workflow_id, run_id, ticket)
                 self.arrivals[self.number] = time_ns()
-                self._line_up(key)
+                _, turn = self.keys.get(key, (0, None))
+                if turn is None or place[1] < turn[0]:
+                    self._line_up(key)
             elif what == "waits":
                 self._note_child(workflow_id, run_id, key)
             elif what == "throttled":
@@ -319,6 +321,11 @@ class QueueActor:
             self._return_tokens()
         if queue is None or self.pause_note is not None:
             return
+        if queue.concurrency and queue.rate is None and len(self.turns) == 1:
+            room = self._share(queue, queue.concurrency) - len(self.running)
+            if 0 < room <= AT_ONCE_MAX and self.keys.get("", (0, None))[1]:
+                await self._admit_without_keys(room)
+                return
         for _ in range(AT_ONCE_MAX):
             if not self.turns or not self._has_room(queue):
                 return
@@ -328,6 +335,15 @@ class QueueActor:
             if place := self._next_of(key, admitted):
                 await self._let_begin(key, *self._remove(place))
         remind(self.admit, after=0)
+
+    async def _admit_without_keys(self, count: int) -> None:
+        """No key competes with the runs that have none, so their line is read only once."""
+        line = takewhile(lambda place: not place[0], self.lines.keys_from(("",)))
+        places = list(islice(line, count))
+        for workflow_id, run_id, ticket in map(self._remove, places):
+            self.running[run_id] = ("", False)
+            await admit(workflow_id, run_id, ticket, reports=False)
+        self._line_up("", len(places))
 
     async def _let_begin(self, key: str, workflow_id: str, run_id: str, ticket: int) -> None:
         reports = self.queue is not None and self.queue.rate is not None
@@ -406,6 +422,9 @@ class QueueActor:
         """Count the admitted runs of a key, and give it the turn that it is due."""
         admitted, turn = self.keys.get(key, (0, None))
         admitted += change
+        if turn and change < 0:  # a free slot cannot cost a key its turn
+            self.keys[key] = (admitted, turn)
+            return
         place = self._next_of(key, admitted)
         if turn and (place is None or place[1] != turn[0]):
             del self.turns[turn]

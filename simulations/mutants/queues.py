@@ -32,6 +32,7 @@ def _with_tallies(scenario: Scenario) -> Scenario:
 
 CONTINUING: Final = Workload(lambda seed: _with_tallies(swarm.draw(seed)))
 QUEUED: Final = Workload(lambda seed: with_queued(swarm.draw(seed), Depth.CORE))
+KEYLESS: Final = Workload(lambda seed: with_queued(swarm.draw(seed), Depth.CORE, 1))
 CARELESS: Final = Workload(lambda seed: with_careless(swarm.draw(seed), Depth.CORE))
 
 
@@ -46,6 +47,12 @@ def terminated_run_keeps_its_slot(original: Original, queued_runs: QueuedRuns, r
 def key_has_no_limit(original: Original, queue: QueueActor, key: str, admitted: int) -> Any:
     """The admitted runs of a key do not count."""
     return original(queue, key, 0)
+
+
+@mutant(QueueActor._admit_without_keys, rule="slot_until_the_end", workload=KEYLESS)
+def batch_is_too_large(original: Original, queue: QueueActor, count: int) -> Any:
+    """Runs without a key get one slot more than there is."""
+    return original(queue, count + 1)
 
 
 @mutant(ScheduleActor._ready, rule="slot_until_the_end", workload=QUEUED)
