@@ -152,9 +152,12 @@ def measure(contender: str, folder: str, chosen: argparse.Namespace) -> dict[str
     command = [sys.executable, *worker_command(contender, folder, site.BROKER)]
     with running(command, Path(folder, "worker.log"), cwd=HERE) as worker:
         race = Race(site, worker)
+        race.delay_ms(1, 0)
+        # Runs move to the second process when it joins, and that would interrupt their steps.
+        time.sleep(6 if contender == "cores" else 0)
         race.place(WARM_UP_JOBS)
         race.wait()
-        time.sleep(8 if contender == "cores" else 1)  # the second process takes over its share
+        time.sleep(1)
         figures = {"ms from the view to a finished job": race.delay_ms(SINGLE_JOBS, 0.137)}
         if rate := chosen.steady:
             delay = race.delay_ms(STEADY_SECONDS * rate, 1 / rate)

@@ -1,20 +1,24 @@
 """Tools for writing integrations, such as the modules of ``flowactor.ext``."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from attrs import astuple, evolve, frozen
 
 from flowactor import identity
+from flowactor.client.calls.start_policy import start_fields
+from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.impatient import without_waiting
 from flowactor.client.messages import Message, send_message
 from flowactor.codec.deltas import apply_delta, base_number, make_delta
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import DESCRIBED_VALUES
-from flowactor.errors import InvalidInput
+from flowactor.errors import FlowactorError, InvalidInput
 from flowactor.identity import UNIQUE_ID_PREFIX
 from flowactor.machine.failure_members import members_of
 from flowactor.machine.level import CHECKPOINT_POSITIONS, DELTAS
+from flowactor.machine.replies import Started
+from flowactor.observability.tracing import is_tracing
 from flowactor.protocol import outboxes
 from flowactor.protocol.run_views import RunView
 from flowactor.steps.django_connections import leave_django_connections
@@ -42,6 +46,7 @@ __all__ = [
     "encode_value",
     "has_stopped",
     "is_retryable",
+    "is_tracing",
     "leave_django_connections",
     "lineage",
     "make_delta",
@@ -52,6 +57,7 @@ __all__ = [
     "repeatable_run_id",
     "report_outbox",
     "result_key",
+    "start_all",
     "without_waiting",
 ]
 
@@ -133,6 +139,18 @@ def repeatable(call: Call, key: str) -> Call:
 def repeatable_run_id(workflow_id: str, key: str) -> str:
     """The id of the run that the start of ``repeatable(call, key)`` creates, if it creates one."""
     return identity.repeatable_run_id(workflow_id, key)
+
+
+async def start_all(
+    client: "Client", calls: Iterable[tuple[Call, str]]
+) -> list[str | FlowactorError]:
+    """Start each call with its workflow id, and return the run's id or the error for each. This is
+    cheaper than a task for each start, but it creates no spans and ignores the caller's context.
+    """
+    sender, request_of = client._sender, client._start_request  # noqa: SLF001  # part of the client
+    bodies = [request_of(call, name, start_fields(call, 0, None, {})) for call, name in calls]
+    answers = await sender.run(RequestSender.send_changes, bodies)
+    return [x if isinstance(x, FlowactorError) else expect(x, Started).run_id for x in answers]
 
 
 async def deliver(client: "Client", message: Message, key: str, *, insist: bool = False) -> None:

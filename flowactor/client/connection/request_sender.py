@@ -27,7 +27,7 @@ The path of a step, 1 of 20. Next: ``cluster.api.router``.
 """
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, Self, TypeVar, runtime_checkable
@@ -323,6 +323,21 @@ class RequestSender:
         # Waiting starts must leave most of the window to other changes.
         waits = waits and self._small.size < CLIENT_CHANGES_MAX // 4
         return await self._change_until(body, deadline, trace, _START_WAIT_MS * waits)
+
+    async def send_changes(self, bodies: Sequence[Mutation]) -> list[Answer | FlowactorError]:
+        """Like ``send_change`` for all of them at once. Returns the answer or the error of each."""
+        outcomes: dict[int, Answer | FlowactorError] = {}
+
+        async def send(index: int) -> None:
+            try:
+                outcomes[index] = await self.send_change(bodies[index], "")
+            except FlowactorError as error:
+                outcomes[index] = error
+
+        async with trio.open_nursery() as tasks:
+            for index in range(len(bodies)):
+                tasks.start_soon(send, index, name="change")
+        return [outcomes[index] for index in range(len(bodies))]
 
     async def send_as_it_is(self, request: Request) -> Answer:
         """Like ``send_change``, for a caller that keeps its own session."""

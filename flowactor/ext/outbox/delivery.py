@@ -19,6 +19,7 @@ import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
+from itertools import chain
 from typing import Final, TypeVar
 
 import anyio
@@ -38,10 +39,12 @@ from flowactor.ext.outbox.tables import (
     load,
     load_batch,
 )
-from flowactor.extending import RunView, deliver
+from flowactor.extending import RunView, deliver, is_tracing, repeatable, start_all
 
 T = TypeVar("T")
 R = TypeVar("R")
+_Answer = str | fa.FlowactorError
+"""The id of the run that a start has created or found, or its error."""
 
 BATCH_ROWS: Final = 200
 RETRY_SECONDS_MIN: Final = 1
@@ -259,6 +262,9 @@ def mark(tables: Tables, batch: Batch, now: float) -> None:
 
 async def send(client: fa.Client, batch: Batch) -> list[Outcome]:
     """Deliver each sequence up to its first refusal, or for as long as the others can wait."""
+    starts = [row for row, *later in batch.sequences if isinstance(row, Start) and not later]
+    answers = await _start_together(client, starts)
+    done = {row.key: Outcome(row) for row in starts if answers.get(row.key) == row.run_id}
     until = anyio.current_time() + _SEQUENCE_SECONDS
 
     async def send_sequence(rows: list[Row]) -> list[Outcome]:
@@ -269,10 +275,21 @@ async def send(client: fa.Client, batch: Batch) -> list[Outcome]:
                 is_refused = bool(obstacle and obstacle.is_refused)
                 outcomes.append(Outcome(row, is_sent=False, is_refused=is_refused))
             else:
-                outcomes.append(await _send(client, row))
+                outcomes.append(await _send(client, row, answers.get(row.key)))
         return outcomes
 
-    return [each for found in await for_each(batch.sequences, send_sequence) for each in found]
+    rest = [rows for rows in batch.sequences if rows[0].key not in done]
+    return [*done.values(), *chain(*await for_each(rest, send_sequence))]
+
+
+async def _start_together(client: fa.Client, rows: Sequence[Start]) -> dict[str, _Answer]:
+    """Send the rows that need no other request first, and return the answers by their keys."""
+    calls = {}
+    for row in () if is_tracing() else rows:
+        if not (row.attempted or row.not_before or row.policies):
+            with suppress(fa.FlowactorError):  # its own delivery reports a damaged row
+                calls[row.key] = repeatable(row.decoded(), row.key), row.id
+    return dict(zip(calls, await start_all(client, calls.values()), strict=True)) if calls else {}
 
 
 def settle(tables: Tables, outcomes: Sequence[Outcome], began: float, now: float) -> None:
@@ -294,13 +311,13 @@ def settle(tables: Tables, outcomes: Sequence[Outcome], began: float, now: float
             tables.update(row.table, is_it, **values)
 
 
-async def _send(client: fa.Client, row: Row) -> Outcome:
+async def _send(client: fa.Client, row: Row, answer: _Answer | None) -> Outcome:
     try:
         with fa.context(dict.fromkeys(fa.current_context())):  # only the row's own context
             if isinstance(row, Message):
                 await _send_message(client, row)
             elif not row.attempted or await _should_repeat(client, row):
-                await _send_start(client, row)
+                await _send_start(client, row, answer)
     except fa.FlowactorError as error:  # one row must not hold up other runs
         kind = "Refused" if isinstance(error, _DoubtError) else type(error).__name__
         reason, due = f"{kind}: {error}", _next_attempt(row, error, system.now())
@@ -340,21 +357,24 @@ def _next_attempt(row: Row, error: fa.FlowactorError, now: float) -> float:
     return now + min(max(seconds / 4, RETRY_SECONDS_MIN), RETRY_SECONDS_MAX)
 
 
-async def _send_start(client: fa.Client, row: Start) -> None:
+async def _send_start(client: fa.Client, row: Start, answer: _Answer | None) -> None:
     """The cluster remembers its reply to a start with policies, so such a row looks for an obstacle
-    first. Other rows look only if they did not create a run, which is rare.
+    first. Other rows look only if they did not create a run, which is rare. A row with an
+    ``answer`` has been sent already.
     """
     if row.policies and (run := await _find(client, row.id)) and (error := row.obstacle(run)):
         refusal: fa.AlreadyExists | None = error
     else:
         try:
-            started = await row.send(client)
+            if isinstance(answer, fa.FlowactorError):
+                raise answer
+            run_id = answer or (await row.send(client)).run_id
         except fa.AlreadyExists as conflict:
             refusal = conflict
         else:
-            if row.policies or started.run_id == row.run_id:
+            if row.policies or run_id == row.run_id:
                 return
-            run = await _find(client, row.id, started.run_id)
+            run = await _find(client, row.id, run_id)
             refusal = row.obstacle(run) if run else None
     if refusal and not await _find(client, row.id, row.run_id):  # its run may have been replaced
         raise refusal

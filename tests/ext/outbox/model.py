@@ -92,6 +92,17 @@ class Cluster:
             return SimpleNamespace(describe=done, terminate=done, delete=done)
         return await self.request(start)
 
+    async def start_all(self, calls):
+        async def start(item):
+            try:
+                return (await self.start(item[0], id=item[1])).run_id
+            except fa.FlowactorError as error:
+                return error
+
+        answers = await delivery.for_each(list(calls), start)
+        await self.world.fault()
+        return answers
+
     def get_handle(self, target, run_id=None):
         def describe():
             self.log_of(target)

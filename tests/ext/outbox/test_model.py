@@ -5,6 +5,7 @@ from attrs import evolve
 
 from flowactor.ext import system
 from flowactor.ext.outbox import delivery, journal, relay
+from flowactor.extending import repeatable_run_id
 from tests.ext.outbox import model
 
 
@@ -12,6 +13,7 @@ from tests.ext.outbox import model
 def _small_and_virtual(monkeypatch):
     monkeypatch.setattr(system, "now", model.now)
     monkeypatch.setattr(delivery, "BATCH_ROWS", 3)
+    monkeypatch.setattr(delivery, "start_all", model.Cluster.start_all)
     monkeypatch.setattr(journal, "PAGE_ROWS", 2)
     monkeypatch.setattr(relay, "_HOLDERS", {})
 
@@ -36,6 +38,11 @@ async def test_every_committed_row_arrives_once_and_in_order(seeds, autojump_clo
     await play(seeds)
 
 
+async def start_all_and_hope(cluster, calls):
+    await cluster.start_all(calls := list(calls))
+    return [repeatable_run_id(target, call.start_key) for call, target in calls]
+
+
 ROW = journal.Entry.row
 MUTANTS = {
     "nothing is repeated": (journal, "newest", lambda *_: 0),
@@ -43,6 +50,7 @@ MUTANTS = {
     "never confirmed": (journal, "provisional_batches", lambda *_: []),
     "no wait for the recovery": (journal, "is_recovering", lambda _: False),
     "ids last for good": (delivery, "_SIGNAL_ID_SECONDS", 1e12),
+    "errors of a batch are lost": (delivery, "start_all", start_all_and_hope),
     "no order": (delivery, "in_order", lambda starts, rest: [[x] for x in (*rest, *starts)]),
 }
 
