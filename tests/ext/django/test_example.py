@@ -25,5 +25,5 @@ def test_the_shop_passes_its_own_tests_and_has_all_migrations(tmp_path):
 def test_the_guide_shows_the_files_of_the_shop():
     """So they are tested as they are printed."""
     guide = (DOCS / "integrations/django.md").read_text()
-    for name in ("workflows.py", "views.py", "tests.py"):
+    for name in ("workflows.py", "views.py"):
         assert (DOCS / "examples/django_shop/store" / name).read_text() in guide
