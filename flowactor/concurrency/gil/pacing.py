@@ -49,7 +49,7 @@ _REST_SECONDS: Final = 0.05
 _WINDOW_SECONDS: Final = 0.2
 _WINDOW_MIN: Final = 8
 _GIL_WAIT_SECONDS: Final = 0.001
-_GIL_WAIT_SECONDS_MAX: Final = 0.015
+_GIL_WAIT_SECONDS_MAX: Final = 0.006
 """A request needs the GIL some dozens of times, and must be answered within a second."""
 _OWN_SHARE: Final = 0.6
 """Engines and bodies may claim this share of the CPU time from other busy threads. Up to it, the
@@ -59,6 +59,7 @@ _LONG_PASS_SECONDS: Final = 0.01
 _STUCK_PASS_SECONDS: Final = 0.1
 """No body starts during a long pass of the engine, and all pause once it is stuck. The engine
 releases the GIL for every row that it reads, so even two bodies make a pass ten times as long.
+Beside busy threads of the program most passes are long, so only a stuck one counts.
 """
 
 
@@ -242,9 +243,10 @@ class _Pacer:
         self._all_seconds *= 0.9
         bearable = _GIL_WAIT_SECONDS if is_mostly_own else _GIL_WAIT_SECONDS_MAX
         self._update_permits(now, is_bearable=now - due < bearable)
-        pass_seconds = max((x for _, x in engines), default=0) if is_mostly_own else 0
-        self._is_engine_behind = pass_seconds > _LONG_PASS_SECONDS and self._has_work()
+        pass_seconds = max((x for _, x in engines), default=0)
         is_stuck = pass_seconds > _STUCK_PASS_SECONDS
+        is_long = is_stuck or (is_mostly_own and pass_seconds > _LONG_PASS_SECONDS)
+        self._is_engine_behind = is_long and self._has_work()
         self._pauses.balance(now - began, now - due, is_engine_stuck=is_stuck)
         self._hand_out()
 
