@@ -44,7 +44,6 @@ class SlotMigrator:
     """Carries out this node's part in moves.
 
     Args:
-        node: this node.
         tasks: runs the tasks that send pages.
         groups: returns the execution groups with a replica on this node.
         members: returns the desired members of a group.
@@ -54,13 +53,11 @@ class SlotMigrator:
     def __init__(
         self,
         *,
-        node: NodeId,
         tasks: Tasks,
         groups: Callable[[], Mapping[GroupId, ExecutionGroup]],
         members: Callable[[GroupId], Iterable[NodeId]],
         links: MigrationPeers,
     ) -> None:
-        self._node: Final = node
         self._tasks: Final = tasks
         self._groups: Final = groups
         self._members: Final = members

@@ -422,7 +422,6 @@ class Assembly:
             management=replicas.management,
             replicas=replicas,
             migrator=SlotMigrator(
-                node=identity.node,
                 tasks=nursery,
                 groups=lambda: replicas.groups,
                 members=lambda group: _members(controller.topology, group),

@@ -159,7 +159,7 @@ class AttemptReports:
             raise Overloaded(f"stream {stream}: this step sends faster than the cluster records")
         with self._lock:
             self._values.append((stream, value))
-            self._size += _size_of(stream, value)
+            self._size += size_of_value(stream, value)
             self.values_sent += 1
             self.bytes_sent += len(value)
         self._signal()
@@ -320,7 +320,7 @@ class AttemptReports:
             rest = self._size - _REPORT_BYTES
             while self._values and self._size > rest:
                 values.append(self._values.popleft())
-                self._size -= _size_of(*values[-1])
+                self._size -= size_of_value(*values[-1])
             if not self._values and (values or self.is_over or now >= self._details_at):
                 details, self._details = self._details, b""
         if details and not values:
@@ -377,5 +377,6 @@ def _attempt_is_over() -> Cancelled:
     return Cancelled("the attempt was cancelled, or has timed out")
 
 
-def _size_of(stream: str, value: bytes) -> int:
+def size_of_value(stream: str, value: bytes) -> int:
+    """The bytes that a stream value counts towards the limit of its buffer."""
     return len(stream) + len(value) + _VALUE_BYTES

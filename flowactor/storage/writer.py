@@ -49,7 +49,6 @@ class LogStatistics:
     """Attributes:
     persists: the number of transactions, each with one sync.
     entries, bytes: the number of log entries written, and the size of their data.
-    persist_seconds_last, persist_seconds_mean: the duration of transactions, mostly of the sync.
     waiting: the number of writes that are not durable yet.
     full: the disk is full, and writes wait for space.
     """
@@ -57,8 +56,6 @@ class LogStatistics:
     persists: int
     entries: int
     bytes: int
-    persist_seconds_last: float
-    persist_seconds_mean: float
     waiting: int
     full: bool
 
@@ -79,8 +76,6 @@ class _Counters:
     persists: int = 0
     entries: int = 0
     bytes: int = 0
-    nanoseconds: int = 0
-    nanoseconds_last: int = 0
 
 
 class LogWriter:
@@ -230,8 +225,6 @@ class LogWriter:
             persists=count.persists,
             entries=count.entries,
             bytes=count.bytes,
-            persist_seconds_last=count.nanoseconds_last / NANOSECONDS,
-            persist_seconds_mean=count.nanoseconds / NANOSECONDS / max(1, count.persists),
             waiting=self._unacknowledged,
             full=self._full,
         )
@@ -272,9 +265,7 @@ class LogWriter:
             self._waiting.extendleft(reversed(batch))
             raise
         count = self._count
-        count.nanoseconds_last = self._clock.monotonic_ns() - begun
-        count.nanoseconds += count.nanoseconds_last
-        self.durations.add(count.nanoseconds_last / NANOSECONDS)
+        self.durations.add((self._clock.monotonic_ns() - begun) / NANOSECONDS)
         count.persists += 1
         for group, write, done in batch:
             outcome.acknowledgements.append(done)

@@ -1,9 +1,8 @@
 """Judges the differences between stored values and new classes, for ``check_deployment``."""
 
 import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
-from types import CodeType
 from typing import Any
 
 from flowactor.codec.changes.descriptions import description_of, stored_types
@@ -17,6 +16,7 @@ from flowactor.workflow.definition import WorkflowDefinition
 from flowactor.workflow.engine.interpreter import ActiveRun
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.guards.nondeterminism import is_nondeterministic
+from flowactor.workflow.guards.program_code import names_in
 
 
 def has_unstable_default(cls: Any, name: str) -> bool | None:
@@ -66,13 +66,6 @@ def loss_at_continuation(definition: WorkflowDefinition, found: Differences) -> 
     names = [name for name in losses if tail and name in stored_types(tail).by_name]
     members = (inspect.unwrap(each) for _, each in inspect.getmembers(definition.cls, callable))
     codes = (each.__code__ for each in members if inspect.isfunction(each))
-    if names and any("continue_as_new" in _names_in(code) for code in codes):
+    if names and any("continue_as_new" in names_in(code) for code in codes):
         return f"continue_as_new: {losses[names[0]]}"
     return ""
-
-
-def _names_in(code: CodeType) -> Iterator[str]:
-    yield from code.co_names
-    for inner in code.co_consts:
-        if isinstance(inner, CodeType):
-            yield from _names_in(inner)

@@ -21,13 +21,11 @@ from flowactor.protocol.workers import (
     Report,
     SaveCheckpoint,
 )
-from flowactor.steps.reports import ask_in_loop
+from flowactor.steps.reports import ask_in_loop, size_of_value
 from flowactor.workflow import Cancelled, decode_failure
 
 _PAUSE_SECONDS: Final = 0.1
 """Heartbeats and log lines are sent at most this often, however often a body produces them."""
-_VALUE_BYTES: Final = 128
-"""The size that a stream value counts in addition to its payload."""
 _OVER: Final = "the attempt was cancelled, or has timed out"
 
 Message = Callable[..., object]
@@ -120,7 +118,7 @@ class BodyReports:
         self.has_streamed = True
         with self._lock:
             self._values.append((stream, value))
-            self._size += _size_of(stream, value)
+            self._size += size_of_value(stream, value)
         self._signal()
 
     async def load_checkpoints(self) -> dict[str, bytes]:
@@ -241,7 +239,7 @@ class BodyReports:
             if size > FRAME_BYTES_TARGET:
                 yield partial(report, is_heartbeat=False, values=tuple(values[first:index]))
                 first, size = index, 0
-            size += _size_of(*value)
+            size += size_of_value(*value)
         if values or lines or details or is_heartbeat or must_report:
             rest = tuple(values[first:])
             yield partial(
@@ -249,7 +247,3 @@ class BodyReports:
             )
         last_sent, self._last_sent = self._last_sent, self._last_request
         yield from (message for key, (message, _) in self._requests.items() if key > last_sent)
-
-
-def _size_of(stream: str, value: bytes) -> int:
-    return len(stream) + len(value) + _VALUE_BYTES

@@ -122,7 +122,7 @@ def test_statistics(writer, worker):
     worker.close()
     found = writer.statistics()
     assert (found.persists, found.entries, found.bytes) == (2, 4, 15)
-    assert (found.persist_seconds_last, found.persist_seconds_mean) == (0.001, 0.001)
+    assert writer.durations.total == 0.002
 
 
 def test_close_finishes_waiting_writes(disk, worker):

@@ -117,7 +117,7 @@ class RunActor:
         definition: the code for the run's type and version, or None if it is not registered here.
             Without it the actor follows the run without interpreting it.
         steps: executes step bodies.
-        clock: for ``fa.now()`` and for detecting lost proposals.
+        clock: for detecting lost proposals.
         observer: called when this node's code disagrees with the committed history.
         side: runs the workflow code.
         call: calls it there.
@@ -149,7 +149,6 @@ class RunActor:
         self._incarnation: Final = incarnation
         self._group: Final = group
         self._definition: Final = definition
-        self._clock: Final = clock
         self._observer: Final = observer
         run = group.machine.runs[run_id]
         self._workflow_id: Final = run.workflow_id

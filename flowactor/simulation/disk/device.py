@@ -30,7 +30,7 @@ class Statistics:
     """Statistics of a device over all processes of its machine.
 
     Attributes:
-        writes, bytes_written, syncs: operations of living processes.
+        writes, syncs: operations of living processes.
         syncs_failed: syncs that reported an error.
         power_cuts: number of power cuts.
         sectors_lost: sectors whose last write was lost in a power cut.
@@ -38,7 +38,6 @@ class Statistics:
     """
 
     writes: int = 0
-    bytes_written: int = 0
     syncs: int = 0
     syncs_failed: int = 0
     power_cuts: int = 0
@@ -110,7 +109,6 @@ class Device:
         else:
             file.write(data, offset)
         self.statistics.writes += 1
-        self.statistics.bytes_written += len(data)
         self._operated()
 
     def truncate(self, file: SectorFile, size: int) -> None:

@@ -12,7 +12,6 @@ when its commands are compared.
 """
 
 import os
-import random
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -47,11 +46,11 @@ from flowactor.workflow import Interpreter, Lifespan, StepCall, WorkflowDefiniti
 from flowactor.workflow.guards.nondeterminism import (
     C_EVENTS,
     may_raise,
+    name_of,
     replace_profiler,
     restore_profiler,
 )
 
-_SHARED: Final = getattr(random.random, "__self__", None)
 _NAMES: Final = {
     **dict.fromkeys(
         (
@@ -229,7 +228,7 @@ class _Watch(trio.abc.Instrument):
                 return
             elif called in _CURES:
                 if may_raise(frame, event):
-                    self._refuse(frame, _name(called), _CURES[called])
+                    self._refuse(frame, name_of(called), _CURES[called])
             elif getattr(called, "__name__", "") in C_METHODS and may_raise(frame, event):
                 use = use_of(called, frame)
                 if use is not None:
@@ -275,13 +274,3 @@ class _Watch(trio.abc.Instrument):
             error = escape(name, frame, cure)
             self._on_escape(error)
             raise error
-
-
-def _name(called: Any) -> str:
-    bound = getattr(called, "__self__", None)
-    if bound is not None and bound is _SHARED:
-        return "random"
-    name = getattr(called, "__name__", "")
-    if isinstance(bound, type):
-        return f"{bound.__name__}.{name}"
-    return f"{getattr(called, '__module__', None) or ''}.{name}"

@@ -11,12 +11,13 @@ import sys
 from collections import deque
 from collections.abc import Iterator, Mapping
 from functools import partial
-from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
+from types import FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from flowactor.errors import ConfigurationError
 from flowactor.workflow import App, Step
+from flowactor.workflow.guards.program_code import names_in
 
 WORKERS_PER_LABEL: Final = 2
 WORKER_SLOTS: Final = 4
@@ -103,7 +104,7 @@ def _used_by(function: FunctionType) -> Iterator[object]:
     module = str(function.__globals__.get("__name__"))
     if _is_standard(module) or module.startswith("flowactor."):
         return
-    names = dict.fromkeys(_names_in(function.__code__))
+    names = dict.fromkeys(names_in(function.__code__))
     scopes, seen = [function.__globals__], {module}
     for scope in scopes:  # grows with each module that the code names
         for value in (scope[name] for name in names if name in scope):
@@ -112,13 +113,6 @@ def _used_by(function: FunctionType) -> Iterator[object]:
             elif value.__name__ not in seen and not _is_library(value.__name__):
                 seen.add(value.__name__)
                 scopes.append(vars(value))
-
-
-def _names_in(code: CodeType) -> Iterator[str]:
-    yield from code.co_names
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _names_in(constant)
 
 
 def _is_standard(module: object) -> bool:
