@@ -360,9 +360,8 @@ class WorkflowHandle(Generic[R]):
         """
         check_forkable(view)
         origin, answers = await read_origin(self._sender, view.workflow_id, view.run_id)
-        is_retry = not step and not (name == view.workflow_id and view.repair.replaced_by)
         newest, joins, failed = (
-            await self._sender.run(check_retry, view, origin) if is_retry else (None, {}, [])
+            (None, {}, []) if step else await self._sender.run(check_retry, view, origin, name)
         )
         forks: list[ForkRun] = []
         for child in failed:

@@ -412,6 +412,9 @@ EXPLAINED_WAITS: Final = 9
 searches find the runs that wait in a queue or hold its slots. No replicated rule depends on it.
 """
 
+REMEMBERED_FORKS: Final = 9
+"""From this level on, a run remembers a deleted fork that had taken over its workflow id."""
+
 AGREED_LEVEL: Final = 9
 """Founders that all support this level begin at their common level, rather than at level 1."""
 

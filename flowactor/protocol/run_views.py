@@ -61,7 +61,7 @@ class RunView:
         fork_status: the status of the fork that has taken over the workflow id of a run that did
             not complete. If that fork was forked in turn, it is the status of the latest fork.
             It is empty if there is no such fork.
-        fork_id, fork_run_id: set if ``fork_status`` is that of a fork with another workflow id.
+        fork_id, fork_run_id: set if that fork has another workflow id, or has been deleted.
         cancel_requested: the run is open, and is being cancelled. Lists do not show this.
         error_type: the class of the error with which the run has failed, with its module.
         needs_resume: the run is parked, and will not continue by itself once the cause is fixed.

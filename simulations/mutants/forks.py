@@ -74,6 +74,15 @@ def retries_do_not_claim(original: Original, lineage: Any, run_id: str, fork_id:
     """Two retries that are checked at the same time both start."""
 
 
+@mutant(
+    Lineage.note_deleted,
+    rule="one_retry_per_run",
+    test="tests/features/repair/test_finished_work.py::test_a_run_remembers_its_deleted_fork",
+)
+def deleted_fork_is_forgotten(original: Original, lineage: Any, fork: Any) -> None:
+    """A run can be retried a second time once its completed fork has expired."""
+
+
 @mutant(KeyedActors.has_expired, rule="key_names_one_request", workload=FORKED, seeds=60)
 def quiet_actor_remembers_ids(
     original: Original, actors: Any, run: Any, update_id: str, now_ns: int

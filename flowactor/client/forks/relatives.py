@@ -30,7 +30,8 @@ class Relatives:
     def __init__(self, sender: RequestSender) -> None:
         self._sender: Final = sender
 
-    async def _find(self, workflow_id: str, run_id: str = "") -> RunView | None:
+    async def find(self, workflow_id: str, run_id: str = "") -> RunView | None:
+        """Describe a run, if it exists."""
         try:
             return expect(
                 await self._sender.send_read(DescribeRun(workflow_id, run_id), 0), RunView
@@ -48,7 +49,7 @@ class Relatives:
         """
         forks: dict[str, RunView] = {}
         while (ids := _fork_of(run)) and ids[1] not in forks:
-            if (fork := await self._find(*ids)) is None:
+            if (fork := await self.find(*ids)) is None:
                 raise InvalidInput(
                     f"{run.workflow_id!r} was already retried as {ids[0]!r}, which has been deleted"
                     f" (its status was {run.fork_status}). {_OVERRIDE}"
@@ -61,7 +62,7 @@ class Relatives:
         seen = {run.run_id}
         while (origin := run.repair.forked_from) and origin.run_id not in seen:
             seen.add(origin.run_id)
-            if (ancestor := await self._find(origin.workflow_id, origin.run_id)) is None:
+            if (ancestor := await self.find(origin.workflow_id, origin.run_id)) is None:
                 break
             if (ids := _fork_of(ancestor)) and ids[1] != run.run_id:
                 return await self.forks_of(ancestor)
@@ -106,7 +107,7 @@ class Relatives:
         work = Work(origin)
         for send in restarted_children(origin):
             assert isinstance(send.message, StartChild), "only a start has a child"
-            child = await self._find(send.target)
+            child = await self.find(send.target)
             if child and child.workflow_type == send.message.workflow_type:
                 is_ending = not child.repair.forked_from and (
                     child.family.parent == origin.info.workflow_id
@@ -129,7 +130,7 @@ class Relatives:
     async def _finished_in(self, start: Send, parent: Work, seen: set[RunId]) -> str:
         """Describe the work that a child or its forks have finished. Empty if there is none."""
         assert isinstance(start.message, StartChild), "only a start has a child"
-        child = await self._find(start.target)
+        child = await self.find(start.target)
         if child is None or child.workflow_type != start.message.workflow_type:
             is_deleted = parent.has_started(start)
             return f"whatever {start.target!r} had finished before it was deleted" * is_deleted
@@ -159,7 +160,7 @@ class Relatives:
 
 
 async def check_retry(
-    sender: RequestSender, run: RunView, origin: ExportedHistory
+    sender: RequestSender, run: RunView, origin: ExportedHistory, fork_id: str
 ) -> tuple[ForkedFrom | None, dict[str, RunId], list[RunView]]:
     """Check the relatives of a run before a fork without ``before``. Returns the results of
     ``Relatives.check_forks`` and ``Relatives.children``.
@@ -170,6 +171,8 @@ async def check_retry(
     if origin.status in ("open", RunStatus.COMPLETED.value):  # this fork is not a retry
         return None, {}, []
     relatives = Relatives(sender)
+    if fork_id == run.workflow_id and run.repair.replaced_by and await relatives.find(fork_id):
+        return None, {}, []  # the cluster refuses an id that belongs to another run
     newest = await relatives.check_forks(run)
     return newest, *await relatives.children(origin, resumable_children(origin))
 

@@ -85,7 +85,9 @@ class ResumedStep:
 @record(1761)
 @frozen
 class NotedFork:
-    """A fork with another workflow id, as its origin knows it. Since level 7."""
+    """A fork with another workflow id, as its origin knows it. Since level 7. From level 9 on, also
+    a deleted fork with the same id.
+    """
 
     workflow_id: str
     run_id: RunId
@@ -156,6 +158,21 @@ class Lineage:
             known.status is not RunStatus.COMPLETED and (is_news or known.run_id == fork.run_id)
         ):
             self._origins.put(origin, "fork", fork)
+
+    def note_deleted(self, fork: NotedFork) -> None:
+        """Tell the run whose id a fork had taken over, so that a second retry is still refused. If
+        the fork has completed, it has also repaired the earlier runs of that line.
+        """
+        later = fork.run_id
+        while (origin := self.origin_of(later)) and (
+            self.successor_of(fork.workflow_id, origin.run_id) == later
+        ):
+            known = self.noted_fork(later := origin.run_id)
+            if known and known.status is RunStatus.COMPLETED:
+                return
+            self._origins.put(later, "fork", fork)
+            if fork.status is not RunStatus.COMPLETED:
+                return
 
     def noted_fork(self, origin: RunId) -> NotedFork | None:
         """See ``note_fork``."""

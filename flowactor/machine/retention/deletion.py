@@ -24,7 +24,9 @@ from typing import Any, Final
 from flowactor.identity import RunId, slot_of
 from flowactor.limits import NANOSECONDS, SWEEP_NS, SWEEP_ROWS, SWEEP_RUNS
 from flowactor.machine.actors.rows import ACTOR_STATE, FRESH_ENTRIES
+from flowactor.machine.forks.lineage import ORIGINS, NotedFork
 from flowactor.machine.history import HISTORY
+from flowactor.machine.level import REMEMBERED_FORKS
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.outbox import OUTBOX
 from flowactor.machine.messages.relations import CHILDREN, WATCHERS
@@ -129,8 +131,8 @@ class Deletion:
         rows = self._rows
         values = rows.get(RUNS.name, (run_id,))
         assert values is not None, f"run {run_id} has no row"
-        workflow_id = summary_from_values(run_id, values).workflow_id
-        slot = slot_of(workflow_id)
+        run = summary_from_values(run_id, values)
+        slot = slot_of(workflow_id := run.workflow_id)
         self._retention.remove(slot, run_id, self._live.level)
         deleted: list[tuple[str, tuple[Any, ...]]] = [(table, (run_id,)) for table in self._single]
         if rows.get(WORKFLOWS.name, (slot, workflow_id)) == (run_id,):
@@ -139,6 +141,9 @@ class Deletion:
         tables = rows.candidates(
             {**dict.fromkeys(self._many, (run_id,)), **dict.fromkeys(self._by_slot, (slot, run_id))}
         )
+        if ORIGINS.name in tables and self._live.level >= REMEMBERED_FORKS:
+            self._live.lineage.note_deleted(NotedFork(workflow_id, run_id, run.status))
+            self._prepare()  # this entry may delete its origin next
         for table, width in self._by_slot.items():
             if table in tables:
                 deleted += [(table, row[:width]) for row in rows.scan(table, (slot, run_id))]

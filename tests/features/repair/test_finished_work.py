@@ -216,6 +216,48 @@ async def test_a_repaired_run_is_not_retried(node, autojump_clock):
 
 
 @LONG
+@pytest.mark.parametrize("fails_at", [[""], ["b"], ["b", ""], ["b", "c"]], ids="-".join)
+async def test_a_run_remembers_its_deleted_fork(node, autojump_clock, fails_at):
+    """Completed runs often expire before failed ones, and that must not invite a second retry."""
+    async with node() as client:
+        keep = fa.Retention(completed=5)
+        runs = [await failed(client, "a", Line.run, list("abc"), id="x", retention=keep)]
+        for name in fails_at:
+            BROKEN.add(name)
+            runs.append(await runs[-1].fork())
+            await runs[-1].wait()
+            BROKEN.clear()
+        done, last, is_repaired = counts("abc"), runs.pop(), not fails_at[-1]
+        if is_repaired:
+            await trio.sleep(7)
+        else:
+            await last.delete()
+        assert await client.select(status="failed", repaired=is_repaired).count() == len(runs)
+        for run in runs:
+            assert (await run.describe()).fork_status == ("completed" if is_repaired else "failed")
+            for name in (None, "other"):
+                with pytest.raises(fa.InvalidInput, match=r"already retried.*has been deleted"):
+                    await run.fork(id=name)
+        assert (await client.select().fork(), counts("abc")) == (0, done)
+        await (await runs[0].fork("@failure")).result()
+
+
+@LONG
+async def test_a_run_that_expires_with_its_fork_leaves_no_note(tmp_path, autojump_clock):
+    """The same entry may delete the fork first, and then its origin."""
+    async with cluster(tmp_path, APP, 1) as c:
+        keep = fa.Retention(completed=2, failed=3)
+        run = await failed(c.client(1), "a", Line.run, ["a"], retention=keep)
+        await (await run.fork()).result()
+        await c.stop(1)
+        await trio.sleep(5)
+        await c.start(1)
+        await trio.sleep(5)
+        assert await c.client(1).select().count() == 0
+        assert c.node(1).group.machine.lineage.noted_fork(run.run_id) is None
+
+
+@LONG
 @pytest.mark.parametrize("trial_fails_at", "ab")
 async def test_a_bulk_retry_continues_a_run_and_its_fork_once(node, autojump_clock, trial_fails_at):
     """Both have failed, so both are selected."""
