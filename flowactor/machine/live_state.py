@@ -6,6 +6,7 @@ which of its rows changed. Values are read only in ``take_writes``, so whatever 
 deleted between two calls never becomes a row.
 """
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
@@ -99,9 +100,7 @@ class LiveState:
         clock_ns: int,
         at_once: int,
     ) -> None:
-        self._rows = rows
-        self._level = level
-        self._slots = slots
+        self._rows, self._level, self._slots = rows, level, slots
         self.journal = journal
         self.batch_rows = max(1, min(at_once, SWEEP_ROWS))
         self.clock_ns = clock_ns
@@ -109,6 +108,7 @@ class LiveState:
         self.on_failure: Callable[[RunState], None] = lambda _: None
 
         self.open: dict[RunId, RunState] = {}
+        self.open_by_type: Counter[str] = Counter()
         self.parked: dict[RunId, RunState] = {}
         """The open runs that are parked."""
         self.frozen: dict[RunId, RunState] = {}
@@ -284,10 +284,17 @@ class LiveState:
 
     def _add_open(self, run: RunState) -> None:
         self.open[run.run_id] = run
+        self.open_by_type[run.workflow_type] += 1
         self.load.changed[run.run_id] = None
         self._by_workflow[run.workflow_id] = run.run_id
         if run.status is RunStatus.PARKED:
             self.parked[run.run_id] = run
+
+    def _remove_open(self, run: RunState) -> None:
+        del self.open[run.run_id]
+        self.open_by_type[run.workflow_type] -= 1
+        self.parked.pop(run.run_id, None)
+        self._changed_runs[run.run_id] = self.load.changed[run.run_id] = None
 
     def open_run(self, run: RunState) -> None:
         self._add_open(run)
@@ -369,9 +376,8 @@ class LiveState:
 
     def unload_run(self, run: RunState) -> None:
         """Take a closed run or an idle actor out of the open runs. It soon leaves memory."""
-        self._closed[run.run_id] = self.open.pop(run.run_id)
-        self.parked.pop(run.run_id, None)
-        self._changed_runs[run.run_id] = self.load.changed[run.run_id] = None
+        self._remove_open(run)
+        self._closed[run.run_id] = run
 
     def load_run(self, run_id: RunId) -> RunState:
         """Put an idle actor among the open runs."""
@@ -403,11 +409,9 @@ class LiveState:
         run.epoch += 1
         run.floor_ns = max(run.floor_ns, self.clock_ns)
         self._unschedule_due(run)
-        del self.open[run.run_id]
-        self.parked.pop(run.run_id, None)
+        self._remove_open(run)
         del self._by_workflow[run.workflow_id]
         self.frozen[run.run_id] = run
-        self._changed_runs[run.run_id] = self.load.changed[run.run_id] = None
         self.notices.append(RunLeft(run.run_id, run.epoch))
 
     def unfreeze_run(self, run: RunState) -> None:

@@ -188,6 +188,7 @@ class Machine:
         """Set the attributes through which the rest of the node reads the state."""
         self.runs: Mapping[RunId, RunState] = MappingProxyType(self._live.open)
         """Open runs, read-only."""
+        self.open_by_type: Mapping[str, int] = MappingProxyType(self._live.open_by_type)
         self.parked: Mapping[RunId, RunState] = MappingProxyType(self._live.parked)
         self.failing = self._live.failing
         self.records = self._live.records

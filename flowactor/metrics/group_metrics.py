@@ -1,6 +1,5 @@
 """Counts what happens in one group: it watches the Raft core and the state machine as a probe."""
 
-from collections import Counter as Multiset
 from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final
@@ -59,11 +58,7 @@ class GroupTotals:
 
 
 class GroupMetrics:
-    """A ``Probe`` for production.
-
-    Attributes:
-        open: the number of open runs of each type.
-    """
+    """A ``Probe`` for production."""
 
     def __init__(self, node: NodeId, group: GroupId, totals: GroupTotals, clock: Clock) -> None:
         self._node: Final = node
@@ -79,7 +74,6 @@ class GroupMetrics:
         self._term = 0
         self._leader = NodeId(0)
         self._leads = False
-        self.open: Multiset[str] = Multiset()
 
     # -- the consensus core -----------------------------------------------------------------------
 
@@ -157,25 +151,22 @@ class GroupMetrics:
         """See ``Probe``."""
 
     def _adopt(self, machine: AnyMachine) -> None:
-        """Count the runs of a machine from scratch."""
+        """Learn the types of the open runs of a machine."""
         self._machine = machine
         self._tally = machine.records.tally if isinstance(machine, Machine) else {}
         self._tally.clear()
         runs = machine.runs if isinstance(machine, Machine) else {}
         self._types = {run_id: run.workflow_type for run_id, run in runs.items()}
-        self.open = Multiset(self._types.values())
 
     def _run_changed(self, notice: Any, *, is_new: bool) -> None:
         run_id, kind = notice.run_id, type(notice)
         if kind in (notices.RunOpened, notices.RunArrived, notices.ActorWoke):
             run = self._find(run_id)
             workflow_type = self._types[run_id] = "" if run is None else run.workflow_type
-            self.open[workflow_type] += 1
             if is_new and kind is notices.RunOpened and self._counts(run):
                 self._totals.started.add(workflow_type)
         else:
             workflow_type = self._types.pop(run_id, "")
-            self.open[workflow_type] -= 1
             if is_new and kind is notices.RunClosed and self._counts(self._find(run_id)):
                 self._totals.closed.add(workflow_type, notice.status.value)
 

@@ -382,13 +382,13 @@ def _run_readings(
     queued: dict[tuple[str, str], int] = {}
     updates = promises = 0
     for replica in replicas:
-        machine, probe = replica.group.machine, replica.probe
-        if not isinstance(machine, Machine) or not isinstance(probe, GroupMetrics):
+        machine = replica.group.machine
+        if not isinstance(machine, Machine):
             continue
         known = machine.nodes.get(node)
         owned += 0 if known is None else known.owned
         if replica.group.is_leader:
-            types.update(probe.open)
+            types.update(machine.open_by_type)
             failed.update(machine.actors.failed.totals())
             parked += len(machine.parked)
             undelivered += machine.outbox.unanswered

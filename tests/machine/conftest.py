@@ -6,6 +6,7 @@ first in every reply, notice and digest. At the end of each test the whole log i
 start and must give the same digest. So every test here also covers restarts.
 """
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -69,6 +70,8 @@ class Group:
         assert apply_to(self.twin, len(self.log), term, entry) == applied
         assert self.twin.next_due_ns == self.machine.next_due_ns
         assert self.twin.digest() == self.machine.digest()
+        types = Counter(run.workflow_type for run in self.machine.runs.values())
+        assert Counter(self.twin.open_by_type) == Counter(self.machine.open_by_type) == types
         return applied
 
     def check(self) -> None:

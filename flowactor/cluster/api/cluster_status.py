@@ -17,7 +17,6 @@ from flowactor.cluster.group.findings import failing_of, findings_of, outboxes_o
 from flowactor.identity import BUILT_IN_TYPES, ClusterId, GroupId, NodeId, describe_version
 from flowactor.limits import STALLED_SECONDS, TICK_SECONDS
 from flowactor.machine import Machine
-from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RegisteredNode
 from flowactor.placement.level_hold import is_level_held, supported_level
 from flowactor.placement.state import MANAGEMENT_GROUP, GroupRecord, SlotMove, Topology
@@ -193,9 +192,8 @@ def _with_topology(view: NodeView, topology: Topology, roles: Mapping[NodeId, st
 
 def _open_runs(machine: Machine, hidden: Collection[str]) -> int:
     """Count the open runs that a list would show. Parked housekeeping needs attention."""
-    others = [run for run in machine.runs.values() if run.workflow_type in hidden]
-    parked = sum(run.status is RunStatus.PARKED for run in others)
-    return len(machine.runs) - len(others) + parked
+    shown = sum(count for name, count in machine.open_by_type.items() if name not in hidden)
+    return shown + sum(run.workflow_type in hidden for run in machine.parked.values())
 
 
 def _group_view(group: GroupActor[Any], hidden: Collection[str]) -> GroupView:

@@ -48,6 +48,7 @@ from flowactor.machine.retention.attributes import check_attributes
 from flowactor.machine.retention.index import QUEUE_ROW
 from flowactor.machine.rows.tables import (
     BY_END,
+    BY_START,
     LISTED,
     RUN_COLUMNS,
     string_at,
@@ -85,8 +86,11 @@ _PAUSED: Final = ("FROM holds AS flagged WHERE flagged.name = 'pause'",)
 _LISTED_SLOTS: Final = "SELECT first, last FROM slots WHERE state IN ('served', 'leaving')"
 _VERSIONS: Final = f"""
     SELECT type, version, owner, count(*), sum(status = 'parked'), min(started_ns)
-    FROM open_runs CROSS JOIN runs USING (run_id) WHERE {LISTED} GROUP BY type, version, owner
+    FROM {{runs}} AND {LISTED} GROUP BY type, version, owner
 """
+_OPEN: Final = "open_runs CROSS JOIN runs USING (run_id) WHERE TRUE"
+_OPEN_OF_TYPES: Final = f"""{BY_START} CROSS JOIN open_runs USING (slot, run_id)
+    WHERE type IN (SELECT value FROM json_each(:types)) AND status IN ('running', 'parked')"""
 _DECLARED: Final = "SELECT 1 FROM declarations WHERE actor = :actor"
 _CODE: Final = "SELECT node, workflows FROM nodes JOIN voters USING (node) WHERE alive"
 
@@ -128,14 +132,12 @@ def select_runs(
             found.add(cell, search, size)
     run_ids = [key[-1] for key in sorted(found.keys)[offset : offset + asked.limit]]
     runs = map(_view, select(_VIEWS, {"run_ids": json.dumps(run_ids)})) if run_ids else ()
-    types = asked.criteria.types
-    versions = _versions(select) if asked.versions else ()
     return SelectedRuns(
         tuple(sorted(runs, key=asked.criteria.order)),
         tuple((*cell, count) for cell, count in sorted(found.counts.items()) if count),
         found.is_exact,
         tuple(select(_LISTED_SLOTS, {})),
-        tuple(count for count in versions if not types or count.workflow_type in types),
+        tuple(_versions(criteria.types, select)) if asked.versions else (),
     )
 
 
@@ -175,11 +177,16 @@ def _with_attribute(criteria: Criteria, name: str, value: str) -> Criteria:
     return evolve(criteria, attributes=(*criteria.attributes, (name, f"s{value}")))
 
 
-def _versions(select: Select) -> Iterator[VersionCount]:
-    yield from (VersionCount(*row) for row in select(_VERSIONS, {}) if row[0] not in BUILT_IN_TYPES)
+def _versions(types: Sequence[str], select: Select) -> Iterator[VersionCount]:
+    """With ``types``, the open runs of other types are not read."""
+    sql = _VERSIONS.format(runs=_OPEN_OF_TYPES if types else _OPEN)
+    own = json.dumps([name for name in types if name not in BUILT_IN_TYPES])
+    rows = select(sql, {"types": own})
+    yield from (VersionCount(*row) for row in rows if row[0] not in BUILT_IN_TYPES)
     for node, workflows in select(_CODE, {}):
         for name, version in records.decode_plain(workflows):
-            yield VersionCount(name, version, node)
+            if not types or name in types:
+                yield VersionCount(name, version, node)
 
 
 class _Cells:

@@ -12,6 +12,7 @@ import trio
 from attrs import evolve
 
 import flowactor as fa
+from flowactor.cluster.api.cluster_status import _group_view
 from flowactor.cluster.api.run_lists import select_everywhere
 from flowactor.cluster.service import cell_search, listing, queries
 from flowactor.cluster.service.listing import select_runs
@@ -190,6 +191,50 @@ def test_a_page_costs_the_same_with_ten_times_the_runs(tmp_path, monkeypatch):
     few = list(instructions(tmp_path / "few", 440))
     assert min(few) > 0
     assert list(instructions(tmp_path / "many", 4400)) == few
+
+
+def test_the_versions_of_a_type_cost_the_same_however_many_other_runs_are_open(tmp_path):
+    """``schedules.put`` asks for them. They agree with the versions of all types."""
+
+    def versions(*types):
+        found = []
+        store.read(
+            partial(select_runs, SelectRuns(Criteria(types), 0, 0, versions=True), 0), found.append
+        )
+        return found[0].versions
+
+    def add(name, count, status=fa.RunStatus.RUNNING):
+        runs = [
+            RunState(f"{name}{n}", f"{name}{status}{n}", name, 1, b"", n, 0, 0, status, owner=n % 2)
+            for n in range(count)
+        ]
+        rows = (RowWrite("open_runs", (r.slot, r.run_id), ("",)) for r in runs if status.is_open)
+        write(store, [*map(row_of, runs), *rows])
+
+    with opened(tmp_path) as store:
+        write(store, [RowWrite("slots", (0,), (1023, "served", 0, 0))])
+        for status in fa.RunStatus:
+            add("A", 3, status)
+        assert [(each.runs, each.parked) for each in versions("A")] == [(4, 2), (2, 1)]
+        executed, costs = [], []
+        store._background.set_progress_handler(lambda: bool(executed.append(1)), 1)
+        for others in (5, 50):
+            add("B", others)
+            assert versions("A") == versions()[:2]
+            executed.clear()
+            versions("A", "flowactor.Schedule")
+            costs.append(len(executed))
+        assert costs[0] == costs[1]
+
+
+async def test_the_status_counts_open_runs_without_reading_them(tmp_path, autojump_clock):
+    """It is computed on the event loop, where 200,000 runs would hold up all others."""
+    async with cluster(tmp_path, APP, size=1) as c:
+        runs = [await c.client(1).start(Sleeps.run) for _ in range(3)]
+        await runs[0].terminate()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(c.node(1).group.machine, "runs", None)
+            assert _group_view(c.node(1).group, ()).runs == 2
 
 
 async def test_the_node_works_while_a_list_is_read(tmp_path, monkeypatch):
