@@ -635,7 +635,12 @@ INSTANCE_RESTARTS_SECONDS: Final = 60.0
 INSTANCE_BACKOFF_SECONDS: Final = 0.1
 INSTANCES_WOKEN_PER_TICK: Final = 32
 """Sleeping runs of a group that a node replays per tick after a restart: 10,000 in half a minute,
-with an eighth of a core. Runs that have work are replayed at once.
+with an eighth of a core. Unfinished replays of earlier ticks count too. Runs that have work are
+replayed at once.
+"""
+OWNER_CHANGES_LOGGED_MAX: Final = 1000
+"""``OwnerChanged`` events of one log entry. A restart or a failover reassigns all runs of a node at
+once, and logging a run takes longer than reassigning it. The histories have every change.
 """
 WARM_SECONDS: Final = 1.0
 """A warm standby follows a run that has been open for so long. That is less than an owner's lease,

@@ -49,6 +49,7 @@ from flowactor.limits import (
     INSTANCE_RESTARTS_MAX,
     INSTANCE_RESTARTS_SECONDS,
     INSTANCES_WOKEN_PER_TICK,
+    OWNER_CHANGES_LOGGED_MAX,
     RESEND_SECONDS,
     TEXT_BYTES_MAX,
     TICK_SECONDS,
@@ -104,12 +105,14 @@ class RunActors:
         self._idle: Final = idle
         self._young: Final = young
         self._actors: Final[dict[RunId, RunActor]] = {}
+        self._at_work: Final[dict[RunId, RunActor]] = {}  # those not idle after their last turn
         # Open runs without an actor: those that sleep until a tick wakes them, those that were
         # dropped while idle, and those whose actor crashed too often, with the reason.
         self._sleeping: Final[dict[RunId, None]] = {}
         self._dropped: Final[set[RunId]] = set()
         self._given_up: Final[dict[RunId, str]] = {}
-        self._ticks = 0
+        self._woken: list[RunId] = []  # by ticks, and perhaps still being replayed
+        self._ticks = self._changes_to_log = 0
         self._candidate = ""  # see ``_check_candidacy``
         self.waiters: Final = CallWaiters()
         self._close_waiters: Final[dict[RunId, list[Promise[None]]]] = {}
@@ -150,6 +153,7 @@ class RunActors:
     def notify(self, applied: Sequence[Notice]) -> None:
         """Pass the changes of one applied log entry to the actors."""
         self.waiters.notify(applied)
+        self._changes_to_log = OWNER_CHANGES_LOGGED_MAX
         for notice in applied:
             match notice:
                 case notices.Advanced():
@@ -221,15 +225,23 @@ class RunActors:
         self._check_candidacy()
         if self._young:
             self._sleeping.update(dict.fromkeys(self._young.take_expired()))
-        for run_id in list(islice(self._sleeping, INSTANCES_WOKEN_PER_TICK)):
-            self._wake(run_id)
+        if self._sleeping:
+            self._wake_some()
         self._ticks += 1
         if self._ticks * TICK_SECONDS >= RESEND_SECONDS:
             self._ticks = 0
             self._propose_again(Recheck())
 
+    def _wake_some(self) -> None:
+        """Replays share a thread with the runs that have work, so they must not pile up there."""
+        replaying = [run_id for run_id in self._woken if any(self.replay_progress(run_id))]
+        further = list(islice(self._sleeping, INSTANCES_WOKEN_PER_TICK - len(replaying)))
+        self._woken = replaying + further
+        for run_id in further:
+            self._wake(run_id)
+
     def _propose_again(self, wake: Recheck) -> None:
-        for actor in self._actors.values():
+        for actor in self._at_work.values():
             if actor.awaits_commit:
                 actor.tell(wake)
         for run_id in filter(self._must_park, self._given_up):
@@ -243,12 +255,12 @@ class RunActors:
             return True
         if self._candidate != self._group.machine.candidate_process(self._node):
             return True
-        return any(actor.awaits_commit for actor in self._actors.values())
+        return any(actor.awaits_commit for actor in self._at_work.values())
 
     @property
     def has_outcomes(self) -> bool:
         """True if the outcome of a step is not recorded yet."""
-        return any(actor.has_outcomes for actor in self._actors.values())
+        return any(actor.has_outcomes for actor in self._at_work.values())
 
     def _check_candidacy(self) -> None:
         """Once this node may own runs, check whether it can recover those with a mismatch."""
@@ -361,6 +373,7 @@ class RunActors:
             self._start_actor(run_id)
 
     def _forget(self, run_id: RunId) -> None:
+        self._at_work.pop(run_id, None)
         self._sleeping.pop(run_id, None)
         self._dropped.discard(run_id)
         self._young.discard(run_id)
@@ -446,15 +459,18 @@ class RunActors:
         elif notice.owner == self._node and run_id in self._young:
             self._wake(run_id)
         self._tell(run_id, notice)
-        if not isinstance(notice, notices.OwnerBalanced):
+        if self._changes_to_log and not isinstance(notice, notices.OwnerBalanced):
+            self._changes_to_log -= 1
             self._observer(notice)
 
     # -- idle runs --------------------------------------------------------------------------------
 
     def _after_turn(self, actor: RunActor) -> None:
         if actor.is_idle:
+            self._at_work.pop(actor.run_id, None)
             self._idle.add(actor, self._drop)
         else:
+            self._at_work[actor.run_id] = actor
             self._idle.discard(actor)
 
     def _drop(self, actor: RunActor) -> None:
@@ -518,3 +534,4 @@ class RunActors:
         self._idle.discard(actor)
         if self._actors.get(actor.run_id) is actor:  # it must not get any more messages
             del self._actors[actor.run_id]
+            self._at_work.pop(actor.run_id, None)

@@ -4,6 +4,7 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.cluster.runs import run_actors
 from flowactor.limits import OWNER_LEASE_SECONDS, TICK_SECONDS
 from flowactor.machine.notices import OwnerChanged
 from flowactor.machine.replies import RunStatus
@@ -435,3 +436,18 @@ async def assert_outcome(run: fa.WorkflowHandle, how: str) -> None:
         case "timed out":
             with pytest.raises(fa.WorkflowTimedOut, match="2 s"):
                 await run.result()
+
+
+async def test_a_restart_logs_a_bounded_number_of_owner_changes(
+    tmp_path, autojump_clock, monkeypatch
+):
+    """The limit applies to each log entry, and the runs beyond it continue like the others."""
+    monkeypatch.setattr(run_actors, "OWNER_CHANGES_LOGGED_MAX", 2)
+    async with cluster(tmp_path, APP, size=1) as c:
+        for number in range(5):
+            await c.client(1).start(Two.run, id=f"run {number}")
+        for restarts in (1, 2):
+            await c.stop(1)
+            await c.start(1)
+            await c.until(lambda: OUTSIDE.count("first") == 5 + 5 * restarts)  # noqa: B023
+            assert len(c.seen(OwnerChanged)) == 2 * restarts

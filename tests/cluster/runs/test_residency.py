@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 import flowactor as fa
 from flowactor.cluster.runs.residency import IdleRuns
+from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.limits import ACTIVATION_COMMANDS_MAX, NANOSECONDS
 from flowactor.machine.notices import RunParked
 from flowactor.observability.events import ActorFailed, RunDiverged
@@ -313,3 +314,16 @@ def test_wrong_limit_is_refused(tmp_path, wrong):
     """The message names the setting."""
     with pytest.raises(fa.ConfigurationError, match="idle_runs"):
         fa.NodeConfig(data=tmp_path, idle_runs=wrong).check()
+
+
+async def test_ticks_do_not_look_at_idle_runs(tmp_path, autojump_clock, monkeypatch):
+    """Only runs at work can have a lost proposal. Asking 20,000 idle ones takes 35 ms."""
+    asked = set()
+    async with cluster(tmp_path, APP, size=1) as c:
+        runs = [await c.client(1).start(Collects.run, "step") for _ in range(3)]
+        await runs[0].signal(Collects.note, "step")
+        await c.until(lambda: OUTSIDE.count("step"), "the step runs")
+        monkeypatch.setattr(RunActor, "awaits_commit", property(lambda a: asked.add(a.run_id)))
+        await trio.sleep(3)
+        assert asked == {runs[0].run_id}
+        assert in_memory(c) == [3]

@@ -7,6 +7,7 @@ import trio
 
 import flowactor as fa
 from flowactor.cluster.runs import run_actors as instances
+from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.limits import ACTIVATION_COMMANDS_MAX
 from tests.cluster.harness import OUTSIDE, Cluster, cluster
 from tests.cluster.workflows import gated
@@ -173,3 +174,19 @@ async def test_interrupted_activation_continues(tmp_path, autojump_clock):
         assert run.run_id in c.node(1).group.machine.runs
         lot = c.client(1).get_handle("lot", result_type=int)
         assert await lot.result() == 3 * ACTIVATION_COMMANDS_MAX - 1
+
+
+async def test_slow_replays_do_not_pile_up(tmp_path, autojump_clock, monkeypatch):
+    """Runs with work would have to wait behind them. Each replay that ends admits another."""
+    monkeypatch.setattr(instances, "INSTANCES_WOKEN_PER_TICK", 2)
+    async with cluster(tmp_path, APP, size=1) as c:
+        for number in range(5):
+            await c.client(1).start(Waits.run, str(number), 1e6, id=str(number))
+        finished = set()
+        progress = property(lambda actor: (0, 0 if actor._workflow_id in finished else 3))
+        monkeypatch.setattr(RunActor, "replay_progress", progress)
+        await again(c)
+        for woken in (2, 3, 4, 5):
+            await trio.sleep(1)
+            assert len(LIVES) == woken
+            finished.add(LIVES[-1])
