@@ -10,19 +10,23 @@ import warnings
 STATEMENTS_MAX = 200
 
 
-def is_killed(number, function, watch):
+def is_killed(number, function, watch, damage=None):
     """Call ``function`` in a forked process, which gets SIGKILL before statement ``number``,
     counted from 0. Returns False if the function has fewer statements, and so has finished.
 
     ``watch(tick)`` runs in the child, and must arrange for ``tick()`` to be called before each
     statement and commit. The child must not use connections that its parent has opened.
+    With ``damage``, that is called instead, and the child is killed once it has dealt with it.
     """
     assert number < STATEMENTS_MAX, "the statements do not end"
-    counter = itertools.count()
+    counter, damaged = itertools.count(), []
+
+    def kill():
+        os.kill(os.getpid(), signal.SIGKILL)
 
     def tick(*_):
         if next(counter) == number:
-            os.kill(os.getpid(), signal.SIGKILL)
+            damaged.append((damage or kill)())
 
     with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # other threads
         child = os.fork()
@@ -39,6 +43,8 @@ def is_killed(number, function, watch):
         except BaseException:  # noqa: BLE001 - the child must never return into pytest
             os.write(2, traceback.format_exc().encode())
         finally:
+            if damaged:
+                kill()
             os._exit(code)
     code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
     assert code in (0, -signal.SIGKILL), "the child has failed: see its output"

@@ -2,6 +2,8 @@
 
 import asyncio
 import itertools
+import os
+import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -23,6 +25,7 @@ from tests.ext.django.test_messages import Order, note
 from tests.ext.killing import is_killed
 
 pytestmark = pytest.mark.processes
+PLAIN_SERVERS = [x for x in setups.SETUPS if x.id.startswith("plain") and "sqlite" not in x.id]
 
 
 def attempt(step, *args, key, number=1):
@@ -56,6 +59,23 @@ def test_once_is_killed_at_every_statement(setup, request):
 
 def test_the_relay_is_killed_at_every_statement(setup, tmp_path):
     """Twice in a row, in a process of its own. The next round delivers each row exactly once."""
+    check_every_statement(setup, tmp_path)
+
+
+@pytest.mark.parametrize("setup", PLAIN_SERVERS, indirect=True)
+def test_the_relay_loses_its_database_at_every_statement(setup, tmp_path):
+    """Unlike a killed relay, it sees the error and continues."""
+
+    def disconnect():
+        if driver := connections[setup].connection:
+            number = driver._sock.fileno() if setup == "mysql" else driver.fileno()
+            with socket.socket(fileno=os.dup(number)) as end:
+                end.shutdown(socket.SHUT_RDWR)
+
+    check_every_statement(setup, tmp_path, disconnect)
+
+
+def check_every_statement(setup, tmp_path, damage=None):
     config = fa.NodeConfig(data=tmp_path / "node", listen="127.0.0.1:0", bootstrap=True)
     tables = [model.objects.using(setup) for model in (models.Start, models.Message)]
 
@@ -77,7 +97,7 @@ def test_the_relay_is_killed_at_every_statement(setup, tmp_path):
                     send(note(text, name), using=setup)
             connections[setup].commit()  # needed without autocommit
             setups.disconnect()
-            kills = [is_killed(number, run, setups.watch_statements) for _ in range(2)]
+            kills = [is_killed(number, run, setups.watch_statements, damage) for _ in range(2)]
             is_killed(0, run, lambda _: None)  # only after it has finished
             node.client.get_handle(name).signal(Order.note, "end")
             assert node.client.get_handle(name).result(30) == ["1", "2", "end"]
