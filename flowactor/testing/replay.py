@@ -9,6 +9,7 @@ import enum
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from os import PathLike
 from pathlib import Path
 
@@ -36,6 +37,7 @@ from flowactor.workflow import (
     decode_failure,
     find_divergence,
 )
+from flowactor.workflow.engine.earlier_calls import UndecidedCall
 from flowactor.workflow.engine.interpreter import UnhandledSignal, UnreadableValue
 from flowactor.workflow.engine.replay import unread_events
 
@@ -268,7 +270,8 @@ def _replay(
         if divergence is None and history.status == "open" and (unread := unread_events(rows)):
             # The code has yet to read these events. What it does with them does not matter here.
             now_ns = past[-1].now_ns if past else info.started_ns
-            interpreter.activate(now_ns, unread)
+            with suppress(UndecidedCall):  # a retry that waits for an operator
+                interpreter.activate(now_ns, unread)
     except (UnreadableValue, UnhandledSignal) as error:
         return evolve(result, verdict=Verdict.MISMATCH, problem=str(error))
     finally:

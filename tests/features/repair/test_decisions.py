@@ -7,6 +7,7 @@ import trio
 
 import flowactor as fa
 from flowactor.machine.level import CHECKED_RETRIES
+from flowactor.testing import assert_replays
 from tests.cluster.harness import OUTSIDE
 from tests.features.repair.test_batch_property import settled
 from tests.features.repair.test_finished_work import KEYS, failed, node, pay, payroll
@@ -141,6 +142,7 @@ async def test_each_decision_applies_to_the_call_that_was_named(node, autojump_c
         (problem,) = (await client.cluster.view(everywhere=True)).problems
         assert problem.summary.endswith("a decision about next_number")
         assert "`flowactor reuse`" in problem.advice
+        assert_replays(APP, await run.export())
         assert await run.resume()
         assert await question(run) == reason
         assert not await run.decide("reuse", call="next_number#1")
