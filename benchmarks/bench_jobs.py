@@ -16,20 +16,19 @@ so run nothing else. Every contender gets new servers on loopback in each round.
 import argparse
 import json
 import os
-import secrets
-import shutil
 import signal
-import socket
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
+
+from programs import POSTGRES, Postgres, family, free_ports, send
 
 HERE = Path(__file__).resolve().parent
 CONTENDERS = {
@@ -51,20 +50,6 @@ def worker_command(contender: str, folder: str, port: str) -> list[str]:
         return ["jobs_site.py", "procrastinate", "worker", "-c", "4"]
     options = ["--bootstrap", "--data", f"{folder}/node", "--listen", f"127.0.0.1:{port}"]
     return ["jobs_site.py", "flowactor", "node", *options, *["--cores=2"] * (contender == "cores")]
-
-
-def family(process: int) -> list[int]:
-    children = []
-    for path in Path(f"/proc/{process}/task").glob("*/children"):
-        with suppress(OSError):  # the thread has ended
-            children += path.read_text().split()
-    return [process, *(each for child in children for each in family(int(child)))]
-
-
-def send(processes: list[int], number: int) -> None:
-    for each in processes:
-        with suppress(ProcessLookupError):
-            os.kill(each, number)
 
 
 @contextmanager
@@ -167,42 +152,19 @@ def measure(contender: str, folder: str, chosen: argparse.Namespace) -> dict[str
         return figures | {"jobs that ran twice": race.repeated}
 
 
-def free_port() -> int:
-    """The next ports are free too, since each process of a node needs one."""
-    for _ in range(100):
-        first = 15_000 + secrets.randbelow(10_000)
-        with suppress(OSError), ExitStack() as bound:
-            for port in range(first, first + 4):
-                bound.enter_context(socket.create_server(("127.0.0.1", port)))
-            return first
-    raise OSError("there is no free port")
-
-
 def run_once(contender: str, programs: Path) -> dict[str, float]:
     """Start the servers, and measure in a new process. PostgreSQL keeps its defaults."""
     with tempfile.TemporaryDirectory() as folder, ExitStack() as servers:
-        options: dict[str, Any] = {"cwd": folder}
-        if os.geteuid() == 0:  # PostgreSQL refuses to run as root
-            options["user"] = "postgres"
-            shutil.chown(folder, "postgres")
-        Path(folder, "password").write_text("benchmark")
-        port = free_port()
-        postgres, broker = str(port), str(port + 1)
-
-        def run(program: str, *arguments: str) -> None:
-            command = [programs / program, "-D", "data", *arguments]
-            subprocess.run(command, check=True, stdout=subprocess.DEVNULL, **options)
-
-        run("initdb", "-U", "postgres", "-A", "scram-sha-256", "--pwfile=password", "--no-sync")
-        os.sync()
-        run("pg_ctl", "start", "-l", "log", "-o", f"-h 127.0.0.1 -p {postgres} -k ''")
-        servers.callback(run, "pg_ctl", "stop", "--mode=immediate")
+        ports = free_ports(3)
+        database, broker = Postgres(programs, Path(folder), ports[0]), str(ports[1])
+        database.start()
+        servers.callback(database.crash)
         if contender == "celery":
             redis = ["redis-server", "--bind", "127.0.0.1", "--port", broker, "--appendonly", "yes"]
             servers.enter_context(running(redis, Path(folder, "redis.log"), cwd=folder))
         output = subprocess.check_output(
             [sys.executable, __file__, *sys.argv[1:], "--measure", folder],
-            env=os.environ | {"CONTENDER": contender, "PORTS": f"{postgres} {broker}"},
+            env=os.environ | {"CONTENDER": contender, "PORTS": f"{database.port} {broker}"},
         )
         return json.loads(output)
 
@@ -240,7 +202,7 @@ def main() -> None:
     if chosen.measure:
         print(json.dumps(measure(os.environ["CONTENDER"], chosen.measure, chosen)))
         return
-    programs = chosen.postgres or max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
+    programs = chosen.postgres or POSTGRES
     if programs is None or min(chosen.rounds, *(count - 1 for count in chosen.backlogs), 1) < 1:
         parser.error("this needs PostgreSQL (see --postgres), a round, and two jobs in a backlog")
     results: dict[str, list[dict[str, float]]] = {each: [] for each in chosen.contenders}

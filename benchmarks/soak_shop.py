@@ -1,29 +1,24 @@
 """The app of ``bench_soak.py``, and the checks of the ledger that its steps write.
 
 Release 1 of the app also runs on flowactor 0.4.0. Release 2 adds a queue for steps, with limits for
-each key. The ledger is a plain file outside the cluster.
+each key.
 """
 
 import asyncio
-import json
 import math
 import os
 import time
-from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from itertools import accumulate, pairwise
-from pathlib import Path
 
 import sqlalchemy as sa
+from soak_ledger import FOLDER, Ledger, Spans, in_ledger, overlap, wrong_stages
 from sqlalchemy.orm import Session
 from workload import WORK_MILLISECONDS, Order, order_of, work_on_rows
 
 import flowactor as fa
 from flowactor.ext.sqlalchemy import Database
 
-FOLDER = Path(os.environ["SOAK_FOLDER"])
 RELEASE = int(os.environ.get("SOAK_RELEASE", "2"))
 RETENTION_SECONDS = 180
 ORDERS_PER_KEY = 2
@@ -42,18 +37,6 @@ QUEUES = [ORDERS]
 if RELEASE > 1:
     rate = fa.Rate(PUSH_RATE, per=PUSH_RATE_SECONDS)
     QUEUES.append(CRM := fa.Queue("crm", per_key=PUSHES_PER_KEY, rate_per_key=rate))
-
-
-@contextmanager
-def in_ledger(stage: int) -> Iterator[None]:
-    """Record the start and the end of a step's body. Each line is a single atomic append."""
-    info = fa.step_info()
-    entry = [info.workflow_id, stage, info.attempt, info.idempotency_key, os.getpid()]
-    entry.append(time.monotonic())
-    with (FOLDER / "ledger").open("ab", buffering=0) as ledger:
-        ledger.write(json.dumps([*entry, math.inf]).encode() + b"\n")
-        yield
-        ledger.write(json.dumps([*entry, time.monotonic()]).encode() + b"\n")
 
 
 def grown(order: Order) -> Order:
@@ -182,59 +165,11 @@ def charged() -> list[str]:
         return list(connection.scalars(CHARGES.select()))
 
 
-@dataclass(frozen=True)
-class Execution:
-    """One execution of a step's body. ``ended`` is infinite if it was cut off."""
-
-    order_id: str
-    stage: int
-    attempt: int
-    key: str
-    pid: int
-    began: float
-    ended: float
-
-
-Ledger = dict[tuple[str, int], list[Execution]]
-"""The executions of each order and stage, in the order of their attempts."""
-
-
-def read_ledger() -> Ledger:
-    rows = map(json.loads, (FOLDER / "ledger").read_text().splitlines())
-    latest = {tuple(row[:-1]): Execution(*row) for row in rows}
-    ledger = defaultdict(list)
-    for each in sorted(latest.values(), key=lambda each: each.attempt):
-        ledger[each.order_id, each.stage].append(each)
-    return dict(ledger)
-
-
-def is_in_step(pids: list[int]) -> bool:
-    """Whether the last line of the ledger is the start of a body in one of these processes."""
-    with suppress(OSError, ValueError, TypeError), (FOLDER / "ledger").open("rb") as ledger:
-        ledger.seek(-300, os.SEEK_END)
-        last = Execution(*json.loads(ledger.read().splitlines()[-1]))
-        return last.ended == math.inf and last.pid in pids
-    return False
-
-
-def wrong_steps(
-    ledger: Ledger, sales: list[Sale], outages: list[tuple[float, float]]
-) -> Iterator[str]:
+def wrong_steps(ledger: Ledger, sales: list[Sale], outages: Spans) -> Iterator[str]:
     """Each step had its effect, in order, and was repeated only during an outage."""
+    stages = {x: min(x, len(STAGES)) - 1 if x else None for x in range(len(STAGES) + PUSHES)}
     for sale in sales:
-        stages = [ledger.get((sale.id, stage), []) for stage in range(len(STAGES) + PUSHES)]
-        for stage, executions in enumerate(stages):
-            name = f"stage {stage} of {sale.id}"
-            if all(each.ended == math.inf for each in executions):
-                yield f"{name} had no effect: {executions}"
-                break
-            if stage and stages[min(stage, len(STAGES)) - 1][-1].began > executions[0].began:
-                yield f"{name} began before the last attempt of the stage before it"
-            for first, second in pairwise(executions):
-                if first.attempt == second.attempt or first.key != second.key:
-                    yield f"{name} kept its attempt or changed its key: {first}, {second}"
-                if not any(since < second.began and first.began < to for since, to in outages):
-                    yield f"{name} was repeated without an outage: {first}, {second}"
+        yield from wrong_stages(ledger, sale.id, stages, outages)
 
 
 def peaks(ledger: Ledger, sales: list[Sale]) -> Iterator[tuple[str, int, int]]:
@@ -257,9 +192,3 @@ def peaks(ledger: Ledger, sales: list[Sale]) -> Iterator[tuple[str, int, int]]:
         # The rate limits admissions. Each slot may hold a push that was admitted before a window.
         windows = [(each.began, each.began + PUSH_RATE_SECONDS) for each in pushes]
         yield f"pushes in {PUSH_RATE_SECONDS} s of {tenant}", overlap(windows), PUSH_RATE + slots
-
-
-def overlap(spans: list[tuple[float, float]]) -> int:
-    """The largest number of spans that contain the same instant."""
-    edges = sorted(edge for since, to in spans for edge in ((since, 1), (to, -1)))
-    return max(accumulate(change for _, change in edges), default=0)

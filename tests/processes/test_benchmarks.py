@@ -48,10 +48,10 @@ def test_the_ledger_of_the_soak_shows_wrong_steps(monkeypatch, tmp_path):
     pytest.importorskip("sqlalchemy")
     monkeypatch.syspath_prepend(ROOT / "benchmarks")
     monkeypatch.setenv("SOAK_FOLDER", str(tmp_path))
-    shop = load("soak_shop")
+    shop, execution = load("soak_shop"), load("soak_ledger").Execution
     sales = [shop.Sale(name, "tenant-1", is_limited=True) for name in "abc"]
     ledger = {
-        (sale.id, stage): [shop.Execution(sale.id, stage, 1, "key", 7, stage, stage + 0.5)]
+        (sale.id, stage): [execution(sale.id, stage, "run", 1, "key", 7, stage, stage + 0.5)]
         for sale in sales
         for stage in range(8)
     }
@@ -59,12 +59,35 @@ def test_the_ledger_of_the_soak_shows_wrong_steps(monkeypatch, tmp_path):
     assert [peak > bound for _, peak, bound in shop.peaks(ledger, sales)] == [True] * 3
     assert not any(peak > bound for _, peak, bound in shop.peaks(ledger, sales[:1]))
 
-    ledger["a", 1].append(shop.Execution("a", 1, 2, "key", 7, 1.8, 1.9))
+    ledger["a", 1].append(execution("a", 1, "run", 2, "key", 7, 1.8, 1.9))
     del ledger["b", 7]
     repeated, missing = shop.wrong_steps(ledger, sales, [(3, 4)])
     assert "stage 1 of a was repeated without an outage" in repeated
     assert "stage 7 of b had no effect" in missing
     assert [*shop.wrong_steps(ledger, sales, [(1.2, 4)])] == [missing]
+
+
+@pytest.mark.long
+def test_the_soak_of_the_deployment_shows_wrong_effects(monkeypatch, tmp_path):
+    """No effect of an order can be lost, repeated or moved without being noticed."""
+    monkeypatch.syspath_prepend(ROOT / "benchmarks")
+    monkeypatch.setenv("SOAK_FOLDER", str(tmp_path))
+    orders = load("soak_orders")
+    sale = orders.Sale(orders.Fate.BUG_IN_SAGA.value)
+    names = ["reserved", "released", "reserved", "charged", "closed after [0, 1, 2, 3]", "invoiced"]
+    right = [orders.Effect(name, f"run {at > 1}", 10 * at) for at, name in enumerate(names)]
+    assert sale.is_complete(right)
+    assert not any(sale.is_complete(right[:count]) for count in range(len(right)))
+    wrong = [[*right[: at + 1], *right[at:]] for at in range(6)]
+    wrong += [right[:at] + right[at + 1 :] for at in range(4)]
+    wrong += [[*right[:at], right[at + 1], right[at], *right[at + 2 :]] for at in range(4)]
+    wrong += [right[:2] + right, [each._replace(at=0) for each in right]]
+    wrong.append([*right[:4], right[4]._replace(what="closed after [0, 2, 1, 3]")])
+    for effects in wrong:
+        with pytest.raises(ValueError, match=sale.id):
+            sale.is_complete(effects)
+    with pytest.raises(ValueError, match="rolled back"):
+        orders.Sale(orders.Fate.ROLLED_BACK.value).is_complete(right[-1:])
 
 
 @pytest.mark.long

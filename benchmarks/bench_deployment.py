@@ -1,0 +1,326 @@
+"""Soak a typical deployment: a Django site under gunicorn, PostgreSQL, and three machines with two
+processes each.
+
+The views of ``soak_site.py`` start workflows, send signals and enqueue tasks through the outbox,
+under a steady load with bursts. A seeded schedule kills single processes, whole machines, workers
+of gunicorn, database connections and the database. Some runs fail until their bug is fixed, and are
+then retried in bulk.
+
+With ``--upgrade-from``, everything starts on that release. The machines are upgraded one by one,
+and then the site. Each of these restarts meets a burst, and the mixed clusters get faults too.
+
+The effects in the database are checked all the time, and the ledger of plain steps at the end. Each
+minute, a line shows the memory and the disk space in use. A wrong result is printed at once, and
+the soak continues. The exit code is then 1, and the logs and the data are kept.
+
+    sudo apt-get install postgresql
+    pip install -e . 'django>=6' 'psycopg[binary]' 'gunicorn>=26'
+
+    python benchmarks/bench_deployment.py [--minutes 60] [--rate 1] [--upgrade-from 0d47621d]
+"""
+
+import argparse
+import asyncio
+import json
+import math
+import os
+import signal
+import sys
+import time
+from collections import defaultdict
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+
+import psycopg
+from programs import POSTGRES, Postgres, free_ports, send
+from soak import (
+    CommandError,
+    NotYetError,
+    Server,
+    Soak,
+    connected,
+    insist,
+    option_parser,
+    python,
+)
+from soak_ledger import FOLDER
+from soak_orders import Effect, Fate, Sale, fix_below, peaks
+
+from flowactor.extending import RunView
+from flowactor.limits import LEVEL
+
+CUSTOMERS = 8
+"""This many orders are being placed and paid at once, at most."""
+TYPES = "type=Checkout,django_task"
+
+
+class Deployment(Soak):
+    program = ("soak_site.py", "flowactor")
+    kinds = (*["process", "machine", "connection"] * 2, "gunicorn", "database")
+
+    def __init__(self, options: argparse.Namespace) -> None:
+        super().__init__(options)
+        *ports, self.port, postgres = free_ports(8)
+        addresses, is_old = [f"127.0.0.1:{port}" for port in ports[::2]], bool(options.upgrade_from)
+        self.peers = ",".join(addresses)
+        os.environ.update(SOAK_NODES=self.peers, SOAK_POSTGRES=str(postgres))
+        for number, address in enumerate(addresses, start=1):
+            name = f"machine-{number}"
+            where = (f"--listen={address}", f"--data={FOLDER / name}", f"--peers={self.peers}")
+            node = (*self.program, "node", *where)
+            self.machines.append(Server(name, node, address, is_old, cores=2))
+        gunicorn = ("-m", "gunicorn", f"--bind=127.0.0.1:{self.port}", "--no-control-socket")
+        self.site = Server("site", (*gunicorn, "--workers=2", "soak_site"), is_old=is_old)
+        self.servers = [*self.machines, self.site]
+        self.database = Postgres(options.postgres, FOLDER / "postgres", postgres)
+        self.customers, self.repairing = asyncio.Semaphore(CUSTOMERS), asyncio.Lock()
+
+    def close(self) -> None:
+        super().close()
+        self.database.crash()
+
+    async def sql(self, statement: str, *values: object) -> list[tuple]:
+        def execute() -> list[tuple]:
+            server = {"host": "127.0.0.1", "port": self.database.port}
+            with psycopg.connect(**server, user="postgres", password="benchmark") as connection:  # noqa: S106
+                return connection.execute(statement, values).fetchall()
+
+        return await insist(lambda: asyncio.to_thread(execute), psycopg.OperationalError)
+
+    async def request(self, method: str, path: str) -> str:
+        """Repeat a request until it succeeds."""
+
+        def attempt() -> str:
+            with closing(HTTPConnection("127.0.0.1", self.port, timeout=60)) as connection:
+                connection.request(method, path)
+                if (response := connection.getresponse()).status != 200:
+                    raise HTTPException(f"{path} has the status {response.status}")
+                return response.read().decode()
+
+        return await insist(lambda: asyncio.to_thread(attempt), OSError, HTTPException)
+
+    async def retry_all(self) -> dict:
+        """Run the documented command, with the version that the site has."""
+        words = ("fork", f"--where={TYPES}", "--yes", "--json")
+        try:
+            return json.loads(await self.command(*words, is_old=self.site.is_old))
+        except CommandError as error:
+            raise NotYetError(error) if error.code == 3 else error from None
+
+    # -- load -------------------------------------------------------------------------------------
+
+    def add_orders(self, count: int) -> None:
+        for _ in range(count):
+            self.sales.append(sale := Sale(len(self.sales)))
+            self.tasks.create_task(self.buy(sale))
+
+    async def buy(self, sale: Sale) -> None:
+        async with self.customers:
+            with self.checking(sale.id):
+                await self.request("POST", f"/orders/{sale.number}")
+                for part in (1, 2, 3) if sale.number % 5 else (1, 9, 2, 3):
+                    await self.request("POST", f"/orders/{sale.number}/pay/{part}")
+
+    async def sell(self) -> None:
+        while await self.pause(1 / self.options.rate):
+            self.add_orders(1)
+
+    def burst(self) -> None:
+        self.say(f"a burst of {self.options.burst} orders")
+        self.add_orders(self.options.burst)
+
+    async def keep_bursting(self) -> None:
+        while await self.pause(self.options.every):
+            self.burst()
+
+    async def repair(self, below: int) -> None:
+        """Fix the bug for some orders, and retry all failed runs. The others fail again."""
+        async with self.repairing:
+            fix_below(below)
+            for run in await insist(self.failed):
+                await self.count_failure(run)
+            done = await insist(self.retry_all, NotYetError)
+            self.counts["retried runs"] += done["changed"]
+            self.say(f"retried {done['changed']} of {done['total']} failed runs")
+
+    async def failed(self) -> list[RunView]:
+        """The failed runs that have not been retried."""
+        runs = self.client.search(f"{TYPES} status=failed")
+        return [run async for run in runs if not run.repair.replaced_by]
+
+    async def count_failure(self, run: RunView) -> None:
+        """A task has only one attempt, so it also fails if it loses its connection."""
+        handle = self.client.get_handle(run.workflow_id, run.run_id)
+        error = (await insist(handle.wait)).failure.error_type
+        self.counts[f"runs that failed with {error.rpartition('.')[2]}"] += 1
+        is_cut_off = run.workflow_type == "django_task" and error.endswith(".OperationalError")
+        closed = run.closed_ns / 1e9 - time.time() + time.monotonic()
+        is_in_outage = any(since - 1 < closed < to + 10 for since, to in self.outages)
+        if not ((is_cut_off and is_in_outage) or error.endswith(".BugError")):
+            self.wrong(f"a run has failed with {error}: {run}")
+
+    async def keep_repairing(self) -> None:
+        while await self.pause(3 * self.options.calm):
+            with self.checking("the retry in bulk"):
+                await self.repair(len(self.sales))
+
+    # -- faults -----------------------------------------------------------------------------------
+
+    async def kill_one(self, kind: str) -> None:
+        if kind in ("process", "machine"):
+            await super().kill_one(kind)
+            return
+        choice, down_seconds = self.random.choice((1, 2)), self.random.choice((0.5, 3, 15))
+        await self.await_step([pid for machine in self.machines for pid in machine.pids()])
+
+        async def kill_worker() -> None:
+            send([self.site.pids()[choice]], signal.SIGKILL)
+
+        async def kill_connections() -> None:
+            for _ in range(2 * choice - 1):
+                await self.sql(
+                    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
+                    " WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
+                )
+                await asyncio.sleep(1)
+
+        async def crash_database() -> None:
+            await asyncio.to_thread(self.database.crash)
+            await asyncio.sleep(down_seconds)
+            await asyncio.to_thread(self.database.start)
+
+        faults = {
+            "gunicorn": ("kill a worker of gunicorn", kill_worker),
+            "connection": ("kill all database connections", kill_connections),
+            "database": ("crash the database", crash_database),
+        }
+        await self.outage(*faults[kind])
+
+    async def upgrade(self) -> None:
+        """As docs/operating/upgrades.md says. Some runs fail before the level rises, some of them
+        twice, and are retried afterwards.
+        """
+        await asyncio.sleep(self.options.calm)
+        for machine in self.random.sample(self.machines, 3):
+            await self.check_levels(is_cluster_old=True)
+            self.burst()
+            await self.restart(machine, is_old=False)
+            await self.next_fault()
+            if sum(each.is_old for each in self.machines) == 2:
+                with self.checking("the retry in a mixed cluster"):
+                    await self.repair(len(self.sales) // 4)
+        await self.check_levels(is_cluster_old=False)
+        self.burst()
+        await self.restart(self.site, is_old=False)
+        await self.check_levels(is_cluster_old=False)
+
+    # -- checks -----------------------------------------------------------------------------------
+
+    async def check_levels(self, *, is_cluster_old: bool) -> None:
+        """Make sure that the old servers really run the old code."""
+        cluster = (await insist(self.client.status)).level
+        site = await self.request("GET", "/level")
+        self.say(f"the cluster is at level {cluster}, and the site's version has level {site}")
+        if (cluster < LEVEL, int(site) < LEVEL) != (is_cluster_old, self.site.is_old):
+            self.wrong("these are not the expected levels")
+
+    async def check_effects(self, sales: list[Sale]) -> None:
+        """Report wrong effects, and note which of these orders have finished."""
+        statement = (
+            "SELECT number, what, run, at FROM shop_effect WHERE number = ANY(%s) ORDER BY id"
+        )
+        effects = defaultdict(list)
+        for number, *row in await self.sql(statement, [sale.number for sale in sales]):
+            effects[number].append(Effect(*row))
+        for sale in sales:
+            try:
+                if sale.is_complete(effects[sale.number]):
+                    last = max((each.at for each in effects[sale.number]), default=sale.placed)
+                    if sale.finished == math.inf and not self.is_over.is_set():
+                        self.tasks.create_task(self.check_invoice(sale))
+                    sale.finished = last
+            except ValueError as error:
+                sale.finished = time.monotonic()
+                self.wrong(str(error))
+
+    async def check_invoice(self, sale: Sale) -> None:
+        """The site can read the result of a task, also after a retry."""
+
+        async def check() -> None:
+            found = await self.request("GET", f"/orders/{sale.number}/invoice")
+            if found != str(sale.number):
+                raise NotYetError(f"the result is {found}")
+
+        if sale.fate is Fate.BUG_IN_TASK or sale.number % 23 == 0:
+            with self.checking(f"the invoice of {sale.id}"):
+                await insist(check, NotYetError)
+
+    def unfinished(self) -> list[Sale]:
+        return [sale for sale in self.sales if sale.finished == math.inf]
+
+    async def watch(self) -> None:
+        while await self.pause(5):
+            with self.checking("the effects"):
+                await self.check_effects(self.unfinished())
+
+    async def check_drained(self) -> None:
+        """Nothing stays in the outbox, open or failed, and every order has finished."""
+        for table in ("flowactor_start", "flowactor_message"):
+            if rows := await self.sql(f"SELECT workflow_id, error FROM {table}"):  # noqa: S608
+                raise NotYetError(f"{table} has {len(rows)} rows: {rows[:5]}")
+        if count := await self.client.search("status=open").count():
+            raise NotYetError(f"{count} runs are open")
+        if count := len(await self.failed()):
+            await self.repair(len(self.sales))
+            raise NotYetError(f"{count} runs have failed")
+        await self.check_effects(self.unfinished())
+        if sales := self.unfinished():
+            raise NotYetError(f"{len(sales)} orders lack effects: {sales[:5]}")
+
+    async def check_ledger(self) -> None:
+        await self.check_effects(self.sales)
+        stored = {number for (number,) in await self.sql("SELECT number FROM shop_order")}
+        if odd := stored ^ {x.number for x in self.sales if x.fate is not Fate.ROLLED_BACK}:
+            self.wrong(f"these orders are missing, or were not rolled back: {sorted(odd)}")
+        ledger = self.count_steps()
+        for sale in self.sales:
+            for text in sale.wrong_steps(ledger, self.outages):
+                self.wrong(text)
+        for name, peak, bound in peaks(ledger):
+            (self.wrong if peak > bound else self.say)(f"{name}: {peak}, at most {bound}")
+
+    # -- the whole soak ---------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        fix_below(0)
+        self.database.start()
+        await python("soak_site.py", "migrate", is_old=self.site.is_old)
+        await python("-c", "import soak_site; soak_site.create_tables()", is_old=self.site.is_old)
+        for server in self.servers:
+            server.start()
+        async with connected(self.peers) as self.client:
+            await insist(self.check_whole, NotYetError)
+            async with asyncio.TaskGroup() as self.tasks:
+                for task in (self.sell(), self.watch(), self.report("postgres")):
+                    self.tasks.create_task(task)
+                if self.options.upgrade_from:
+                    await self.upgrade()
+                for task in (self.keep_bursting(), self.keep_repairing()):
+                    self.tasks.create_task(task)
+                await self.kill_for(60 * self.options.minutes)
+                self.is_over.set()
+            with self.checking("the cluster at the end"):
+                await insist(self.check_drained, NotYetError)
+                await insist(self.check_whole, NotYetError)
+        await self.check_ledger()
+
+
+if __name__ == "__main__":
+    parser = option_parser(__doc__, rate=1)
+    parser.add_argument("--burst", type=int, default=200, help="the orders in a burst")
+    parser.add_argument("--every", type=float, default=300, help="seconds between bursts")
+    parser.add_argument("--postgres", type=Path, default=POSTGRES, help="the folder of pg_ctl")
+    if (chosen := parser.parse_args()).postgres is None:
+        parser.error("this needs PostgreSQL: install it, or pass --postgres")
+    sys.exit(Deployment(chosen).main())

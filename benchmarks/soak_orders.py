@@ -1,0 +1,111 @@
+"""What should happen to the orders of ``soak_site.py``, and the checks that it did."""
+
+import math
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from enum import Enum, IntEnum
+from typing import NamedTuple
+
+from soak_ledger import FOLDER, Ledger, Spans, overlap, wrong_stages
+
+RETENTION_SECONDS = 600
+TIMER_SECONDS = 2
+MAILS, PARCELS = 4, 3
+"""The limits of a queue of tasks, and of a queue of steps."""
+
+
+class Fate(Enum):
+    """Of 23 orders, one has each of the special fates."""
+
+    SOLD, ROLLED_BACK, DECLINED, BUG_IN_SAGA, BUG_AFTER_SAGA, BUG_IN_TASK = range(6)
+
+    @staticmethod
+    def of(number: int) -> "Fate":
+        return Fate(number % 23 if number % 23 < len(Fate) else 0)
+
+
+class Stage(IntEnum):
+    """The plain steps and tasks, as they appear in the ledger."""
+
+    VALIDATE, SHIP, WELCOME, FAREWELL = range(4)
+
+
+def fix_below(number: int) -> None:
+    """Switch on the fix for the orders before this one. The size of a file is its switch."""
+    with (FOLDER / "fixed").open("ab") as file:
+        file.truncate(number)
+
+
+def fixed_below() -> int:
+    return (FOLDER / "fixed").stat().st_size
+
+
+class Effect(NamedTuple):
+    """A row that a transactional step or task has committed."""
+
+    what: str
+    run_id: str
+    at: float
+
+
+@dataclass
+class Sale:
+    """An order that a customer has tried to place."""
+
+    number: int
+    placed: float = field(default_factory=time.monotonic)
+    finished: float = math.inf
+
+    @property
+    def id(self) -> str:
+        return f"order-{self.number}"
+
+    @property
+    def fate(self) -> Fate:
+        return Fate.of(self.number)
+
+    def is_complete(self, effects: list[Effect]) -> bool:
+        """Whether all effects are there. Raises ``ValueError`` if one of them is wrong."""
+        if self.fate is Fate.ROLLED_BACK:
+            if effects:
+                raise ValueError(f"{self.id} was rolled back, but has effects: {effects}")
+            return True
+        invoices = sum(each.what == "invoiced" for each in effects)
+        if invoices > 1 or len({(each.what, each.run_id) for each in effects}) < len(effects):
+            raise ValueError(f"{self.id} has a repeated effect: {effects}")
+        found = [each.what for each in effects if each.what != "invoiced"]
+        while self.fate is Fate.BUG_IN_SAGA and found[:2] == ["reserved", "released"]:
+            del found[:2]  # a run that has failed
+        second = "released" if self.fate is Fate.DECLINED else "charged"
+        wanted = ["reserved", second, "closed after [0, 1, 2, 3]"]
+        if found != wanted[: len(found)]:
+            raise ValueError(f"{self.id} has {found} instead of {wanted}")
+        times = {each.what: each.at for each in effects}
+        if times.get(wanted[-1], math.inf) < times.get("charged", -math.inf) + TIMER_SECONDS:
+            raise ValueError(f"{self.id} did not wait for its timer: {effects}")
+        return found == wanted and invoices == 1
+
+    def wrong_steps(self, ledger: Ledger, outages: Spans) -> Iterator[str]:
+        stages = {Stage.WELCOME: None, Stage.VALIDATE: None}
+        if self.fate is not Fate.DECLINED:
+            stages[Stage.SHIP] = Stage.VALIDATE
+        stages[Stage.FAREWELL] = [*stages][-1]
+        if self.fate is Fate.ROLLED_BACK:
+            stages = {}
+        yield from wrong_stages(ledger, self.id, stages, outages)
+        for stage in Stage:
+            if stage not in stages and (self.id, stage) in ledger:
+                yield f"{self.id} is {self.fate.name}, but has run {stage.name}"
+
+
+def peaks(ledger: Ledger) -> Iterator[tuple[str, int, int]]:
+    """For each limit: its name, the highest value in the ledger, and the bound.
+
+    Only last attempts count, because an abandoned attempt gives up its slot while it still runs.
+    """
+    limits = {"mails": ({Stage.WELCOME, Stage.FAREWELL}, MAILS), "parcels": ({Stage.SHIP}, PARCELS)}
+    for name, (stages, bound) in limits.items():
+        last = [executions[-1] for (_, stage), executions in ledger.items() if stage in stages]
+        spans = [(each.began, each.ended) for each in last if each.ended < math.inf]
+        yield f"{name} at once", overlap(spans), bound

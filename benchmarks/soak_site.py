@@ -1,0 +1,248 @@
+"""The Django site of ``bench_deployment.py``, and its ``manage.py``. It also runs on 0.5.0.
+
+Transactional steps and tasks insert an ``Effect``, and plain ones append to the ledger. No
+constraint hides a duplicate, or an effect of an order that was rolled back.
+"""
+
+import os
+import sys
+import time
+from contextlib import suppress
+
+import django
+from django.conf import settings
+from django.core.management import execute_from_command_line
+from django.core.wsgi import get_wsgi_application
+from django.db import models, transaction
+from django.http import HttpResponse
+from django.tasks import task
+from django.urls import path
+from soak_ledger import in_ledger
+from soak_orders import MAILS, PARCELS, RETENTION_SECONDS, TIMER_SECONDS, Fate, Stage, fixed_below
+
+import flowactor as fa
+from flowactor.limits import LEVEL
+
+if __name__ == "__main__":
+    import soak_site  # noqa: F401  # the nodes find the tasks under this name
+
+    execute_from_command_line()
+    sys.exit()
+
+RETENTION = fa.Retention(completed=RETENTION_SECONDS)
+settings.configure(
+    ALLOWED_HOSTS=["127.0.0.1"],
+    DATABASES={
+        "default": {
+            "ENGINE": "django.db.backends.postgresql",
+            "NAME": "postgres",
+            "USER": "postgres",
+            "PASSWORD": "benchmark",
+            "HOST": "127.0.0.1",
+            "PORT": os.environ["SOAK_POSTGRES"],
+            "CONN_MAX_AGE": 60,
+        }
+    },
+    FLOWACTOR={"connect": os.environ["SOAK_NODES"], "app": "soak_site:app"},
+    INSTALLED_APPS=["flowactor.ext.django"],
+    LOGGING={
+        "version": 1,
+        "disable_existing_loggers": False,
+        "handlers": {"log": {"class": "logging.StreamHandler", "level": "ERROR"}},
+        "loggers": {"django.request": {"handlers": ["log"], "propagate": False}},
+    },
+    ROOT_URLCONF="soak_site",
+    SECRET_KEY="benchmark",  # noqa: S106
+    TASKS={
+        "default": {
+            "BACKEND": "flowactor.ext.django.Backend",
+            "QUEUES": ["default", "mails"],
+            "OPTIONS": {"concurrency": {"default": 10, "mails": MAILS}, "retention": RETENTION},
+        }
+    },
+    TIME_ZONE="UTC",
+)
+django.setup()
+
+from flowactor.ext.django import make_app, once, send, start  # noqa: E402
+
+
+class Order(models.Model):
+    number = models.IntegerField(primary_key=True)
+    invoice = models.TextField(default="")
+    payments = models.IntegerField(default=0)
+
+    class Meta:
+        app_label = "shop"
+
+    def __str__(self):
+        return f"order-{self.number}"
+
+
+class Effect(models.Model):
+    number = models.IntegerField(db_index=True)
+    what = models.TextField()
+    run = models.TextField()
+    at = models.FloatField()
+
+    class Meta:
+        app_label = "shop"
+
+    def __str__(self):
+        return f"order-{self.number}: {self.what}"
+
+
+def create_tables() -> None:
+    with django.db.connection.schema_editor() as editor:
+        editor.create_model(Order)
+        editor.create_model(Effect)
+
+
+class BugError(fa.NonRetryableError):
+    """The run fails until the bug is fixed for its order."""
+
+
+class DeclinedError(fa.NonRetryableError):
+    """The workflow handles this error."""
+
+
+def meet_bug(number: int, fate: Fate) -> None:
+    if Fate.of(number) is fate and number >= fixed_below():
+        raise BugError(fate.name)
+
+
+def write(number: int, what: str) -> None:
+    Effect.objects.create(number=number, what=what, run=fa.step_info().run_id, at=time.monotonic())
+    time.sleep(0.02)  # so that some faults hit an open transaction
+
+
+def work(number: int, stage: Stage) -> None:
+    with in_ledger(stage, f"order-{number}"):
+        time.sleep(0.05)
+        Order.objects.get(number=number)
+        time.sleep(0.05)
+
+
+# -- tasks and workflows --------------------------------------------------------------------------
+
+
+@task
+@once
+def invoice(number: int) -> int:
+    write(number, "invoiced")
+    meet_bug(number, Fate.BUG_IN_TASK)
+    return number
+
+
+@task(queue_name="mails")
+def mail(number: int, stage: int) -> None:
+    work(number, Stage(stage))
+
+
+@fa.step
+def validate(number: int) -> None:
+    work(number, Stage.VALIDATE)
+
+
+@fa.step
+@once
+def reserve(number: int) -> None:
+    write(number, "reserved")
+
+
+@fa.step
+@once
+def release(number: int) -> None:
+    write(number, "released")
+
+
+@fa.step
+@once
+def charge(number: int) -> None:
+    write(number, "charged")
+    meet_bug(number, Fate.BUG_IN_SAGA)
+    if Fate.of(number) is Fate.DECLINED:
+        raise DeclinedError("the card has expired")
+
+
+@fa.step
+def ship(number: int) -> None:
+    meet_bug(number, Fate.BUG_AFTER_SAGA)
+    work(number, Stage.SHIP)
+
+
+@fa.step
+@once
+def close(number: int, payments: list[int]) -> None:
+    write(number, f"closed after {payments}")
+    mail.enqueue(number, Stage.FAREWELL.value)
+
+
+CHECKOUTS = fa.Queue("checkouts", concurrency=50)
+CARRIER = fa.Queue("carrier", concurrency=PARCELS)
+
+
+@fa.workflow
+class Checkout:
+    def __init__(self) -> None:
+        self.payments: list[int] = []
+
+    async def run(self, number: int) -> None:
+        await validate(number)
+        with suppress(DeclinedError):
+            async with fa.saga() as saga:
+                await saga.step(reserve, number, undo=release)
+                await fa.wait_condition(lambda: 3 in self.payments)
+                await charge(number)
+            await fa.sleep(TIMER_SECONDS)
+            await ship.options(queue=CARRIER)(number)
+        await close(number, self.payments)
+
+    @fa.signal
+    def pay(self, part: int) -> None:
+        self.payments.append(part)
+
+
+app = make_app([Checkout], queues=[CHECKOUTS, CARRIER], retention=RETENTION)
+
+
+# -- views, which a client may repeat if it got no answer -----------------------------------------
+
+
+@transaction.atomic
+def place(_, number: int) -> HttpResponse:
+    order, is_new = Order.objects.get_or_create(number=number)
+    if is_new:
+        start(fa.call(Checkout.run, number, queue=CHECKOUTS), id=str(order))
+        send(fa.Message.signal(str(order), Checkout.pay, 0))
+        mail.enqueue(number, Stage.WELCOME.value)
+        order.invoice = invoice.enqueue(number).id
+        order.save()
+        with transaction.atomic():
+            invoice.enqueue(number)
+            transaction.set_rollback(True)
+    transaction.set_rollback(Fate.of(number) is Fate.ROLLED_BACK)
+    return HttpResponse("done")
+
+
+@transaction.atomic
+def pay(_, number: int, part: int) -> HttpResponse:
+    """Parts above 3 are rolled back."""
+    if Order.objects.filter(number=number, payments__lt=part).update(payments=part):
+        send(fa.Message.signal(f"order-{number}", Checkout.pay, part))
+    transaction.set_rollback(part > 3)
+    return HttpResponse("done")
+
+
+def show_invoice(_, number: int) -> HttpResponse:
+    result = invoice.get_result(Order.objects.get(number=number).invoice)
+    return HttpResponse(result.return_value if result.status == "SUCCESSFUL" else result.status)
+
+
+urlpatterns = [
+    path("level", lambda _: HttpResponse(LEVEL)),
+    path("orders/<int:number>", place),
+    path("orders/<int:number>/pay/<int:part>", pay),
+    path("orders/<int:number>/invoice", show_invoice),
+]
+application = get_wsgi_application()
