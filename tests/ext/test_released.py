@@ -43,7 +43,16 @@ def test_long_conversations_of_format_8_continue(tmp_path):
     assert continued(8, tmp_path, "script_v8.py") == ["then " * 10 + "now"] * 2
 
 
-@pytest.mark.parametrize(("data_format", "call"), [(7, "call then"), (8, "call now")])
+def test_a_script_of_format_9_takes_a_decision(tmp_path, monkeypatch):
+    """It has repaired the call for Bob, and has stopped to ask about the call for Dan."""
+    monkeypatch.setenv("FLOWACTOR_RETRY", "reuse")
+    billed = continued(9, tmp_path, "script_v9.py")
+    assert billed == ["ann first", "bob then", "cid first", "dan first"]
+
+
+@pytest.mark.parametrize(
+    ("data_format", "call"), [(7, "call then"), (8, "call now"), (9, "call now")]
+)
 def test_a_script_continues(data_format, call, tmp_path):
     """Its journal, the rows of its outbox, and the checkpoints of its graph and its agent. Since
     format 8, the outcome of a finished call belongs to its command line, which differs here.

@@ -16,7 +16,7 @@ from flowactor.cli import main
 from tests.processes.nodes import NodeProcess
 from tests.released.surface import command_line, describe, http_api, plugin, session, stored, web
 
-RELEASED = "0d47621d"
+RELEASED = "a2644875"
 HERE = Path(__file__).parent / "surface" / RELEASED
 WIDTH = 100
 
@@ -99,10 +99,12 @@ def take() -> None:
             repairs = [play_later(command, node.address) for command in session.REPAIRS]
             keyed = [ask_later(node, request) for request in http_api.KEYED_REQUESTS]
             limits = [play_later(command, node.address) for command in session.LIMITS]
+            decisions = [play_later(command, node.address) for command in session.DECISIONS]
             answers = {"requests": requests, "keyed": keyed}
             write("http_api", {"operations": http_api.operations(node), **answers})
     parts = {"cluster": cluster, "office": office, "alone": alone, "demo": demo}
-    write("outputs", parts | {"operations": operations, "repairs": repairs, "limits": limits})
+    parts |= {"operations": operations, "repairs": repairs, "limits": limits}
+    write("outputs", parts | {"decisions": decisions})
 
 
 if __name__ == "__main__":

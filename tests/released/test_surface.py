@@ -34,9 +34,10 @@ from tests.released.surface import (
 pytestmark = pytest.mark.processes
 
 HERE = Path(__file__).parent
-RELEASES = ("9954ed2", "2c508785", "eeb5ec55", "fafea870", "0d47621d")
+RELEASES = ("9954ed2", "2c508785", "eeb5ec55", "fafea870", "0d47621d", "a2644875")
 FIRST = RELEASES[0]
 SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH, SINCE_FIFTH = (RELEASES[start:] for start in range(1, 5))
+SINCE_SIXTH = RELEASES[5:]
 PROGRAMS = session.PROGRAMS
 MODULES = {"desk", "shop"}
 """Imported by others."""
@@ -205,6 +206,7 @@ def test_outputs_of_operations_and_the_http_api(folder):
         assert_works(broken(recorded("repairs", SINCE_FOURTH), node.address))
         assert_works(http_api.broken(recorded("keyed", SINCE_FOURTH, "http_api"), node))
         assert_works(broken(recorded("limits", SINCE_FIFTH), node.address))
+        assert_works(broken(recorded("decisions", SINCE_SIXTH), node.address))
 
 
 @pytest.mark.long

@@ -239,6 +239,24 @@ status --json
 """.strip().splitlines()
 """What is new in version 0.5.0. These follow ``REPAIRS``."""
 
+DECISIONS = """
+start Approval '"figs"' --id refused --json
+show refused --json
+reject {promises.0.token} never --json
+result refused --json
+retry refused --id third --matching arguments --json
+reuse third --call ask --remaining --json
+rerun --where type=Approval --yes --json
+start Flaky --id failing --json
+list --failing --json
+status --json
+queues pause line --json
+start Flaky --id behind --queue line --key acme --json
+show behind --json
+queues keys line --json
+""".strip().splitlines()
+"""What is new in version 0.6.0. These follow ``LIMITS``."""
+
 READING = ("health", "list", "show", "queues list", "schedules show", "schedules list", "versions")
 """Commands that change nothing, so they can be repeated until the runs have got far enough."""
 
