@@ -356,12 +356,14 @@ class Ownership:
         return [open_runs[run_id] for run_id in sorted(open_runs)]
 
     def _continue_parked(self) -> None:
-        for run in self._in_order():
+        for _, run in sorted(self._live.parked.items()):
             if run.parking is Parking.NO_NODE:
                 self._try_to_continue(run)
 
     def _owned_by(self, node: NodeId) -> list[RunState]:
-        return [run for run in self._in_order() if run.owner == node]
+        """A new node owns nothing, and announces itself every second until it has the state."""
+        runs = self._in_order() if self._live.nodes[node].owned else []
+        return [run for run in runs if run.owner == node]
 
     def _hand_over(self, run: RunState) -> None:
         """Replace an owner that can no longer run it: assign another, or park the run."""

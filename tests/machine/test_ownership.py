@@ -207,3 +207,13 @@ def test_the_origin_is_only_a_preference(group):
     body = StartRun("w", "w", "T", 1, b"", 0)
     assert group.ask(body).created
     assert group.run().owner == 1
+
+
+def test_a_node_without_runs_is_announced_without_reading_the_open_runs(group, monkeypatch):
+    """A new node repeats its announcement for as long as it copies the state."""
+    group.announce(1, ("T", 1))
+    group.start("w")
+    with monkeypatch.context() as patch:
+        patch.setattr("flowactor.machine.ownership.Ownership._in_order", None)
+        for _ in range(2):
+            assert len(group.announce(2, ("T", 1)).notices) == 1
