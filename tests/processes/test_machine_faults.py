@@ -109,8 +109,9 @@ async def test_a_reader_that_stalls_blocks_nothing_and_gets_whole_lines(machine)
     reading = os.open(machine.log, os.O_RDONLY | os.O_NONBLOCK)
     await machine.run(2)
     async with fa.connect(machine.listen) as client:
-        for run in [await client.start(fragile.chat.run, 10, 6000) for _ in range(12)]:
-            await run.result()
+        await settled(client, processes=2, groups=2, voters=1)
+        for number in range(12):
+            await client.execute(fragile.chat.run, 10, 6000, id=f"chat-{number}")
         os.kill(victim := machine.process_of(1), signal.SIGKILL)
         await until(lambda: machine.process_of(1) not in {victim, None})
     os.set_blocking(reading, True)

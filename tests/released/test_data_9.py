@@ -50,7 +50,7 @@ async def test_every_run_is_unchanged(cluster, lost, tmp_path, monkeypatch, auto
         logs = [row.failure.log for row in rows if isinstance(row, AttemptFailed)]
         assert len(logs) == 1
         assert cluster == "three" or [line.text for line in logs[0]] == ["nobody answers"]
-        assert kept.runs["repaired"].repair.fork_status.value == "completed"
+        assert kept.runs["repaired"].fork_status == "completed"
         assert not any(queue.running for queue in await c.client.queues.list())
 
 
