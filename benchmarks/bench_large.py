@@ -55,6 +55,7 @@ SEARCHES = (
     "customer=c00007",
     "id_prefix=receipt-10077",
     "closed_since=1d",
+    "closed_before=29d",
     "@error_type=ConnectionError",
 )
 GOOD, BAD, MODEL_CUSTOMER = 9_999_998, 9_999_999, 99_999
@@ -295,7 +296,7 @@ def measure(bench: Bench) -> None:
         client.execute(set_clock.run, now + KEPT - (DAYS - 1) * DAY)
     with bench.connect() as client:
         expired = client.search(f"closed_before={DAYS - 1}d", now=at)
-        bench.beside_jobs(name, partial(bench.wait_until, lambda: not expired.page(limit=1).runs))
+        bench.beside_jobs(name, partial(bench.wait_until, lambda: not expired.count()))
 
     for name, end in (("SIGTERM", subprocess.Popen.terminate), ("SIGKILL", subprocess.Popen.kill)):
         began = time.perf_counter()
