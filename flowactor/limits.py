@@ -638,10 +638,6 @@ INSTANCES_WOKEN_PER_TICK: Final = 32
 with an eighth of a core. Unfinished replays of earlier ticks count too. Runs that have work are
 replayed at once.
 """
-OWNER_CHANGES_LOGGED_MAX: Final = 1000
-"""``OwnerChanged`` events of one log entry. A restart or a failover reassigns all runs of a node at
-once, and logging a run takes longer than reassigning it. The histories have every change.
-"""
 WARM_SECONDS: Final = 1.0
 """A warm standby follows a run that has been open for so long. That is less than an owner's lease,
 so the replay is usually done before the run can change its owner.

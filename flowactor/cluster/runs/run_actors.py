@@ -49,7 +49,6 @@ from flowactor.limits import (
     INSTANCE_RESTARTS_MAX,
     INSTANCE_RESTARTS_SECONDS,
     INSTANCES_WOKEN_PER_TICK,
-    OWNER_CHANGES_LOGGED_MAX,
     RESEND_SECONDS,
     TEXT_BYTES_MAX,
     TICK_SECONDS,
@@ -112,7 +111,7 @@ class RunActors:
         self._dropped: Final[set[RunId]] = set()
         self._given_up: Final[dict[RunId, str]] = {}
         self._woken: list[RunId] = []  # by ticks, and perhaps still being replayed
-        self._ticks = self._changes_to_log = 0
+        self._ticks = 0
         self._candidate = ""  # see ``_check_candidacy``
         self.waiters: Final = CallWaiters()
         self._close_waiters: Final[dict[RunId, list[Promise[None]]]] = {}
@@ -153,7 +152,6 @@ class RunActors:
     def notify(self, applied: Sequence[Notice]) -> None:
         """Pass the changes of one applied log entry to the actors."""
         self.waiters.notify(applied)
-        self._changes_to_log = OWNER_CHANGES_LOGGED_MAX
         for notice in applied:
             match notice:
                 case notices.Advanced():
@@ -459,8 +457,7 @@ class RunActors:
         elif notice.owner == self._node and run_id in self._young:
             self._wake(run_id)
         self._tell(run_id, notice)
-        if self._changes_to_log and not isinstance(notice, notices.OwnerBalanced):
-            self._changes_to_log -= 1
+        if not isinstance(notice, notices.OwnerBalanced):
             self._observer(notice)
 
     # -- idle runs --------------------------------------------------------------------------------

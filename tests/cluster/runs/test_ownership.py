@@ -4,7 +4,6 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.cluster.runs import run_actors
 from flowactor.limits import OWNER_LEASE_SECONDS, TICK_SECONDS
 from flowactor.machine.notices import OwnerChanged
 from flowactor.machine.replies import RunStatus
@@ -438,16 +437,12 @@ async def assert_outcome(run: fa.WorkflowHandle, how: str) -> None:
                 await run.result()
 
 
-async def test_a_restart_logs_a_bounded_number_of_owner_changes(
-    tmp_path, autojump_clock, monkeypatch
-):
-    """The limit applies to each log entry, and the runs beyond it continue like the others."""
-    monkeypatch.setattr(run_actors, "OWNER_CHANGES_LOGGED_MAX", 2)
+async def test_a_restart_reports_every_owner_change(tmp_path, autojump_clock):
+    """Programs receive these events in ``on_event``."""
     async with cluster(tmp_path, APP, size=1) as c:
         for number in range(5):
             await c.client(1).start(Two.run, id=f"run {number}")
-        for restarts in (1, 2):
-            await c.stop(1)
-            await c.start(1)
-            await c.until(lambda: OUTSIDE.count("first") == 5 + 5 * restarts)  # noqa: B023
-            assert len(c.seen(OwnerChanged)) == 2 * restarts
+        await c.stop(1)
+        await c.start(1)
+        await c.until(lambda: OUTSIDE.count("first") == 10)
+        assert len(c.seen(OwnerChanged)) == 5
