@@ -201,9 +201,10 @@ class Table:
 
     ``key`` and ``columns`` map column names to SQLite types (``INTEGER``, ``TEXT``, ``BLOB``).
     ``indexes`` lists the column tuples to index. For each tuple in ``tallies`` the store keeps the
-    number of rows with equal values in these columns (``storage.table_sql``). For each column in
-    ``rare`` it indexes the keys of the rows in which that is not null. ``large`` names a column
-    whose values often have kilobytes or more; the store chooses a layout that suits such rows.
+    number of rows with equal values in these columns (``storage.table_sql``). ``rare`` has names
+    and SQL conditions that few rows meet, and the store indexes the keys of those rows as
+    ``TABLE_with_NAME``. ``large`` names a column whose values often have kilobytes or more; the
+    store chooses a layout that suits such rows.
     """
 
     name: str
@@ -211,7 +212,7 @@ class Table:
     columns: tuple[tuple[str, str], ...]
     indexes: tuple[tuple[str, ...], ...] = ()
     tallies: tuple[tuple[str, ...], ...] = ()
-    rare: tuple[str, ...] = ()
+    rare: tuple[tuple[str, str], ...] = ()
     large: str = ""
     derived: tuple[DerivedTable, ...] = ()
 

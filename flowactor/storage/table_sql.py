@@ -82,10 +82,10 @@ def create(connection: apsw.Connection, table: Table, where: str) -> None:
         for index, columns in _indexes(table).items():
             _create_index(connection, index, table.name, columns)
     key = ", ".join(_name(name) for name, _ in table.key)
-    for column in table.rare:
+    for name, condition in table.rare:
         connection.execute(
-            f"CREATE INDEX IF NOT EXISTS {_name(f'{table.name}_with_{column}')}"
-            f" ON {_name(table.name)} ({key}) WHERE {_name(column)} IS NOT NULL"
+            f"CREATE INDEX IF NOT EXISTS {_name(f'{table.name}_with_{name}')}"
+            f" ON {_name(table.name)} ({key}) WHERE {condition}"
         )
     for tally in table.tallies:
         _create_tally(connection, table, tally)

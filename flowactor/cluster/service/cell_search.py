@@ -21,7 +21,7 @@ from flowactor.machine.messages.relations import BY_PARENT
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import text_of
 from flowactor.machine.retention.index import BY_NAME, BY_VALUE, phase_of
-from flowactor.machine.rows.tables import BY_END, BY_ID, BY_START, ERRORS_BY_START
+from flowactor.machine.rows.tables import BY_END, BY_ID, BY_START, ENDED_EARLY, ERRORS_BY_START
 from flowactor.protocol.selection import Criteria, ListPlace
 from flowactor.storage import Select
 
@@ -134,6 +134,8 @@ class CellSearch:
             or criteria.started_before_ns
         )
         """True if only the index of ids can help. It then counts and pages without a lookup."""
+        if criteria.closed_before_ns:
+            self._skip_later_starts()
         self._short: Final = self._shortest() if among is None else _Source(_GIVEN, "TRUE")
         if criteria.id_prefix and self._short is None:
             self._skip_to_oldest()
@@ -230,6 +232,15 @@ class CellSearch:
             if found < most:
                 best, most = source, found
         return best
+
+    def _skip_later_starts(self) -> None:
+        """A list begins with the newest runs. Those that started after ``closed_before`` cannot
+        match, unless they ended before their start.
+        """
+        sql = f"SELECT max(started_ns) FROM {ENDED_EARLY} AND {_IN_CELL} AND {_CLOSED}"
+        ((latest_ns,),) = self._query(sql)
+        limit_ns = max(self._criteria.closed_before_ns, (latest_ns or 0) + 1)
+        self._values["before_ns"] = min(self._values["before_ns"], limit_ns)
 
     def _skip_to_oldest(self) -> None:
         """A list by id looks up each run until it has a page. Ids often grow with time, so it pays

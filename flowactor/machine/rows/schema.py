@@ -34,7 +34,7 @@ def declare_table(
     order: int = LAST,
     indexes: tuple[tuple[str, ...], ...] = (),
     tallies: tuple[tuple[str, ...], ...] = (),
-    rare: tuple[str, ...] = (),
+    rare: tuple[tuple[str, str], ...] = (),
     large: str = "",
     derived: tuple[DerivedTable, ...] = (),
 ) -> Table:

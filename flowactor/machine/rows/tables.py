@@ -108,6 +108,7 @@ OPEN_RUNS: Final = declare_table("open_runs", (SLOT, RUN_ID), (("workflow_id", "
 """Lets a restart find the open runs without reading all runs (rule
 *started_runs_found_by_scanning_state*).
 """
+_ENDED_EARLY: Final = "closed_ns != 0 AND closed_ns < started_ns"
 RUNS: Final = declare_table(
     "runs",
     (RUN_ID,),
@@ -117,12 +118,17 @@ RUNS: Final = declare_table(
         ("type", "status", "closed_ns", "started_ns"),
         ("type", "status", "workflow_id", "started_ns", "closed_ns", "version"),
     ),
+    rare=(("early_end", _ENDED_EARLY),),
     derived=(_ERRORS,),
     tallies=(("type", "status", "version"), ("slot", "type", "status")),
     order=13,
 )
 BY_START, BY_END, BY_ID = (f"runs INDEXED BY runs_by_{'_'.join(each)}" for each in RUNS.indexes)
 """The indexes of ``runs``, for a ``FROM`` clause. Their later columns save reading the rows."""
+ENDED_EARLY: Final = f"runs INDEXED BY runs_with_early_end WHERE {_ENDED_EARLY}"
+"""The few runs that ended before their recorded start, for a ``FROM`` clause. That happens to an
+idle actor that has moved to a group with a slower clock.
+"""
 
 
 def pack_key(key: StepKey | TimerKey) -> bytes:

@@ -36,7 +36,7 @@ STEPS: Final = declare_table(
         ("command", "BLOB"),
         ("failure", "BLOB"),
     ),
-    rare=("failure",),
+    rare=(("failure", "failure IS NOT NULL"),),
     order=15,
 )
 

@@ -27,7 +27,7 @@ from flowactor.protocol.selection import Criteria, ListPlace, SelectRuns
 from flowactor.storage import DirectoryDisk, InlineWorker, StateStore
 from tests.cluster.harness import cluster
 
-OLDER_TABLES = [evolve(table, indexes=(), tallies=(), derived=()) for table in TABLES]
+OLDER_TABLES = [evolve(table, indexes=(), tallies=(), rare=(), derived=()) for table in TABLES]
 LETTERS = "ab%_é\U0010ffff"
 
 
@@ -154,6 +154,8 @@ def instructions(folder, count):
     """What SQLite executes for first and late pages of each kind, with so many closed runs."""
     done = fa.RunStatus.COMPLETED
     runs = [RunState(f"r{n:05}", f"{n}", "AB"[n % 2], 1, b"", n, 0, 0, done) for n in range(count)]
+    for run in runs:
+        run.closed_ns = run.started_ns + 1
     with opened(folder) as store:
         write(store, [RowWrite("slots", (0,), (1023, "served", 0, 0)), *map(row_of, runs)])
         write(store, attribute_rows(runs))
@@ -174,6 +176,8 @@ def instructions(folder, count):
             Criteria(attributes=(("half", "s1"),)),
             Criteria(attributes=(("half", "s1"), ("own", "s7"))),
             Criteria(closed_since_ns=5),
+            Criteria(closed_since_ns=count - 5),
+            Criteria(closed_before_ns=count // 2 + 100),
             Criteria(id_prefix="r"),
             Criteria(id_prefix="r0001", statuses=("completed",)),
             Criteria(started_since_ns=5, started_before_ns=count - 2),
