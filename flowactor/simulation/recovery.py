@@ -182,6 +182,8 @@ class Recovery:
         self._rounds: Final = checkers.runs.books.rounds
         self._patience_ns: Final = round(patience_seconds * NANOSECONDS)
         self._winding_down: Final = WindingDown()
+        # Healing may restart the last old node, and the level then needs a moment to rise.
+        self._upgraded_ns: Final = time.now_ns + min(NEAR_NS, self._patience_ns // 2)
         self.end_ns = time.now_ns + self._patience_ns
 
     def is_over(self) -> bool:
@@ -269,6 +271,7 @@ class Recovery:
         self, replicas: Mapping[GroupId, Mapping[int, ExecutionGroup]]
     ) -> CheckFailed | None:
         sound = [NodeId(self._checkers.node_of(machine)) for machine in self._cluster.sound]
+        level_may_rise = self._time.now_ns < self._upgraded_ns
         for leading in filter(None, map(self._leading, replicas.values())):
             due_ns = self._checkers.clocks.due_ns(leading, sound)
             next_ns = leading.machine.actors.next_due_ns
@@ -286,7 +289,8 @@ class Recovery:
                 hold = leading.machine.hold_of(run_id)
                 if hold and (hold.paused or hold.queue or hold.until_ns - due_ns > NEAR_NS):
                     continue
-                if level_awaited(run.reason) > leading.machine.level or doubtful_call(run.reason):
+                awaits_level = level_awaited(run.reason) > leading.machine.level
+                if (awaits_level and not level_may_rise) or doubtful_call(run.reason):
                     continue
                 actor = leading.machine.actors.active.get(run_id)
                 if reason := _unfinished(run, due_ns, is_busy=bool(actor and actor.current)):

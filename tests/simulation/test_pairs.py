@@ -3,7 +3,9 @@
 from itertools import combinations
 
 import pytest
+from attrs import evolve
 
+from flowactor.simulation.faults import Crash
 from flowactor.simulation.scenario import Depth
 from flowactor.simulation.strike import Strike
 from simulations import pairs, programs
@@ -33,6 +35,14 @@ def test_an_alert_is_an_effect():
     program = part("children", [], part("actors", [], failing))
     strike = Strike("owner-crash", 30, 2.0)
     assert pairs.check(pairs.Example(program, frozenset({"encryption"}), strike=strike), Depth.CORE)
+
+
+def test_a_run_that_awaits_the_level_continues_after_a_late_restart():
+    """The old node comes back only when the faults end, and the level rises a moment later."""
+    program = part("children", [], part("step", ["queued steps"]))
+    scenario = pairs._troubled(pairs.Example(program, frozenset({"upgrades"}), seed=2))
+    world = pairs._play(evolve(scenario, faults=(Crash(1, 4.3, scenario.seconds),)), Depth.NODE)
+    assert [*world.results] == ["job"]
 
 
 def test_a_repeated_effect_is_noticed(monkeypatch):
