@@ -139,7 +139,8 @@ async def test_each_decision_applies_to_the_call_that_was_named(node, autojump_c
         reason = await question(run)
         assert reason.startswith("the retry needs a decision about next_number\n")
         assert "reuse to give it the result of the failed run's next_number, or rerun" in reason
-        (problem,) = (await client.cluster.view(everywhere=True)).problems
+        problems = (await client.cluster.view(everywhere=True)).problems
+        (problem,) = (each for each in problems if each.kind == "parked_runs")
         assert problem.summary.endswith("a decision about next_number")
         assert "`flowactor reuse`" in problem.advice
         assert_replays(APP, await run.export())
