@@ -59,7 +59,7 @@ class Cluster:
             raise error
         return result
 
-    async def view(self):
+    async def view(self, **_options):
         restores = [SimpleNamespace(time_ns=time * 1e9) for time in self.state.restores]
         return SimpleNamespace(origin="shop", cluster=self.id, restores=restores, outboxes=())
 
