@@ -118,7 +118,9 @@ class AttemptReports:
             self.alive_at = self._now() - self._silent_seconds
 
     def add_wait(self, seconds: float) -> None:
-        """See ``Reporter``."""
+        """See ``Reporter``. A wait from before the last heartbeat does not delay the next one."""
+        if self.alive_at < math.inf:
+            seconds = max(0, min(seconds, self._now() - self.alive_at))
         self.alive_at += seconds
         self._silent_seconds -= seconds
 

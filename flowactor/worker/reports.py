@@ -72,6 +72,10 @@ class BodyReports:
         self._is_plain = self._is_preparing = self._is_signalled = self._has_timer = False
         self._has_limits: Final = bool(begin.timeout_ms or begin.heartbeat_ms)
         self._has_waited = False
+        self._now: Final = trio.lowlevel.current_clock().current_time
+        self._heartbeat_seconds: Final = (begin.heartbeat_ms or math.inf) / 1000
+        self._alive_at = math.inf  # the time of the last heartbeat, plus the waits since then
+        self._waiting_since: float | None = None
         self._quiet_until = -math.inf
         self._requests: Final[dict[int, tuple[Message, Callable[[object], object]]]] = {}
         self._last_request = self._last_sent = 0
@@ -80,6 +84,7 @@ class BodyReports:
 
     def begin(self) -> None:
         """See ``Reporter``."""
+        self._alive_at = self._now()
         if self._is_preparing:
             self.heartbeat(b"")
 
@@ -87,20 +92,33 @@ class BodyReports:
         """See ``Reporter``. The node suspends its time limits as it does for a body that has not
         begun, and the worker keeps the exact time.
         """
-        if self._has_limits and not self.is_over:
+        since, now = self._waiting_since, self._now()
+        self._waiting_since = now if is_waiting else None
+        if since is not None:
+            self._alive_at += now - since
+        self._report_wait(is_waiting=is_waiting)
+
+    def _report_wait(self, *, is_waiting: bool) -> None:
+        """The node restarts its time limits after every wait. So once a heartbeat is overdue, waits
+        are no longer reported, or a body that hangs in a busy worker would never time out.
+        """
+        is_overdue = self._now() - self._alive_at > self._heartbeat_seconds
+        if self._has_limits and not self.is_over and not (is_waiting and is_overdue):
             self._is_preparing, self._must_report = is_waiting, True
             self._has_waited |= is_waiting
             if not self._has_timer:
                 self._signal()
 
-    def add_wait(self, seconds: float) -> None:  # noqa: ARG002
-        """See ``Reporter``. The node restarts its time limits after every wait."""
+    def add_wait(self, seconds: float) -> None:
+        """See ``Reporter``."""
+        self._alive_at += seconds
         if not self._is_preparing:
-            self.set_waiting(True)
-            self.set_waiting(False)
+            self._report_wait(is_waiting=True)
+            self._report_wait(is_waiting=False)
 
     def heartbeat(self, details: bytes) -> None:
         """See ``Reporter``."""
+        self._alive_at = self._now()
         if self._counts():
             with self._lock:
                 self._is_preparing, self._has_heartbeat = False, True

@@ -173,3 +173,41 @@ async def test_an_overloaded_node_says_so(node_of, crowd_of, no_permits, monkeyp
         await run.result()
         assert not (await node.client.status()).problems
         assert not any((await node.metrics.read())["flowactor_overload_steps"].values())
+
+
+def never_end() -> None:
+    while not CROWD.is_released:
+        sum(range(200_000))
+
+
+ONCE = fa.RetryPolicy(maximum_attempts=1)
+ENDLESS = {
+    f"{limit} {place}": fa.step(name=f"{limit}_{place}", retry=ONCE, **{limit: 0.2}, **options)(
+        never_end
+    )
+    for limit in ("start_to_close", "heartbeat")
+    for place, options in {"node": {}, "worker": {"on": "cpu"}}.items()
+}
+
+
+@fa.workflow
+async def endless_crowd(step: str) -> list[str]:
+    async def timeout_of_one():
+        try:
+            await ENDLESS[step]()
+        except fa.StepTimedOut as timeout:
+            return timeout.kind
+
+    return list(await fa.gather(*(timeout_of_one() for _ in range(4))))
+
+
+@pytest.mark.parametrize("step", ENDLESS)
+async def test_steps_that_compute_forever_time_out_together(node_of, crowd_of, step):
+    """They keep waiting for each other, which delays their limits but does not lift them."""
+    crowd, endless = crowd_of(1), fa.App([endless_crowd, *ENDLESS.values()])
+    async with node_of(endless, embedded=False) as node, fa.Worker(endless, node.address):
+        try:
+            with trio.fail_after(30):
+                assert await node.client.execute(endless_crowd, step) == [step.split()[0]] * 4
+        finally:
+            crowd.is_released = True

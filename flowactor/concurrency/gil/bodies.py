@@ -5,6 +5,7 @@ from collections.abc import Callable
 from typing import Final
 
 from flowactor.concurrency.gil.switch_interval import SWITCH_SECONDS_MAX
+from flowactor.concurrency.gil.system import monotonic
 from flowactor.concurrency.gil.watch import Enrolled
 from flowactor.concurrency.system_clock import cpu_ns_of, thread_cpu_clock
 from flowactor.limits import NANOSECONDS, PERMIT_SECONDS
@@ -12,6 +13,7 @@ from flowactor.limits import NANOSECONDS, PERMIT_SECONDS
 _QUIET_LOOKS: Final = 3
 """A body that has not used half a switch interval in so many looks is only polling."""
 _REPORTED_WAIT_SECONDS: Final = 0.05
+_ROUNDING_SECONDS: Final = 0.001
 
 
 class PacedBody:
@@ -35,6 +37,9 @@ class PacedBody:
     thread: Enrolled | None = None
     has_ended = is_blocked = is_interrupted = is_favored = _was_spared = False
     cpu_seconds = slice_seconds = _waited = 0.0
+    _began_at = _credited_seconds = 0.0
+    _accounted_until = 0.0
+    """When the body began or last continued, plus the CPU time and the credits since then."""
     places: frozenset[object] = frozenset()
     _cpu_clock = _cpu_ns = _quiet_looks = 0
 
@@ -51,6 +56,7 @@ class PacedBody:
 
     def enter(self, thread: Enrolled) -> None:
         """The body begins in this thread."""
+        self._began_at = self._accounted_until = monotonic()
         clock = thread_cpu_clock()
         self._cpu_ns, self._cpu_clock, self.thread = cpu_ns_of(clock), clock, thread
 
@@ -58,6 +64,7 @@ class PacedBody:
         """The body continues after a wait."""
         self.is_blocked = self.is_interrupted = False
         self.slice_seconds = self._quiet_looks = 0
+        self._accounted_until = monotonic()
 
     def is_spared(self, blocks: frozenset[tuple[str, int]]) -> bool:
         """True if the body should not be interrupted inside these blocks just yet. It has entered
@@ -79,7 +86,18 @@ class PacedBody:
         return not self.is_blocked and self._quiet_looks < _QUIET_LOOKS
 
     def note_wait(self, seconds: float) -> None:
-        """The body has waited this long for the GIL."""
+        """Credit the body with the time for which it has waited for the GIL.
+
+        ``seconds`` is an estimate. The credit is limited to the time in which the body neither
+        computed nor was paused, because a larger one could postpone its timeouts forever.
+        """
+        now = monotonic()
+        seconds = max(0, min(seconds, now - self._accounted_until))
+        self._accounted_until += seconds
+        self._credited_seconds += seconds
+        assert self._credited_seconds <= now - self._began_at + _ROUNDING_SECONDS, (
+            "a credit never exceeds the age of its attempt"
+        )
         self._waited += seconds
         if self._waited > _REPORTED_WAIT_SECONDS:
             seconds, self._waited = self._waited, 0
@@ -99,6 +117,7 @@ class PacedBody:
         seconds = max(0, self._cpu_ns - before) / NANOSECONDS
         self.cpu_seconds += seconds
         self.slice_seconds += seconds
+        self._accounted_until += seconds
         self._quiet_looks += 1
         self.is_blocked = not seconds
         if self.is_blocked:  # it may wait for a lock, so it should not pause once it has the lock

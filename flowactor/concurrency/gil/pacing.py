@@ -118,8 +118,9 @@ class _Pacer:
         self._recent: dict[PacedBody, float] = {}
         self._limit = self._window = PERMITS_MAX
         self._is_engine_behind = self._has_stalled = False
-        self._caught_up_at = self._ended_at = self._passed_on_at = self._measured_at = 0.0
+        self._caught_up_at = self._ended_at = self._passed_on_at = 0.0
         self._own_seconds = self._all_seconds = 0.0
+        self._measured_at = monotonic()
 
     def backlog(self) -> tuple[int, float]:
         """Return how many bodies wait for CPU time, and for how long some have been waiting."""
@@ -150,7 +151,7 @@ class _Pacer:
     def _call(self) -> None:
         """Make the pacer's thread look soon."""
         if not self._thread.is_running():
-            self._caught_up_at = monotonic()
+            self._caught_up_at = self._measured_at = monotonic()
         if self._alarm.empty():
             self._alarm.put(None)
         self._thread.start()

@@ -25,11 +25,13 @@ class Bodies:
 
     Attributes:
         paused: the bodies that were held back after they had begun.
+        credits: for each wait that a body was credited with, its total credit and its age.
     """
 
     def __init__(self, threads_max=10_000):
         self.threads, self.refused, self.threads_max = [], [], threads_max
         self.paused, self.errors = set(), []
+        self.credits = []
         self._ended, self._count = threading.Semaphore(0), 0
 
     def start(self, function, count=1):
@@ -58,8 +60,14 @@ class Bodies:
             if is_waiting and body.thread is not None:
                 self.paused.add(body)
 
+        began, waits = time.monotonic(), []
+
+        def add_wait(seconds):
+            waits.append(seconds)
+            self.credits.append((sum(waits), time.monotonic() - began))
+
         self._count += 1
-        body = PacedBody(launch, self.refused.append, set_waiting, lambda _: None)
+        body = PacedBody(launch, self.refused.append, set_waiting, add_wait)
         PACER.start(body)
 
     def __enter__(self):

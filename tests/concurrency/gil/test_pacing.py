@@ -1,10 +1,12 @@
 """The permits and the pauses of plain steps, without a node."""
 
+import random
 import socket
 import subprocess
 import sys
 import threading
 import time
+from functools import partial
 
 import pytest
 import trio
@@ -195,3 +197,25 @@ def test_a_fork_does_not_keep_the_pacer_from_attaching_hooks():
         os.fork() or os._exit(0)
     """
     subprocess.run([sys.executable, "-c", program], timeout=30, check=True)
+
+
+def compute_in_c(rounds):
+    """Keeps the GIL for milliseconds at a time, as a parser does."""
+    for _ in range(rounds):
+        sum(range(200_000))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(2))
+def test_no_body_is_credited_with_more_than_its_age(seed):
+    """Bursts follow quiet periods, in some of which the pacer's thread ends."""
+    choose, credited = random.Random(seed), []
+    for quiet_seconds in choose.sample([0, 0.1, 0.6, 1], 4):
+        time.sleep(quiet_seconds)
+        with Bodies() as bodies:
+            for _ in range(choose.randint(4, 12)):
+                bodies.start(partial(compute_in_c, choose.randint(5, 25)))
+                time.sleep(choose.choice([0, 0, 0.01]))
+        credited += bodies.credits
+    assert credited
+    assert [(credit, age) for credit, age in credited if credit > age] == []
