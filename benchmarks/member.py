@@ -1,5 +1,6 @@
 """The inside of a benchmark's child process: a node, and a loop that carries out orders."""
 
+import gc
 import json
 import sys
 import time
@@ -11,7 +12,6 @@ from typing import Any, TextIO
 import trio
 
 import flowactor as fa
-from flowactor.cli.commands.node import settle_garbage_collector
 from flowactor.observability import Observer, ignore
 
 Order = Callable[[fa.Node, dict[str, Any]], Awaitable[dict[str, Any]]]
@@ -69,7 +69,10 @@ def member_main(
     async def main() -> None:
         async with fa.Node(app, config, **options) as node:
             await say({"ready": True}, sys.stdout)
-            settle_garbage_collector()
+            # As the manual recommends for an embedded node.
+            gc.collect()
+            gc.freeze()
+            gc.set_threshold(10_000)
             known = orders | {"leads": leads}
             while line := await trio.to_thread.run_sync(sys.stdin.readline):
                 order = json.loads(line)

@@ -26,6 +26,7 @@ import flowactor as fa
 from flowactor._support.stack_frames import current_frames, user_line
 from flowactor.backups import blob_collection
 from flowactor.blobs import transfers
+from flowactor.cli import garbage
 from flowactor.cli.background_output import BackgroundFile
 from flowactor.cli.cores import supervisor
 from flowactor.cluster.user_code.threads import CodeThreads
@@ -519,3 +520,20 @@ def test_the_line_of_a_running_thread_can_always_be_read():
         gc.set_threshold(*thresholds)
     assert all(re.fullmatch(r".+:\d+", line) for line in lines)
     assert gc.isenabled()
+
+
+@covers("cli/garbage.py")
+def test_the_watch_on_garbage_continues(monkeypatch):
+    """It measures the process again after an error."""
+    calls, measure = [], garbage._measure
+
+    def fail_at_first():
+        calls.append(None)
+        if len(calls) == 1:
+            raise Bug
+        return measure()
+
+    monkeypatch.setattr(garbage, "_measure", fail_at_first)
+    monkeypatch.setattr(garbage, "THRESHOLDS", gc.get_threshold())
+    with garbage.managed_garbage_collector():
+        until(lambda: len(calls) > 1)

@@ -11,7 +11,6 @@ The process goes through these stages:
 A node never reloads or daemonizes itself, because process managers do that better.
 """
 
-import gc
 import importlib
 import logging
 import os
@@ -19,7 +18,7 @@ import signal
 import sys
 import traceback
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from math import isinf
 from pathlib import Path
@@ -39,6 +38,7 @@ from flowactor.cli.early_signals import (
 )
 from flowactor.cli.exit_codes import Exit, exit_of
 from flowactor.cli.forced_end import ForcedEnd
+from flowactor.cli.garbage import managed_garbage_collector
 from flowactor.cli.init_process import fork_if_init
 from flowactor.cli.node_logging import keep_logging, start_logging
 from flowactor.cli.options import (
@@ -79,10 +79,6 @@ NOT_LEFT: Final = (
     "the node was stopped before it had left the cluster: start it again with the same directory,"
     " or remove it with `flowactor members remove`"
 )
-GARBAGE_THRESHOLDS: Final = (10_000, 5, 2_500)
-"""The arguments of ``gc.set_threshold``. Scanning 100,000 objects takes 40 ms, so the young
-generations must stay small: a long pause can make the node lose its leadership.
-"""
 
 addresses_option = partial(click.option, callback=check_addresses, metavar=ADDRESSES_METAVAR)
 label_option = click.option(
@@ -413,7 +409,7 @@ async def serve(
     node = Node(app, config, embedded=False)
     first = None if config.leave or isinf(config.drain) else config.drain + STOP_SECONDS
     try:
-        with trio.open_signal_receiver(*SIGNALS) as signals:
+        with trio.open_signal_receiver(*SIGNALS) as signals, ExitStack() as stack:
             if supervised is None:
                 forced_end.follow(SIGNALS, (first, STOP_SECONDS))
             else:
@@ -424,7 +420,7 @@ async def serve(
                 handle = partial(handle_signals, is_supervised=supervised is not None)
                 nursery.start_soon(handle, signals, serving, stop, nursery.cancel_scope)
                 async with node as running:
-                    settle_garbage_collector()
+                    stack.enter_context(managed_garbage_collector())
                     serving.set()
                     if supervised is not None:
                         await supervised.wait_for_slots(running, stop)
@@ -496,16 +492,6 @@ def ready_lines(running: Node, pid: int, *, as_json: bool) -> list[str]:
     if metrics is not None:
         lines.append(f"metrics at http://{metrics}/metrics")
     return list(map(escaped, lines))
-
-
-def settle_garbage_collector() -> None:
-    """Exclude the objects of a started node from garbage collection. They live as long as the node,
-    and scanning them repeatedly increases tail latency (freezing them cuts p99 to a third). Nothing
-    else runs in this process.
-    """
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(*GARBAGE_THRESHOLDS)
 
 
 def fix_hash_seed(

@@ -2,7 +2,7 @@
 
 import logging
 import os
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from math import isinf
 from typing import Any
@@ -20,6 +20,7 @@ from flowactor.cli.early_signals import (
 )
 from flowactor.cli.exit_codes import Exit, exit_of
 from flowactor.cli.forced_end import ForcedEnd
+from flowactor.cli.garbage import managed_garbage_collector
 from flowactor.cli.init_process import fork_if_init
 from flowactor.cli.node_logging import keep_logging, start_logging
 from flowactor.cli.options import (
@@ -156,12 +157,13 @@ def worker(
 
 async def _serve(worker: Worker, drain: float, output: Output, forced_end: ForcedEnd) -> Exit:
     serving, stop = trio.Event(), trio.Event()
-    with trio.open_signal_receiver(*SIGNALS) as signals, single_error():
+    with trio.open_signal_receiver(*SIGNALS) as signals, single_error(), ExitStack() as stack:
         forced_end.follow(SIGNALS, (None if isinf(drain) else drain + STOP_SECONDS, STOP_SECONDS))
         release_signals()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(handle_signals, signals, serving, stop, nursery.cancel_scope)
             async with worker.serve():
+                stack.enter_context(managed_garbage_collector())
                 serving.set()
                 with suppress(BrokenPipeError, Unavailable):  # it keeps working without stdout
                     _announce(worker, output)
