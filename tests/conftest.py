@@ -21,11 +21,11 @@ from flowactor._support.lazy_names import import_everything
 from flowactor.web.rendering import RUN_PAGE_COMPILED
 from tests import old_click  # noqa: F401
 from tests.processes.warm import warm_starter
-from tests.soak import is_soak
+from tests.soak import is_soak, parse_part, part_of
 
 settings.register_profile(
     "fast",
-    max_examples=50,  # `.ci/run --soak` uses "ci"
+    max_examples=50,  # the soak uses "ci"
     derandomize=True,  # a commit passes or fails; "nightly" looks for new examples
     deadline=None,  # a shared machine stalls now and then; pytest-timeout bounds the whole test
     print_blob=True,  # a failure prints what reproduces it, on another machine too
@@ -87,6 +87,12 @@ def pytest_addoption(parser):
         "--groups",
         action="store_true",
         help="run the feature tests on clusters with three execution groups",
+    )
+    parser.addoption(
+        "--part",
+        type=parse_part,
+        metavar="NUMBER/COUNT",
+        help="divide the selected tests into COUNT parts, and run one of them",
     )
 
 
@@ -182,8 +188,8 @@ def pytest_make_collect_report(collector):
     return report
 
 
-@pytest.hookimpl(tryfirst=True)  # before -m selects by markers
-def pytest_collection_modifyitems(items):
+@pytest.hookimpl(wrapper=True)  # around the selection by -m and -k
+def pytest_collection_modifyitems(config, items):
     """What takes longest starts first, or one worker would end with it alone."""
     for item in items:
         if item.get_closest_marker("long") is not None or folder_of(item) == "ext":
@@ -192,6 +198,11 @@ def pytest_collection_modifyitems(items):
                 item.add_marker(pytest.mark.long)
                 item.add_marker(pytest.mark.soak)
     items.sort(key=urgency)
+    yield
+    if part := config.getoption("part"):
+        chosen = part_of([item.nodeid for item in items], *part)
+        config.hook.pytest_deselected(items=[item for item in items if item.nodeid not in chosen])
+        items[:] = [item for item in items if item.nodeid in chosen]
 
 
 @pytest.hookimpl(optionalhook=True)  # of pytest-xdist

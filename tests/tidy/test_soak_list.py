@@ -1,5 +1,6 @@
 """The list of soak tests matches the tests."""
 
+import subprocess
 from pathlib import Path
 
 from tests import soak
@@ -25,3 +26,26 @@ def test_an_excepted_case_runs_every_time():
     assert not soak.is_soak(f"tests/{kept}")
     assert soak.is_soak(f"tests/{test}[another case]")
     assert not soak.is_soak(f"tests/{test}_again")
+
+
+def test_the_tutorial_is_tested_in_every_run():
+    """It is what a new user tries first."""
+    assert [line for line in soak.LINES if "tutorial" in line or "first_steps" in line] == []
+
+
+def test_each_test_is_in_exactly_one_part():
+    """This holds for any number of parts, in whichever order a process has collected the tests."""
+    tests = sorted(soak.WHOLE_TESTS)
+    for count in (1, 7, 60):
+        parts = [soak.part_of(tests[:: (-1) ** n], n, count) for n in range(1, count + 1)]
+        assert sorted(test for part in parts for test in part) == tests
+
+
+def test_ci_lists_its_stages_and_refuses_others():
+    """A misspelled stage must not pass by doing nothing."""
+    script = TESTS.parent / ".ci" / "run"
+    stages = subprocess.check_output([script, "--list"], text=True).split()
+    assert {"readme", "slice", "soak-tests-1"} < set(stages)
+    refused = subprocess.run([script, "readme", "soak"], capture_output=True, check=False)
+    assert refused.returncode == 2
+    assert b"unknown stage 'soak'" in refused.stderr
