@@ -55,14 +55,15 @@ def plan_of(arguments):
     return json.loads(os.read(reading, 65536))
 
 
-def fork_process(arguments, *, env, stdout, stderr, pass_fds, process_group):
+def fork_process(arguments, *, env, stdout, stderr, pass_fds, start_new_session):
     """What ``subprocess.Popen`` does for the supervisor."""
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGINT))
     if child := os.fork():
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         return SimpleNamespace(pid=child)
     try:
-        os.setpgid(0, process_group)
+        if start_new_session:
+            os.setsid()
         signal.set_wakeup_fd(-1)
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD):
             signal.signal(number, signal.SIG_DFL)

@@ -4,8 +4,10 @@ This file is a program of its own. It imports only the standard library, and so 
 process runs the user's command line again, and finds its part in an environment variable. It
 reports on a socket, in lines of JSON, and ends when that socket closes.
 
-The processes have their own process groups, so that Ctrl-C reaches them only through the
-supervisor. A process takes any number of SIGTERMs as one, because systemd signals them all.
+The processes have their own sessions, so that Ctrl-C reaches them only through the supervisor. A
+process group would not do: a terminal suspends a whole background group as soon as a step's program
+reads from the terminal or changes its mode. A process takes any number of SIGTERMs as one, because
+systemd signals them all.
 
 **Starting.** No process touches the cluster before all have imported the app, entered its lifespan
 and bound their ports. Until then, any error ends the command. Later, the command ends only for a
@@ -40,7 +42,10 @@ ROW_LENGTH: Final = 3
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGKILL)
 """What the processes get at the first, the second and any later signal."""
 _FAILURES_MAX: Final = 5
-"""The command gives up on a process that has failed this often."""
+_RECOVERY_SECONDS: Final = 600
+"""The command gives up on a process that has failed ``_FAILURES_MAX`` times. The count starts again
+once the process has served for this long.
+"""
 _NODE_FAILED: Final = 5
 _PATIENCE_SECONDS: Final = 10
 """A process that shows no sign of life for this long is considered hung."""
@@ -102,6 +107,7 @@ class Process:
             start, ``ready`` with the lines to print, ``waiting`` if it cannot join yet, ``gone`` if
             it is no longer a member, and ``retired`` if it is not needed any more.
             ``cause`` says why it does not serve, or is empty.
+        served_seconds: how long ago it became ready.
         heartbeat, silent_seconds: its last heartbeat in the table, and how long ago that changed.
     """
 
@@ -111,7 +117,7 @@ class Process:
         self.link: Final = link
         self.reports: Final[dict[str, Any]] = {}
         self.may_start = self.is_killed = False
-        self.heartbeat = self.silent_seconds = 0
+        self.heartbeat = self.silent_seconds = self.served_seconds = 0
         self._unread = b""
 
     def read_reports(self) -> bool:
@@ -209,7 +215,7 @@ class Supervisor:
                 stdout=streams[1],
                 stderr=streams[2],
                 pass_fds=tuple(files.values()),
-                process_group=0,
+                start_new_session=True,
             )
         for stream in filter(None, streams.values()):
             os.close(stream)
@@ -296,6 +302,9 @@ class Supervisor:
                 self._start(index)
         is_needed = any(self._table[1::ROW_LENGTH])
         for process in list(self._running.values()):
+            process.served_seconds += "ready" in process.reports
+            if process.served_seconds >= _RECOVERY_SECONDS:
+                self._failures[process.index] = 0
             taken, starving, heartbeat = self._row(process.index)
             is_silent = heartbeat == process.heartbeat
             process.heartbeat = heartbeat
