@@ -12,6 +12,7 @@ disturbing the parent, and reconnects on its next request. The client of a share
 same. The client of any other ``Node`` raises ``CallerError`` in a child.
 """
 
+from collections.abc import Sequence
 from datetime import timedelta
 from os import PathLike
 from typing import TYPE_CHECKING, Any, Self, SupportsIndex, cast
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def connect(
-    addresses: str,
+    addresses: str | Sequence[str],
     *,
     connect_timeout: float | timedelta = CONNECT_TIMEOUT_SECONDS,
     request_timeout: float | timedelta = REQUEST_TIMEOUT_SECONDS,

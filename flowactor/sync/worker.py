@@ -1,7 +1,7 @@
 """``Worker``: a worker in a program without an event loop."""
 
 import atexit
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from contextvars import Context
 from datetime import timedelta
@@ -34,7 +34,7 @@ class Worker:
     def __init__(
         self,
         app: App,
-        addresses: str,
+        addresses: str | Sequence[str],
         *,
         labels: Iterable[str] = (),
         slots: int = WORKER_SLOTS,

@@ -9,7 +9,7 @@
 
 import logging
 import math
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncExitStack,
@@ -123,7 +123,7 @@ class Worker:
     def __init__(
         self,
         app: App,
-        addresses: str,
+        addresses: str | Sequence[str],
         *,
         labels: Iterable[str] = (),
         slots: int = WORKER_SLOTS,

@@ -31,7 +31,7 @@ def client(tmp_path_factory):
     with (
         running("node", "--bootstrap", "--data", data, "--listen", "127.0.0.1:0") as node,
         running("worker", "--connect", node["address"]),
-        fa.sync.connect(node["address"]) as client,
+        fa.sync.connect([node["address"]]) as client,
     ):
         yield client
 

@@ -1,6 +1,6 @@
 """``connect``: creates a client for a cluster that runs in other processes."""
 
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from datetime import timedelta
 from functools import partial
@@ -31,7 +31,7 @@ from flowactor.transport.websocket import WebSocketTransport
 
 @asynccontextmanager
 async def connect(
-    addresses: str,
+    addresses: str | Sequence[str],
     *,
     connect_timeout: float | timedelta = CONNECT_TIMEOUT_SECONDS,
     request_timeout: float | timedelta = REQUEST_TIMEOUT_SECONDS,
@@ -41,7 +41,7 @@ async def connect(
     transport: Transport | None = None,
     entropy: Entropy | None = None,
 ) -> AsyncIterator[Client]:
-    """Connect to a cluster. ``addresses`` lists one or more of its nodes:
+    """Connect to a cluster. ``addresses`` lists one or more of its nodes, either as a list or as
     ``"HOST:PORT[,HOST:PORT]"``.
 
     Any node can serve the client. If the connection is lost, the client switches to another address

@@ -4,6 +4,7 @@ Programs create a client at module level, so this module imports neither Trio no
 """
 
 import re
+from collections.abc import Sequence
 from datetime import timedelta
 from os import PathLike
 from pathlib import Path
@@ -31,7 +32,7 @@ class ConnectOptions:
 
 
 def checked_options(
-    addresses: str,
+    addresses: str | Sequence[str],
     connect_timeout: float | timedelta,
     request_timeout: float | timedelta,
     tls: str | PathLike[str] | None = None,
@@ -64,12 +65,18 @@ def checked_options(
     return ConnectOptions(known, connect_timeout, request_timeout, encryption, token)
 
 
-def parse_addresses(text: str) -> tuple[str, ...]:
-    """Split ``"HOST:PORT[,HOST:PORT]"`` into its addresses.
+def parse_addresses(given: str | Sequence[str]) -> tuple[str, ...]:
+    """Split ``"HOST:PORT[,HOST:PORT]"``, or a list of such strings, into its addresses.
 
     Raises:
         ConfigurationError: an address does not have the form ``HOST:PORT``.
     """
+    try:
+        text = given if isinstance(given, str) else ",".join(given)
+    except TypeError:
+        raise ConfigurationError(
+            f'{given!r} is not a valid address: write "HOST:PORT", or a list of such strings'
+        ) from None
     addresses = tuple(part.strip() for part in text.split(",") if part.strip())
     for address in addresses:
         host, port = parse_address(address)

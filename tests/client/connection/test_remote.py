@@ -499,3 +499,11 @@ async def test_the_only_node_gets_a_second_chance(make_node, dialled, nursery, a
             await channel.request(ask("x"))
         await trio.sleep(5)
         assert node.connections == connections
+
+
+def test_addresses_can_be_a_list():
+    """Anything but strings is refused with advice, such as the pair that sockets take."""
+    assert parse_addresses(["a:1", "b:2,c:3"]) == ("a:1", "b:2", "c:3")
+    for wrong in (None, 7400, ("a", 1), [("a", 1)], b"a:1", []):
+        with pytest.raises(ConfigurationError, match="HOST:PORT"):
+            parse_addresses(wrong)
