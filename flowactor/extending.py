@@ -57,6 +57,7 @@ __all__ = [
     "repeatable_run_id",
     "report_outbox",
     "result_key",
+    "should_finish",
     "start_all",
     "without_waiting",
 ]
@@ -72,6 +73,14 @@ def is_retryable(error: BaseException) -> bool:
     info = step_info()
     failure = encode_failure(error, info.non_retryable, info.level)
     return isinstance(error, Exception) and failure.retryable
+
+
+def should_finish() -> bool:
+    """In a step on a node: True once a drain or a move of its run is waiting for it to end. A step
+    that only polls should then return.
+    """
+    step = current_step()
+    return step is not None and bool(getattr(step.reporter, "should_finish", False))
 
 
 def decide_retry(*, is_retried: bool) -> None:

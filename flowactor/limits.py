@@ -81,6 +81,10 @@ KNOCK_SECONDS: Final = 2.0
 """How often a node asks a silent peer whether it is still a member, when that peer should have
 connected to it. Also how long the connection to a removed node is kept.
 """
+DRAIN_SECONDS: Final = 7.0
+"""How long ``flowactor node`` waits for running steps by default, and how long a move of hash slots
+does. Docker kills a process 10 s after SIGTERM, and the handover and the exit need time too.
+"""
 HAND_OVER_SECONDS: Final = 5.0
 """How long a graceful shutdown tries to hand over the node's runs and the leadership of its
 groups.

@@ -56,7 +56,7 @@ from flowactor.errors import (
 from flowactor.machine.replies import RunStatus
 from flowactor.node_config import NodeConfig
 from flowactor.observability.event_log import event_text
-from flowactor.observability.events import AttemptFailed, LogTimeLeapt
+from flowactor.observability.events import AttemptFailed, LogTimeLeapt, StepsCutOff
 from flowactor.protocol.requests import Ended
 from flowactor.protocol.run_views import RunView
 from flowactor.script_journal.entries import FinishedCall
@@ -456,6 +456,8 @@ class _LogFilter(logging.Filter):
         warning that log time has jumped, which it does whenever a script is run again.
         """
         event = getattr(record, "event", None)
+        if isinstance(event, StepsCutOff):
+            return False  # its advice names settings that a script does not have
         if isinstance(event, AttemptFailed) and event.retry_seconds is not None:
             failure = (event.run_id, event.step, event.error.partition(":")[0])
             shown = "" if failure in self._shown else f"{event.traceback.rstrip()}\n{_RETRY_ADVICE}"

@@ -312,7 +312,7 @@ class _ChangeDrawer:
 
     def _restart(self) -> Change:
         at = self._at()
-        return Restart(self._machine(), at, self._until(at))
+        return Restart(self._machine(), at, self._until(at), drain=int(at) % 3)
 
     def _replace(self) -> Change:
         at, machine = self._at(), self._machine()

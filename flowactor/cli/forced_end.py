@@ -19,6 +19,8 @@ from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.cli.exit_codes import Exit
 from flowactor.limits import EXIT_SECONDS
 
+_EXIT_SECONDS_MIN: Final = 0.5
+"""Enough to write the last lines of the log."""
 _STDERR: Final = 2
 """The file itself: another thread may hold the lock of ``sys.stderr``."""
 
@@ -40,6 +42,7 @@ class ForcedEnd:
         # Signal handlers may put into it at any time, also in the middle of another ``put``.
         self._changes: Final[TimedQueue[None]] = TimedQueue()
         self._order = _Order(None)
+        self._exit_seconds = EXIT_SECONDS
         threading.Thread(
             target=keep_running, args=(self._watch,), name="forced end", daemon=True
         ).start()
@@ -70,6 +73,10 @@ class ForcedEnd:
         for number in handlers:
             signal.signal(number, handle)
 
+    def shorten_exit(self, seconds: float) -> None:
+        """Give users' threads and exit handlers only this long, if that is less than usual."""
+        self._exit_seconds = max(_EXIT_SECONDS_MIN, min(EXIT_SECONDS, seconds))
+
     def at_exit(self, code: int) -> None:
         """The node has stopped, so there is no limit until Python ends. Then users' threads and
         exit handlers have one.
@@ -77,7 +84,7 @@ class ForcedEnd:
         self.within(None, code)
         # What ``atexit`` calls would come after Python has waited for all threads.
         threading._register_atexit(  # type: ignore[attr-defined]  # noqa: SLF001
-            partial(self.within, EXIT_SECONDS, code)
+            partial(self.within, self._exit_seconds, code)
         )
 
     def _watch(self) -> None:

@@ -85,7 +85,9 @@ def _end_moves(
         is_leaving = move.phase is MigrationPhase.LEAVING
         if move.phase is MigrationPhase.FORGETTING:
             continue
-        if any(owners[slot] == group for slot in move.slots):
+        if move.phase is MigrationPhase.FINISHING:
+            yield ReleaseMove(number, move.slots)
+        elif any(owners[slot] == group for slot in move.slots):
             served.update(move.slots)
             yield ReleaseMove(number, move.slots) if is_leaving else ActivateSlots(number)
         else:

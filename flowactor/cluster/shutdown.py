@@ -1,17 +1,22 @@
 """Graceful shutdown, and transfers of leadership on request.
 
-Before a node stops, it hands over its runs, so that no step waits for a lease to expire. Then it
-transfers the leadership of its groups, so that nothing waits for an election. What it cannot hand
-over in time is left as after a crash.
+A node stops in these stages:
 
-All this takes at most ``HAND_OVER_SECONDS``. Leadership goes only to a voter that has caught up,
-and the transfer is tried once, because it blocks proposals.
+1. If it drains, it announces that, so that new work goes elsewhere while its steps finish.
+2. It hands over its remaining runs, so that no step waits for a lease to expire.
+3. If other nodes are draining too, it stays for the rest of its own drain, because they may need
+   its vote to record their last steps.
+4. It transfers the leadership of its groups, so that nothing waits for an election.
+
+What it cannot hand over in time is left as after a crash. Leadership goes only to a voter that has
+caught up, and the transfer is tried once, because it blocks proposals.
 """
 
 from collections.abc import Callable, Iterable
 from typing import Final
 
 import trio
+from attrs import frozen
 
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
 from flowactor.codec.records import encode
@@ -24,11 +29,22 @@ from flowactor.limits import (
     RESEND_SECONDS,
     TICK_SECONDS,
 )
-from flowactor.machine.operations import DrainNode
+from flowactor.machine.level import PLANNED_HANDOVERS
+from flowactor.machine.operations import DrainNode, FinishSteps
 from flowactor.machine.replies import Done
 
 _TRY_SECONDS: Final = 2 * ELECTION_TICKS_MAX * TICK_SECONDS
 """The time for one transfer. Raft gives up after half of it; the rest is for the election."""
+_AFTER_DRAIN_SECONDS: Final = 1.5
+"""The least time for a handover, even if a drain has used up most of the grace period."""
+
+
+@frozen
+class DrainPeriod:
+    """When a node began to drain, and until when it may wait for others, by Trio's clock."""
+
+    began: float
+    deadline: float
 
 
 async def transfer(
@@ -114,13 +130,37 @@ def _obstacle(
     return ""
 
 
+async def announce_drain(
+    group: ExecutionGroup, node: NodeId, incarnation: str, connected: Callable[[NodeId], bool]
+) -> None:
+    """Ask the group to give new work to other nodes. Returns at once if that is not possible."""
+    proposed_at = -RESEND_SECONDS
+    while group.machine.level >= PLANNED_HANDOVERS and can_commit(group, node, connected):
+        known = group.machine.nodes.get(node)
+        if known is None or known.incarnation != incarnation or group.machine.voters == (node,):
+            return
+        if known.draining or known.is_finishing:
+            return
+        if group.leader and trio.current_time() - proposed_at >= RESEND_SECONDS:
+            proposed_at = trio.current_time()
+            group.propose(encode(FinishSteps(node, incarnation)))
+        await trio.sleep(LOOK_SECONDS)
+
+
+def can_commit(group: ExecutionGroup, node: NodeId, connected: Callable[[NodeId], bool]) -> bool:
+    """True if this node can reach a majority of the group's voters."""
+    voters = group.status.configuration.voters
+    return 2 * sum(voter == node or connected(voter) for voter in voters) > len(voters)
+
+
 async def hand_over(
     node: NodeId,
     runs: Iterable[tuple[ExecutionGroup, str]],
     management: ManagementGroup,
     connected: Callable[[NodeId], bool],
+    drain: DrainPeriod | None = None,
 ) -> None:
-    """Hand over this node's runs and leaderships. Return after ``HAND_OVER_SECONDS`` at the latest.
+    """Hand over this node's runs and leaderships, within ``HAND_OVER_SECONDS``.
 
     Args:
         node: this node.
@@ -128,16 +168,32 @@ async def hand_over(
             this incarnation is drained, so a restarted node gets runs again.
         management: the replica of the management group.
         connected: returns whether there is a connection to a node.
+        drain: the drain that came first. Its time counts toward the limit.
     """
-    replicas = list(runs)
-    with trio.move_on_after(HAND_OVER_SECONDS):
+    replicas, now = list(runs), trio.current_time()
+    drain = drain or DrainPeriod(now, now)
+    deadline = max(drain.began + HAND_OVER_SECONDS, now + _AFTER_DRAIN_SECONDS)
+    with trio.move_on_at(deadline):
         async with trio.open_nursery() as nursery:
             for group, incarnation in replicas:
                 nursery.start_soon(_drain, group, node, incarnation, connected)
+    while (now := trio.current_time()) < drain.deadline and any(
+        _is_peer_finishing(group, node, connected) for group, _ in replicas
+    ):
+        deadline = max(deadline, now + _AFTER_DRAIN_SECONDS)
+        await trio.sleep(LOOK_SECONDS)
+    with trio.move_on_at(deadline):
         async with trio.open_nursery() as nursery:
             groups: list[ExecutionGroup | ManagementGroup] = [group for group, _ in replicas]
             for led in [*groups, management]:
                 nursery.start_soon(_resign, led, node, connected)
+
+
+def _is_peer_finishing(
+    group: ExecutionGroup, node: NodeId, connected: Callable[[NodeId], bool]
+) -> bool:
+    peers = (known for known in group.machine.nodes.values() if known.node != node)
+    return any(peer.is_finishing and peer.alive and connected(peer.node) for peer in peers)
 
 
 async def _drain(

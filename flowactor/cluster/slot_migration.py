@@ -11,15 +11,22 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final, Protocol
 
 import trio
+from attrs import evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
 from flowactor.codec.records import encode
 from flowactor.errors import FlowactorError
 from flowactor.identity import GroupId, NodeId, SessionId
-from flowactor.limits import LOOK_SECONDS, RESEND_SECONDS
+from flowactor.limits import DRAIN_SECONDS, LOOK_SECONDS, NANOSECONDS, RESEND_SECONDS
 from flowactor.machine import MigrationPhase
-from flowactor.machine.migration.operations import CopyProgress, ForgetSlots, MoveOperation
+from flowactor.machine.level import PLANNED_HANDOVERS
+from flowactor.machine.migration.operations import (
+    CopyProgress,
+    ForgetSlots,
+    FreezeSlots,
+    MoveOperation,
+)
 from flowactor.placement.reconciler import AdvanceMigration
 from flowactor.placement.state import SlotMove
 from flowactor.placement.terms import MoveId
@@ -77,12 +84,17 @@ class SlotMigrator:
 
     def _propose(self, group: ExecutionGroup, move: MoveId, operation: MoveOperation) -> None:
         """Propose an operation, unless it was proposed recently. ``ForgetSlots`` deletes rows in
-        batches, so it is proposed again as soon as the group has applied more entries.
+        batches, so it is proposed again as soon as the group has applied more entries. So is
+        ``FreezeSlots``, once the steps that it waits for have finished.
         """
         key = (group.group, move, type(operation))
         now = trio.current_time()
         index, proposed_at = self._proposed.get(key, (-1, -RESEND_SECONDS))
         progressed = isinstance(operation, ForgetSlots) and group.applied > index
+        if isinstance(operation, FreezeSlots) and group.machine.level >= PLANNED_HANDOVERS:
+            operation = evolve(operation, patience_ns=round(DRAIN_SECONDS * NANOSECONDS))
+            if move in group.machine.moves and group.applied > index:
+                progressed = group.machine.may_freeze(operation.slots)
         if progressed or now - proposed_at >= RESEND_SECONDS:
             if len(self._proposed) > _PROPOSALS_REMEMBERED_MAX:
                 self._proposed.clear()

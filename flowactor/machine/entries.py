@@ -33,11 +33,13 @@ from flowactor.machine.operations import (
     AnnounceNode,
     DrainNode,
     FailAttempt,
+    FinishSteps,
     KeepResult,
     OpenSession,
     ParkRun,
     ReassignRuns,
     RecoverRun,
+    ReleaseRun,
     ReturnSlot,
 )
 from flowactor.machine.queues.declarations import Declare, DeclareApp
@@ -71,6 +73,8 @@ OtherOperation = (
     | AnnounceNode
     | ReassignRuns
     | DrainNode
+    | FinishSteps
+    | ReleaseRun
     | MoveOperation
     | Deliver
     | Settle

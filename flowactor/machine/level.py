@@ -418,6 +418,11 @@ REMEMBERED_FORKS: Final = 9
 AGREED_LEVEL: Final = 9
 """Founders that all support this level begin at their common level, rather than at level 1."""
 
+PLANNED_HANDOVERS: Final = 10
+"""From this level on, a draining node gets no new runs, and gives each of its runs away between two
+steps. A move of hash slots first lets the steps in progress finish.
+"""
+
 
 def version_in_reply(version: int, level: int) -> str:
     """Like ``describe_version``. Replies are state, so their text depends on the level."""

@@ -143,7 +143,13 @@ class LiveState:
         self.inbox = Inboxes(rows)
         self.failing = FailingSteps(self.records, self.due)
         self.steps = PendingSteps(
-            self.due, self._holds, self.progress, self.checkpoints, self.queued_steps, self.failing
+            self.due,
+            self._holds,
+            self.progress,
+            self.checkpoints,
+            self.queued_steps,
+            self.failing,
+            self.records,
         )
         self.timers = Timers(self.due)
         self.refused_ends, self.suspicion = RefusedEnds(), Suspicion()

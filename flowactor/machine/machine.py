@@ -33,6 +33,7 @@ from flowactor.machine.alerts import Alerts
 from flowactor.machine.cluster_variables import Variables
 from flowactor.machine.entries import Batch, ClientOperation, OtherOperation
 from flowactor.machine.forks.imports import Imports
+from flowactor.machine.handover import Handovers
 from flowactor.machine.history import Journal
 from flowactor.machine.holds import end_delay, keep_result
 from flowactor.machine.interaction.heartbeats import ReportProgress
@@ -48,6 +49,7 @@ from flowactor.machine.migration.operations import (
     ForgetSlots,
     FreezeSlots,
     ImportRows,
+    MoveOperation,
     ReleaseMove,
 )
 from flowactor.machine.migration.slots import ALL_SLOTS, NOBODY, SlotPlacement, Slots
@@ -57,11 +59,13 @@ from flowactor.machine.operations import (
     AnnounceNode,
     DrainNode,
     FailAttempt,
+    FinishSteps,
     KeepResult,
     OpenSession,
     ParkRun,
     ReassignRuns,
     RecoverRun,
+    ReleaseRun,
     ReturnSlot,
 )
 from flowactor.machine.ownership import Ownership
@@ -161,6 +165,7 @@ class Machine:
             imports=self._imports,
             prepare=self._update_overlay,
         )
+        self._handovers = Handovers(self._live, self._ownership, self._migrations)
         self._replies: list[tuple[SessionId, int, Reply | Delivered]] = []
         self._changed = False
         self._cleared = self.actors.rows.cleared
@@ -205,6 +210,9 @@ class Machine:
         """The origins and successors of runs, read-only."""
         self.candidate_process = self._ownership.candidate_process
         self.may_recover = self._ownership.may_recover
+        self.is_handover_planned = self._handovers.is_planned
+        self.may_be_executing = self._live.steps.may_be_executing
+        self.may_freeze = self._migrations.may_freeze
         self.hold_of = self._live.hold_of
         self.inbox_event = self._live.inbox.event
         self.history = self._live.history
@@ -340,6 +348,8 @@ class Machine:
             case ReassignRuns():
                 self._ownership.reassign(operation, term)
                 self.declarations.follow_apps()
+            case FinishSteps() | ReleaseRun():
+                self._handovers.apply(operation)
             case DrainNode():
                 self._ownership.drain(operation)
                 self.declarations.follow_apps()
@@ -351,11 +361,7 @@ class Machine:
                 | ReleaseMove()
                 | ForgetSlots()
             ):
-                self.declarations.flush()  # before the slot of a queue is frozen
-                away = self.declarations.away()
-                self._migrations.perform(operation)
-                self.actors.load()
-                self.declarations.pass_on(away)
+                self._move_slots(operation)
             case Declare():
                 self.declarations.declare(operation)
             case DeclareApp():
@@ -369,6 +375,13 @@ class Machine:
                 self._ownership.level_raised()
             case _:
                 assert_never(operation)
+
+    def _move_slots(self, operation: MoveOperation) -> None:
+        self.declarations.flush()  # before the slot of a queue is frozen
+        away = self.declarations.away()
+        self._migrations.perform(operation)
+        self.actors.load()
+        self.declarations.pass_on(away)
 
     def _apply_client_operation(self, operation: ClientOperation) -> None:
         admitted = self._sessions.admit(operation, self._clock_ns)

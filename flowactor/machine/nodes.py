@@ -21,6 +21,8 @@ NODES: Final = declare_table(
     ),
     order=3,
 )
+_FINISHING: Final = 2
+"""The value of the column ``draining`` for a node that is finishing its steps."""
 
 
 class Nodes(dict[NodeId, RegisteredNode]):
@@ -36,7 +38,8 @@ class Nodes(dict[NodeId, RegisteredNode]):
                 records.decode_plain(workflows),
                 disk,
                 alive=bool(alive),
-                draining=bool(draining),
+                draining=draining == 1,
+                is_finishing=draining == _FINISHING,
             )
 
     def put(self, node: RegisteredNode) -> None:
@@ -65,4 +68,5 @@ class Nodes(dict[NodeId, RegisteredNode]):
 def _values(node: RegisteredNode) -> tuple[object, ...]:
     """The number of owned runs is not stored. It is counted again after a restart."""
     workflows = records.encode_plain(node.workflows)
-    return (node.incarnation, int(node.alive), workflows, node.disk, int(node.draining))
+    draining = _FINISHING if node.is_finishing else int(node.draining)
+    return (node.incarnation, int(node.alive), workflows, node.disk, draining)

@@ -180,3 +180,25 @@ class DrainNode:
     node: NodeId
     incarnation: str
     draining: bool = True
+
+
+@record(2190)
+@frozen
+class FinishSteps:
+    """A node has begun to drain. It keeps its runs until it releases them or proposes
+    ``DrainNode``, and gets a new one only if no other node can take it. Since level 10.
+    """
+
+    node: NodeId
+    incarnation: str
+
+
+@record(2191)
+@frozen
+class ReleaseRun:
+    """The owner executes no attempt of the run, and will begin none in this epoch. Since
+    level 10.
+    """
+
+    run_id: RunId
+    epoch: int

@@ -97,12 +97,15 @@ class Ownership:
 
     def choose(self, workflow_type: str, version: int, first: NodeId = NodeId(0)) -> NodeId:
         """Choose an owner: ``first`` if it is a candidate, else the least loaded candidate,
-        else 0.
+        else 0. A node that is finishing its steps is the last resort.
         """
         wanted = self._live.nodes.get(first) if first in self.voters else None
-        if wanted and wanted.alive and not wanted.draining and wanted.has(workflow_type, version):
+        if wanted and (wanted.draining or wanted.is_finishing):
+            wanted = None
+        if wanted and wanted.alive and wanted.has(workflow_type, version):
             return first
         able = [node for node in self._candidates() if node.has(workflow_type, version)]
+        able = [node for node in able if not node.is_finishing] or able
         return min(((node.owned, node.node) for node in able), default=(0, NodeId(0)))[1]
 
     def for_start(self, workflow_type: str, version: int, origin: NodeId) -> NodeId:
@@ -143,7 +146,7 @@ class Ownership:
         able = (
             (len(busy[node.node]), node.owned, node.node)
             for node in self._candidates()
-            if node.node != owner and node.has(workflow_type, version)
+            if node.node != owner and not node.is_finishing and node.has(workflow_type, version)
         )
         least, _, node = min(able, default=(than, 0, owner))
         return node if least < than else NodeId(0)
@@ -183,6 +186,7 @@ class Ownership:
             operation.disk,
             draining=known is not None and known.draining and not restarted,
             owned=0 if known is None else known.owned,
+            is_finishing=known is not None and known.is_finishing and not restarted,
         )
         self._live.nodes.put(node)
         self._live.notices.append(NodeAnnounced(operation.node, operation.incarnation))
@@ -207,6 +211,7 @@ class Ownership:
         if node.draining is operation.draining:
             return
         node.draining = operation.draining
+        node.is_finishing = False
         self._live.nodes.put(node)
         if node.draining:
             for run in self._owned_by(node.node):
@@ -224,7 +229,7 @@ class Ownership:
         self._continue_parked()
 
     def assign_owner(self, run: RunState) -> None:
-        """Assign an owner to a run that was unfrozen or came from another group."""
+        """Assign an owner to a run that was released or unfrozen, or came from another group."""
         if run.status is RunStatus.RUNNING:
             self._hand_over(run)
         elif run.parking is Parking.NO_NODE:
@@ -266,7 +271,7 @@ class Ownership:
         known = self._live.nodes.get(node)
         if known is None or not known.alive or known.draining or node not in self.voters:
             return ""
-        return known.incarnation
+        return "" if known.is_finishing else known.incarnation
 
     def may_recover(self, run: RunState, node: NodeId, incarnation: str) -> bool:
         """True if this process may take over the parked run, provided that its code matches.

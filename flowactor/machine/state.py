@@ -211,7 +211,8 @@ class RegisteredNode:
     """The announcement of a node.
 
     ``alive`` is False from the time the node is declared lost until it announces itself again.
-    ``draining`` means that it gets no more runs. ``owned`` is the number of its open runs.
+    ``draining`` means that it gets no more runs. Before that, it ``is_finishing`` its steps, and
+    gets only the runs that no other node can take. ``owned`` is the number of its open runs.
     """
 
     node: NodeId
@@ -221,6 +222,7 @@ class RegisteredNode:
     alive: bool = True
     draining: bool = False
     owned: int = 0
+    is_finishing: bool = False
 
     def has(self, workflow_type: str, version: int) -> bool:
         is_announced = (workflow_type, version) in self.workflows

@@ -192,6 +192,7 @@ def restart_steps(live: LiveState, run: RunState) -> None:
         live.set_hold(run, evolve(hold, has_new_owner=True))
         release_slots(live, run)
         return
+    released = live.steps.take_released(run) if run.steps else ()
     for key, step in sorted(run.steps.items()):
         if step.state is not StepState.RUNNING:
             continue
@@ -200,6 +201,8 @@ def restart_steps(live: LiveState, run: RunState) -> None:
             continue
         if step.is_cancelled:
             _give_up(live, run, step, CLEANUP_LOST)
+        elif key in released and not (lacks_slot or step.rule.at_most_once):
+            live.steps.begin_attempt(run, step)
         elif not step.rule.at_most_once:
             if step.rule.counts_only_failures:
                 _leave_uncounted(step)

@@ -14,6 +14,7 @@ that error. After a failure, no rows are written, because the state in memory ma
 start recovers them from the log.
 """
 
+import math
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 from functools import cache, partial
@@ -48,7 +49,7 @@ from flowactor.cluster.runs.owner_leases import common_level
 from flowactor.cluster.runs.recent_logs import RecentLogs
 from flowactor.cluster.runs.residency import IdleRuns
 from flowactor.cluster.service.dispatch import GroupService
-from flowactor.cluster.shutdown import hand_over
+from flowactor.cluster.shutdown import DrainPeriod, announce_drain, can_commit, hand_over
 from flowactor.cluster.slot_migration import SlotMigrator
 from flowactor.cluster.user_code import UserCode
 from flowactor.cluster.user_code.untyped_calls import Receivers
@@ -59,7 +60,7 @@ from flowactor.concurrency.bridge import EventLoop, Home, has_mock_clock
 from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.errors import DeadlineExceeded
 from flowactor.identity import GroupId, NodeId
-from flowactor.limits import LOOK_SECONDS
+from flowactor.limits import DRAIN_SECONDS, LOOK_SECONDS, RESEND_SECONDS
 from flowactor.metrics import NodeMetrics
 from flowactor.node.directories import refuse_several_cores
 from flowactor.node.identity import identify_node, own_labels
@@ -69,7 +70,7 @@ from flowactor.node.schedule_failover import take_over
 from flowactor.node.sealing import watch_sealing
 from flowactor.node_config import NodeConfig, World, open_inspector, open_sealer
 from flowactor.observability import EventSink
-from flowactor.observability.events import NodeStarted, NodeStopped
+from flowactor.observability.events import NodeStarted, NodeStopped, StepsCutOff
 from flowactor.placement.state import MANAGEMENT_GROUP, NodeState, Topology
 from flowactor.ports import Connection, Disk, Transport
 from flowactor.raft import Receiving
@@ -114,6 +115,8 @@ class Assembly:
     _clocks: WallClocks
     _code: UserCode
     _recorder: FlightRecorder
+    _drain_period: DrainPeriod | None = None
+    _has_reported_steps = False
 
     def __init__(
         self,
@@ -203,7 +206,10 @@ class Assembly:
                     dashboard(self, self.router.request, home) as self.web_address,
                     probes(self) as self.metrics_address,
                 ):
-                    yield
+                    try:
+                        yield
+                    finally:
+                        self.report_unfinished_steps()
                 await self.hand_over()
                 nursery.cancel_scope.cancel()
             # Only after a clean exit: a machine that broke an invariant must not be written.
@@ -227,24 +233,62 @@ class Assembly:
         """
         self.metrics.is_stopping = self.checks.is_stopping = True
         self.workers.drain()
+        now = trio.current_time()
+        self._drain_period = DrainPeriod(
+            now, now + (DRAIN_SECONDS if math.isinf(seconds) else seconds)
+        )
         with trio.move_on_after(seconds):
-            await self.steps.slots.drain()
-            await trio.sleep(LOOK_SECONDS)  # lets the run actors receive the last outcomes
-            while any(  # noqa: ASYNC110  # it depends on log entries of all groups
-                each.run_actors.has_outcomes for each in self.runtimes.values()
-            ):
-                await trio.sleep(LOOK_SECONDS)
+            async with trio.open_nursery() as announcing:
+                for each in self.runtimes.values():
+                    each.run_actors.ask_steps_to_finish()
+                    announcing.start_soon(
+                        announce_drain,
+                        each.group,
+                        self.node_id,
+                        each.incarnation,
+                        self.is_connected,
+                    )
+                await self.steps.slots.drain()
+                await trio.sleep(LOOK_SECONDS)  # lets the run actors receive the last outcomes
+                while any(map(self._is_recording, self.runtimes.values())):  # noqa: ASYNC110
+                    await trio.sleep(LOOK_SECONDS)
+                # The answer also tells this node which others were stopped at the same moment.
+                announcing.cancel_scope.relative_deadline = RESEND_SECONDS
             return
         raise DeadlineExceeded(f"steps are still running after a drain of {seconds:g} s")
+
+    def _is_recording(self, runtime: GroupRuntime) -> bool:
+        """True if the outcome of a step is not recorded yet. The last round of a relay is not worth
+        waiting for a majority to return.
+        """
+        return runtime.run_actors.has_outcomes and (
+            can_commit(runtime.group, self.node_id, self.is_connected)
+            or runtime.run_actors.count_local_steps(self._app.housekeeping_types) > 0
+        )
+
+    def report_unfinished_steps(self) -> None:
+        """Log how many steps the stop cuts off, unless there are none or that was logged before."""
+        ignored = self._app.housekeeping_types
+        count = sum(each.run_actors.count_local_steps(ignored) for each in self.runtimes.values())
+        if count and not self._has_reported_steps:
+            self._has_reported_steps = True
+            advice = (
+                "they will run again, unless they are at-most-once. To let them finish, raise"
+                " --drain or NodeConfig(drain=...), and the grace period of your process manager"
+            )
+            self._observe(StepsCutOff(count, advice))
 
     async def hand_over(self) -> None:
         """Let other nodes take over the leadership and the runs of this node, if they can."""
         self.checks.is_stopping = True
         self._recorder.close()
+        self.report_unfinished_steps()
         if self.gone is None:
             groups = self.replicas.groups
             own = [(group, self.runtimes[key].incarnation) for key, group in groups.items()]
-            await hand_over(self.node_id, own, self.replicas.management, self._links.connected)
+            await hand_over(
+                self.node_id, own, self.replicas.management, self.is_connected, self._drain_period
+            )
 
     # -- creating the parts -----------------------------------------------------------------------
 

@@ -303,6 +303,14 @@ class AttemptFailed:
 
 
 @frozen
+class StepsCutOff:
+    """The node is stopping although ``count`` steps are still running."""
+
+    count: int
+    advice: str
+
+
+@frozen
 class StepAbandoned:
     """The body is still running, although it was cancelled or its time is up. The run does not wait
     for it. It keeps its slots until it ends.
@@ -420,6 +428,7 @@ ObservedEvent = (
     | StepFinished
     | AttemptFailed
     | StepAbandoned
+    | StepsCutOff
     | StepBlocked
     | WorkerJoined
     | WorkerLeft

@@ -278,10 +278,12 @@ def _release(move: SlotMove) -> MoveOperation:
 _NextOperation = Callable[[SlotMove], MoveOperation | None]
 _SOURCE: Final[Mapping[tuple[MovePhase, MigrationPhase], _NextOperation]] = {
     (MovePhase.FREEZE, MigrationPhase.NONE): _freeze,
+    (MovePhase.FREEZE, MigrationPhase.FINISHING): _freeze,
     (MovePhase.COPY, MigrationPhase.LEAVING): _send,
     (MovePhase.FORGET, MigrationPhase.LEAVING): _forget,
     (MovePhase.FORGET, MigrationPhase.FORGETTING): _forget,
     (MovePhase.THAW, MigrationPhase.NONE): _release,
+    (MovePhase.THAW, MigrationPhase.FINISHING): _release,
     (MovePhase.THAW, MigrationPhase.LEAVING): _release,
 }
 _TARGET: Final[Mapping[tuple[MovePhase, MigrationPhase], _NextOperation]] = {

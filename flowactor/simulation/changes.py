@@ -65,12 +65,13 @@ class Remove:
 @frozen
 class Restart:
     """The process shuts down gracefully, handing over first. It is started again at ``until``, or
-    when the shutdown completes if that is later.
+    when the shutdown completes if that is later. ``drain`` is how long it waits for running steps.
     """
 
     node: int
     at: float = field(converter=to_seconds)
     until: float | None = field(default=None, converter=to_optional_seconds)
+    drain: float = field(default=0.0, converter=to_seconds)
 
 
 @frozen

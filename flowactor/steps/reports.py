@@ -65,6 +65,8 @@ class AttemptReports:
         reports_begin: a queue wants to know when the body begins.
         body_end: set when the body has really ended. None unless it has begun, and its run waits
             for its cleanup.
+        is_claimed: no other owner can take this attempt over any more, even if it has no body.
+        should_finish: a planned handover is waiting for the body to end.
         is_over: the attempt has ended, so further reports do not count.
         alive_at: when the body began or sent its last heartbeat; infinite until it begins,
             and while it is held back.
@@ -74,6 +76,7 @@ class AttemptReports:
     """
 
     recorded: Recorded
+    is_claimed = should_finish = False
     _lines: tuple[LogLine, ...] = ()
 
     def __init__(self, on_news: Callable[["AttemptReports"], None], *, is_plain: bool) -> None:

@@ -60,7 +60,7 @@ class SharedSlots(Slots):
     async def drain(self) -> None:
         """Also wait for the bodies of the other processes, which may need this one's groups."""
         await super().drain()
-        while sum(self._taken) > self.taken:  # noqa: ASYNC110
+        while sum(self._taken):  # noqa: ASYNC110
             await trio.sleep(_POLL_SECONDS)
 
     def _claim(self, count: int) -> bool:
@@ -73,6 +73,11 @@ class SharedSlots(Slots):
                 return super()._claim(count)
             self._taken[self._index] = self.taken
         return False
+
+    def _changed(self) -> None:
+        if self.is_draining:  # the other processes must not wait for abandoned bodies either
+            self._taken[self._index] = self.taken - self._abandoned
+        super()._changed()
 
     async def _wait(self, count: int) -> None:
         self._idle.unpark()

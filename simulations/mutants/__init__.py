@@ -265,6 +265,7 @@ RULES: Final = (
     "default_is_filled_in_once",
     "values_keep_their_meaning",
     "slot_hand_off",
+    "planned_handover",
     "backup_is_one_instant",
     "only_the_holder_adopts",
     "adopts_only_whole_bodies",

@@ -9,6 +9,7 @@ from flowactor.cluster.controller import NodeController
 from flowactor.cluster.group.actor import ExecutionGroup, GroupActor
 from flowactor.cluster.group.ticking import Ticking
 from flowactor.cluster.peers import failure_detector
+from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.identity import NodeId
 from flowactor.machine.level import Level
 from flowactor.machine.migration.moves import MigrationPhase, SlotMigrations
@@ -54,9 +55,15 @@ from simulations.mutants.workload import (
     SPLIT_MEMBERSHIP,
     scripted,
 )
-from simulations.scenarios import a_laggard_at_night, a_majority_cannot_write, a_sleeping_cluster
+from simulations.scenarios import (
+    a_deploy_with_a_drain,
+    a_laggard_at_night,
+    a_majority_cannot_write,
+    a_sleeping_cluster,
+)
 
 IDLE_CLUSTER = scripted(a_sleeping_cluster.STORY)
+DRAINING_CLUSTER = scripted(a_deploy_with_a_drain.STORY)
 
 # -- configurations -------------------------------------------------------------------------------
 
@@ -319,6 +326,18 @@ def aborted_after_activation(original: Original, move: SlotMove) -> bool:
 @mutant(Ownership.assign_owner, rule="slot_hand_off", workload=CHANGING_CLUSTER)
 def moved_run_without_owner(original: Original, ownership: Ownership, run: RunState) -> None:
     """A run that has moved to another group gets no owner there."""
+
+
+@mutant(RunActor._steps_in_progress, rule="planned_handover", workload=DRAINING_CLUSTER)
+def released_during_a_step(original: Original, actor: RunActor, run: RunState) -> set[Any]:
+    """An owner releases a run although it has begun one of its attempts."""
+    return set()
+
+
+@mutant(SlotMigrations.may_freeze, rule="planned_handover", workload=DRAINING_CLUSTER)
+def frozen_during_a_step(original: Original, migrations: SlotMigrations, slots: Any) -> bool:
+    """A move of slots does not wait for the steps in progress."""
+    return True
 
 
 # -- machines and zones ---------------------------------------------------------------------------

@@ -24,6 +24,7 @@ from flowactor.limits import (
     IDLE_SECONDS_PER_ACTIVATION,
     LEVEL,
     OWNER_LEASE_SECONDS,
+    STEPS_RUNNING_MAX,
 )
 from flowactor.observability.events import ObservedEvent
 from flowactor.ports import Clock, Disk, Entropy, Worker
@@ -95,6 +96,8 @@ class Member:
     seed: str = ""
     level: int = LEVEL
     leave: bool = False
+    drain: float = 0
+    slots: int = STEPS_RUNNING_MAX
     keys: Keys | None = None
     compress: bool = False
     companions: "list[Member]" = Factory(list)  # see ``many_groups``
@@ -330,6 +333,8 @@ class Cluster:
             join=(member.seed,) if member.seed else (),
             insecure=True,
             leave=member.leave,
+            drain=member.drain,
+            slots=member.slots,
             compress=member.compress,
             owner_lease_seconds=self._lease_seconds,
             idle_runs=self._idle_runs.get(member.number, IDLE_RUNS_MAX),

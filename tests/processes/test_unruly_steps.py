@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from flowactor.cli.exit_codes import Exit
-from flowactor.limits import EXIT_SECONDS, STOP_SECONDS
+from flowactor.limits import DRAIN_SECONDS, EXIT_SECONDS, STOP_SECONDS
 from tests.processes.cluster import Cluster
 from tests.processes.unruly import (
     Blocks,
@@ -74,20 +74,21 @@ async def test_blocking_steps_hold_up_nobody(new_cluster):
     ids=lambda value: getattr(value, "__name__", ""),
 )
 async def test_a_node_stops_whatever_its_steps_do(alone, workflow, arguments):
-    """SIGTERM ends the process in order, and it does not wait for them."""
+    """SIGTERM ends the process in order, and it waits for them only during its drain."""
     alone.start(app=UNRULY)
     async with alone.client() as client:
         await client.start(workflow.run, *arguments, id="unruly")
         await until(lambda: alone.outside.executions("unruly"))
     node = alone.nodes[1]
     node.send(15)
-    assert node.wait_end(EXIT_SECONDS + SLACK_SECONDS) == Exit.OK
+    assert node.wait_end(DRAIN_SECONDS + SLACK_SECONDS) == Exit.OK
     assert "Traceback" not in node.log_text()
 
 
 @pytest.mark.long
 async def test_a_blocked_node_ends_by_force(alone):
     """A handler of a signal that blocks the node cannot keep the process."""
+    alone.nodes[1].options = ["--drain", "0", *alone.nodes[1].options]
     alone.start(app=UNRULY)
     async with alone.client() as client:
         with trio.move_on_after(1):
@@ -107,7 +108,6 @@ async def test_a_drained_node_lets_its_steps_finish(alone):
     once.
     """
     node = alone.nodes[1]
-    node.options = ["--drain", "60", *node.options]
     alone.start(app=UNRULY)
     async with alone.client() as client:
         await client.start(Sleeps.run, 2.0, id="drained")

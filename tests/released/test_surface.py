@@ -46,6 +46,8 @@ WARM_BY_DEFAULT = (
     " 'hot'"
 )
 """An intended difference (decision 28). Runs have the same histories and results."""
+DRAIN_BY_DEFAULT = "`flowactor node --drain`: default was 0.0 and is 7.0"
+"""An intended difference. Repeating jobs at every orderly stop was a wrong result."""
 RUN_QUERY = "breaks programs: flowactor.RunHandle.query "
 """The released method did nothing but raise ``WorkflowMisuse``. Older runs still get that error."""
 PROBLEM_KINDS = "breaks programs: flowactor.Problem.kind "
@@ -107,7 +109,8 @@ def test_python_names_and_signatures(release, plugin_surface):
 def test_command_lines(release):
     """Each command takes the arguments, options and variables that it took, with their defaults."""
     old = released(release, "command_line")
-    assert_works(command_line.breaks(old, command_line.describe(main)))
+    found = command_line.breaks(old, command_line.describe(main))
+    assert_works(each for each in found if not each.endswith(DRAIN_BY_DEFAULT))
 
 
 @pytest.mark.parametrize("release", SINCE_SECOND)

@@ -20,7 +20,7 @@ import traceback
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import ExitStack, suppress
 from functools import partial
-from math import isinf
+from math import inf, isinf
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
@@ -58,7 +58,13 @@ from flowactor.concurrency.bridge import refuse_green_threads
 from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.concurrency.trio_runs import run_trio
 from flowactor.errors import ConfigurationError, Refused, Unavailable
-from flowactor.limits import CORES_MAX, IDLE_RUNS_MAX, STEPS_RUNNING_MAX, STOP_SECONDS
+from flowactor.limits import (
+    CORES_MAX,
+    DRAIN_SECONDS,
+    IDLE_RUNS_MAX,
+    STEPS_RUNNING_MAX,
+    STOP_SECONDS,
+)
 from flowactor.node import Node
 from flowactor.node_config import NodeConfig
 from flowactor.placement.state import NodeState
@@ -79,6 +85,10 @@ NOT_LEFT: Final = (
     "the node was stopped before it had left the cluster: start it again with the same directory,"
     " or remove it with `flowactor members remove`"
 )
+GRACE_SECONDS: Final = 9.3
+"""With the default drain, the process ends this long after the signal, even if a step that was cut
+off has left threads behind. Docker kills it after 10 s.
+"""
 
 addresses_option = partial(click.option, callback=check_addresses, metavar=ADDRESSES_METAVAR)
 label_option = click.option(
@@ -220,10 +230,11 @@ Example:
 @click.option(
     "--drain",
     type=Seconds(),
-    default=0.0,
+    default=DRAIN_SECONDS,
+    show_default=True,
     metavar="SECONDS",
-    help="When stopped, wait this long for steps that are running. No new steps start"
-    " meanwhile. By default, running steps are cancelled and run again on another node.",
+    help="When stopped, wait this long for steps that are running. New work goes to other nodes"
+    " meanwhile. Steps that take longer are cut off and run again. 0 does not wait.",
 )
 @click.option(
     "--slots",
@@ -303,9 +314,10 @@ def node(
     Later starts ignore --bootstrap and --join, and refuse a different --peers list. A node's
     address may change only if it is the only node. --cores may change at any start.
 
-    When stopped, the node hands its runs and the leadership of its groups to other nodes, for up to
-    5 seconds, and remains a member of the cluster. A second signal stops it immediately, which is
-    also safe. If it cannot shut down cleanly, it exits by force after 10 seconds, with code 5.
+    When stopped, the node lets its running steps finish (--drain), hands its runs and the
+    leadership of its groups to other nodes, and remains a member of the cluster. A second signal
+    stops it immediately, which is also safe. If it cannot shut down cleanly, it exits by force 10
+    seconds after the drain, with code 5.
     """
     if join and (bootstrap or peers):
         raise click.UsageError(
@@ -407,6 +419,7 @@ async def serve(
     """
     serving, stop = trio.Event(), trio.Event()
     node = Node(app, config, embedded=False)
+    stopped_at = inf
     first = None if config.leave or isinf(config.drain) else config.drain + STOP_SECONDS
     try:
         with trio.open_signal_receiver(*SIGNALS) as signals, ExitStack() as stack:
@@ -428,8 +441,11 @@ async def serve(
                     with suppress(BrokenPipeError, Unavailable):
                         on_ready(running)
                     await stop.wait()
+                    stopped_at = trio.current_time()
                     if config.leave:
                         output.complain(LEAVING.format(running.node_id))
+                if config.drain <= DRAIN_SECONDS and not config.leave:
+                    forced_end.shorten_exit(stopped_at + GRACE_SECONDS - trio.current_time())
                 nursery.cancel_scope.cancel()
     except* Refused:
         if not (serving.is_set() and has_left(node)):

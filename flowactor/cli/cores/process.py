@@ -219,8 +219,8 @@ class Supervised:
         )
 
     async def wait_for_slots(self, node: Node, stop: trio.Event) -> None:
-        """Delay the ready line until a new process has its share of the hash slots, because a run
-        that moves repeats its current step. That is quick unless there is much data to move.
+        """Delay the ready line until a new process has its share of the hash slots, because a move
+        cuts off long steps. That is quick unless there is much data to move.
         """
         with trio.move_on_after(_SLOTS_SECONDS if self._core.index else 0):
             while not (stop.is_set() or self._core.is_retired or _has_slots(node)):  # noqa: ASYNC110

@@ -59,6 +59,10 @@ class DirectAttempt:
         else:
             self._body.outcome.then(partial(self._ended, on_end))
 
+    def ask_to_finish(self) -> None:
+        """See ``AttemptReports.should_finish``."""
+        self._reports.should_finish = True
+
     def cancel(self) -> None:
         """Cancel the body. Its outcome is ignored."""
         if self._is_running:

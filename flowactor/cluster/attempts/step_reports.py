@@ -136,6 +136,16 @@ class StepReports:
         has_begun = hasattr(self._executing.get(attempt), "recorded")
         return not has_begun and attempt not in self._proposals
 
+    def is_claimed(self, attempt: tuple[StepKey, int]) -> bool:
+        """True if the attempt has gone too far to be left to the next owner."""
+        reports = self._executing.get(attempt)
+        return not self.is_waiting(attempt) or (reports is not None and reports.is_claimed)
+
+    def ask_to_finish(self) -> None:
+        """Set ``should_finish`` for the attempts in ``execute``."""
+        for reports in self._executing.values():
+            reports.should_finish = True
+
     async def wait_for_cleanup(self, step: StepKey) -> None:
         """Return when no body of this step is running here any more."""
         if reports := self._awaited.get(step):

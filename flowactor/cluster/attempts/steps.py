@@ -170,6 +170,7 @@ class StepRunner:
             and call.name.startswith("flowactor.")
             and call.function in ENGINE_STEPS
         ):
+            reports.is_claimed = True
             return await self._in_engine(call, due(), self._serve)
         if self._workers is not None and self._workers.is_remote(call):
             return await self._lend(self._workers, call, due, reports, starts)
@@ -322,6 +323,7 @@ class StepRunner:
     ) -> bytes | Failure | None:
         """Like ``_execute``, unless the body may have started before."""
         key, may_start = pending.command.step, False
+        reports.is_claimed = True
         try:
             if pending.rule.at_most_once:
                 await starts.record(run, pending, self._group.machine.progress)

@@ -76,7 +76,14 @@ from flowactor.machine.failures import CLEANED_UP
 from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.machine.level import IDLE_STEPS_LEAVE_QUEUES, PARKED_RUNS_RECOVER
 from flowactor.machine.notices import Advanced, OperationRefused, OwnerChanged, StepsDue
-from flowactor.machine.operations import Advance, FailAttempt, ParkRun, RecoverRun, ReturnSlot
+from flowactor.machine.operations import (
+    Advance,
+    FailAttempt,
+    ParkRun,
+    RecoverRun,
+    ReleaseRun,
+    ReturnSlot,
+)
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import Parking, RunState, StepState
 from flowactor.observability.events import Observer, RunDiverged
@@ -100,6 +107,7 @@ _ENDS: Final = Terminal | EndMessage | ContinueAsNew
 _ADVANCE: Final = "advance"
 _PARK: Final = "park"
 _RECOVER: Final = "recover"
+_RELEASE: Final = "release"
 _CLEANING_UP: Final = 0
 """Takes the place of the attempt's number while the actor waits for a cancelled body to end."""
 
@@ -172,11 +180,12 @@ class RunActor:
         self._check_steps = True
         self._bodies: Final[dict[StepKey, tuple[int, trio.CancelScope | DirectAttempt]]] = {}
         self._results: Final[dict[StepKey, StepCompleted]] = {}
-        # Keys: _ADVANCE, _PARK, _RECOVER, and (step, attempt) for failed attempts.
+        # Keys: _ADVANCE, _PARK, _RECOVER, _RELEASE, and (step, attempt) for failed attempts.
         self._proposals: Final = PendingProposals(group.propose, clock)
         self._steps: Final = StepReports(steps, self._proposals, self._side)
         self._queries: Final[list[QueryRequest]] = []
         self._has_left = False
+        self._is_released = False  # this owner has promised to begin no attempt in this epoch
         self._large: LargeValuesOfRun | None = None
 
     def tell(self, message: RunActorMessage) -> None:
@@ -448,6 +457,9 @@ class RunActor:
         if self._steps.unreadable is not None:
             self._lose_steps(self._steps.unreadable)
         self._steps.propose(run, self._group.machine.progress)
+        is_leaving = self._is_released or self._group.machine.is_handover_planned(run)
+        if is_leaving:
+            self._hand_over(run, tasks)
         # Parking would discard the attempts of other branches, and the retry would repeat them.
         if self._is_held or (self._has_doubt and self._is_executing(run)):
             self._stop_dropped(run, tasks)
@@ -460,7 +472,7 @@ class RunActor:
             return
         if not self._code.is_ready:
             return  # its answer wakes this actor
-        if self._check_steps and self._code.activating is None:
+        if self._check_steps and self._code.activating is None and not is_leaving:
             self._start_steps(run, tasks)
         if self._proposals:
             self._steps.settle_failures(run)
@@ -487,6 +499,7 @@ class RunActor:
     def _change_ownership(self, run: RunState, owning: bool) -> None:
         """The epoch has changed: discard everything that was executed or decided in the old one."""
         self._ownership = (run.epoch, owning)
+        self._is_released = False
         self.cancel_steps()
         self._steps.unreadable = None
         self._results.clear()
@@ -755,6 +768,50 @@ class RunActor:
             if self._has_doubt:
                 self.wake()
         return (run, pending) if as_begun and self._bodies.get(step) == begun else None
+
+    # -- planned handovers ------------------------------------------------------------------------
+
+    def _hand_over(self, run: RunState, tasks: Tasks) -> None:
+        """Release the run as soon as none of its attempts is in progress (``machine.handover``)."""
+        self._stop_dropped(run, tasks)
+        self.ask_steps_to_finish()
+        in_progress = self._steps_in_progress(run)
+        for step, (attempt, body) in list(self._bodies.items()):
+            if step not in in_progress and attempt == run.steps[step].attempt:
+                body.cancel()  # it waits for slots or for a worker, or has ended
+                del self._bodies[step]
+                self._check_steps = True  # in case the handover is called off
+        if not self._group.machine.may_be_executing(run):
+            self._proposals.settle(_RELEASE)
+        elif not (in_progress or self.diverged or _RELEASE in self._proposals):
+            self._is_released = True
+            self._proposals.add(_RELEASE, encode(ReleaseRun(self.run_id, run.epoch)))
+
+    def _steps_in_progress(self, run: RunState) -> set[StepKey]:
+        """The steps whose current attempt has begun here, and has no outcome in the log yet."""
+        found = set()
+        for step, pending in run.steps.items():
+            attempt, body = self._bodies.get(step, (0, None))
+            if pending.state is StepState.RUNNING and (
+                (attempt == pending.attempt and isinstance(body, DirectAttempt))
+                or self._steps.is_claimed((step, pending.attempt))
+                or step in self._results
+                or pending.is_cancelled
+            ):
+                found.add(step)
+        return found
+
+    def count_local_steps(self, run: RunState) -> int:
+        """How many attempts would be cut off if this node stopped now. Workers keep theirs."""
+        steps = self._steps_in_progress(run) if self.is_owner else ()
+        return sum(self._steps.runner.loan_of(self.run_id, step) is None for step in steps)
+
+    def ask_steps_to_finish(self) -> None:
+        """Tell the bodies in progress that a handover is waiting for them."""
+        self._steps.ask_to_finish()
+        for _, body in self._bodies.values():
+            if isinstance(body, DirectAttempt):
+                body.ask_to_finish()
 
     # -- queries ----------------------------------------------------------------------------------
 

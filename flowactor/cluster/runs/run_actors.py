@@ -24,7 +24,7 @@ are not affected. If it only follows the run, it tries again when it becomes the
 invariant (``AssertionError``) does stop the node, as nothing it did afterwards could be trusted.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from itertools import islice
 from typing import Final, assert_never
 
@@ -259,6 +259,20 @@ class RunActors:
     def has_outcomes(self) -> bool:
         """True if the outcome of a step is not recorded yet."""
         return any(actor.has_outcomes for actor in self._at_work.values())
+
+    def ask_steps_to_finish(self) -> None:
+        """Tell all bodies in progress that the node is draining."""
+        for actor in self._at_work.values():
+            actor.ask_steps_to_finish()
+
+    def count_local_steps(self, ignored_types: Container[str]) -> int:
+        """How many attempts would be cut off if this node stopped now."""
+        runs = self._group.machine.runs
+        return sum(
+            actor.count_local_steps(runs[run_id])
+            for run_id, actor in self._at_work.items()
+            if run_id in runs and runs[run_id].workflow_type not in ignored_types
+        )
 
     def _check_candidacy(self) -> None:
         """Once this node may own runs, check whether it can recover those with a mismatch."""

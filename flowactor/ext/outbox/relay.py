@@ -10,6 +10,7 @@ import math
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from typing import Any, Final, Literal
 
 import anyio
@@ -17,11 +18,18 @@ from attrs import asdict, astuple, evolve, frozen
 
 import flowactor as fa
 from flowactor.ext import system
-from flowactor.ext.outbox import delivery, journal, pruning, waking
+from flowactor.ext.outbox import delivery, journal, pruning, stopping, waking
 from flowactor.ext.outbox.lease import LEASE_SECONDS, Lease, Watch, claimed
 from flowactor.ext.outbox.rows import seconds_of
 from flowactor.ext.outbox.tables import Condition, Table, Tables, UseTables, load, retrying
-from flowactor.extending import OutboxReport, has_stopped, lineage, report_outbox, without_waiting
+from flowactor.extending import (
+    OutboxReport,
+    has_stopped,
+    lineage,
+    report_outbox,
+    should_finish,
+    without_waiting,
+)
 
 ROUND_SECONDS: Final = 5
 """How long one run of the relay lasts. Its schedule starts the next one."""
@@ -66,7 +74,12 @@ def relay_of(
         run, it ends as soon as nothing is left to do. With ``take_over``, this cluster takes the
         outbox from the cluster that has it.
         """
-        is_scheduled = fa.step_info().workflow_id.startswith(f"{name}@")
+        if fa.step_info().workflow_id.startswith(f"{name}@"):
+            await stopping.with_limited_grace(partial(run_round, take_over, is_scheduled=True))
+        else:
+            await run_round(take_over, is_scheduled=False)
+
+    async def run_round(take_over: bool, *, is_scheduled: bool) -> None:
         client = fa.step_client()
         impatient = without_waiting(client)
         try:
@@ -81,6 +94,8 @@ def relay_of(
             report = evolve(counts, trouble=trouble, advice=advice)
             await report_outbox(client, name, report, system.now())
             raise
+        if is_scheduled and should_finish():
+            await stopping.start_next_round(impatient, name)
         if report is not None:
             with suppress(fa.Unavailable):  # the group with the reports is stopped
                 await report_outbox(impatient, name, report, system.now())
@@ -172,6 +187,8 @@ class Round:
         overtime = 0 if is_scheduled else _OVERTIME_SECONDS
         pause = POLL_SECONDS if wait is anyio.sleep_forever else _LISTENING_POLL_SECONDS
         while anyio.current_time() < until + overtime * has_more:
+            if is_scheduled and should_finish():
+                break
             next_poll = min(anyio.current_time() + pause, until)
             has_more = await self.deliver_batch()
             is_pruning = is_pruning and await self._prune(state)

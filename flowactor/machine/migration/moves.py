@@ -10,6 +10,9 @@ target   AWAY --expect--> ARRIVING --activate--> SERVED     (after the last page
 No group serves slots that are ``LEAVING`` or ``ARRIVING``. Their open runs are frozen in both
 groups: they have no owner, and nothing in them falls due.
 
+A freeze would cut off the steps in progress. So the source first gives them time to finish, while
+it still serves the slots (``machine.handover``).
+
 The coordinator of a move decides only once between activation and release. It proposes a transition
 only after the previous one is visible in the state of its group. Duplicates and late operations are
 harmless, because a slot remembers the number of its last move and accepts only higher ones.
@@ -99,12 +102,14 @@ MOVES: Final = declare_table(
 
 
 class MigrationPhase(enum.Enum):
-    """A group's phase in a move. Rows contain ``LEAVING``, ``ARRIVING`` and
+    """A group's phase in a move. Rows contain ``FINISHING``, ``LEAVING``, ``ARRIVING`` and
     ``FORGETTING``; the others are derived.
     """
 
     NONE = "none"
     """The group has not begun the move."""
+    FINISHING = "finishing"
+    """The source still serves the slots, and waits for the steps in progress. Since level 10."""
     LEAVING = "leaving"
     """The source has frozen the slots."""
     ARRIVING = "arriving"
@@ -137,7 +142,12 @@ class SlotMigrations:
 
     Args:
         prepare: makes all applied changes readable through ``rows``.
+
+    Attributes:
+        finishing_slots: the slots of the moves that wait for steps to finish.
     """
+
+    finishing_slots: frozenset[Slot]
 
     def __init__(
         self,
@@ -164,6 +174,7 @@ class SlotMigrations:
         for move, *values in rows.scan(MOVES.name):
             self._moves[move] = _from_values(move, tuple(values))
         self.moves: Mapping[int, SlotMigration] = MappingProxyType(self._moves)
+        self._find_finishing_slots()
 
     def phase(self, number: int, slots: Sequence[Slot]) -> MigrationPhase:
         """This group's phase in the move ``number`` of these slots."""
@@ -204,8 +215,19 @@ class SlotMigrations:
     # -- the source -------------------------------------------------------------------------------
 
     def _freeze(self, operation: FreezeSlots) -> str:
-        if refusal := self._why_not_begin(operation, SlotState.SERVED):
+        move = self._moves.get(operation.move)
+        if move is not None and move.phase is MigrationPhase.FINISHING:
+            is_overdue = self._live.clock_ns >= move.clock_ns + operation.patience_ns
+            if not (is_overdue or self.may_freeze(move.slots)):
+                return ""
+        elif refusal := self._why_not_begin(operation, SlotState.SERVED):
             return refusal
+        elif operation.patience_ns and not self.may_freeze(operation.slots):
+            self._put(self._new_move(operation, MigrationPhase.FINISHING))
+            for run in self._runs_in(self._live.open, operation.slots):
+                if run.steps:
+                    self._live.steps.notify_owner(run)
+            return ""
         self._begin(operation, MigrationPhase.LEAVING, SlotState.LEAVING)
         for run in self._runs_in(self._live.open, operation.slots):
             self._live.freeze_run(run)
@@ -214,6 +236,14 @@ class SlotMigrations:
         self._live.outbox.freeze(frozenset(operation.slots))
         self._live.notices += [SlotsLeft(operation.slots), MoveWentOn(operation.move)]
         return ""
+
+    def may_freeze(self, slots: Sequence[Slot]) -> bool:
+        """True if freezing these slots would cut off no step."""
+        moving, steps = frozenset(slots), self._live.steps
+        runs = self._live.open.values()
+        return not any(
+            run.steps and run.slot in moving and steps.may_be_executing(run) for run in runs
+        )
 
     def page(self, number: int, after: CopyProgress) -> ImportRows | None:
         """The page that follows ``after``, with as many rows as fit. None if everything was copied,
@@ -304,6 +334,10 @@ class SlotMigrations:
         move = self._moves.get(operation.move)
         if move is None:
             self._prevent(operation)
+        elif move.phase is MigrationPhase.FINISHING:
+            self._end(move)
+            self._prevent(operation)
+            self._continue_steps(move)
         elif move.phase is MigrationPhase.LEAVING:
             self._serve(move)
         elif move.phase is MigrationPhase.ARRIVING:
@@ -311,6 +345,15 @@ class SlotMigrations:
         else:
             return "its slots have already been given away"
         return ""
+
+    def _continue_steps(self, move: SlotMigration) -> None:
+        """Begin the attempts that have waited for a move. A released run needs a new epoch."""
+        steps = self._live.steps
+        for run in self._runs_in(self._live.open, move.slots):
+            if run.owner and any(steps.is_released(run, key) for key in run.steps):
+                self._ownership.assign_owner(run)
+            elif run.steps:
+                steps.notify_owner(run)
 
     def _prevent(self, operation: ReleaseMove) -> None:
         """Ensure that a move which has not begun in this group never will."""
@@ -323,6 +366,8 @@ class SlotMigrations:
             return "this group has no rows of it"
         if move.phase is MigrationPhase.ARRIVING:
             return "it can still be activated"
+        if move.phase is MigrationPhase.FINISHING:
+            return "its slots have not been frozen"
         if move.phase is MigrationPhase.LEAVING:
             move = self._leave(move, move.target)
         self._prepare()
@@ -382,14 +427,21 @@ class SlotMigrations:
     def _begin(
         self, operation: FreezeSlots | ExpectSlots, phase: MigrationPhase, state: SlotState
     ) -> None:
+        move = self._new_move(operation, phase)
+        self._slots.put(move.slots, SlotPlacement(state, move.move, move.target))
+        self._put(move)
+
+    def _new_move(
+        self, operation: FreezeSlots | ExpectSlots, phase: MigrationPhase
+    ) -> SlotMigration:
         slots = tuple(sorted(operation.slots))
-        clock_ns = self._live.clock_ns
-        self._slots.put(slots, SlotPlacement(state, operation.move, operation.target))
-        self._put(
-            SlotMigration(
-                operation.move, phase, operation.source, operation.target, slots, clock_ns
-            )
+        return SlotMigration(
+            operation.move, phase, operation.source, operation.target, slots, self._live.clock_ns
         )
+
+    def _find_finishing_slots(self) -> None:
+        moves = (move for move in self._moves.values() if move.phase is MigrationPhase.FINISHING)
+        self.finishing_slots = frozenset(slot for move in moves for slot in move.slots)
 
     def _runs_in(self, runs: Mapping[RunId, RunState], slots: Sequence[Slot]) -> list[RunState]:
         moving = frozenset(slots)
@@ -399,10 +451,12 @@ class SlotMigrations:
     def _put(self, move: SlotMigration) -> None:
         self._touched.setdefault(move.move, move.move in self._moves)
         self._moves[move.move] = move
+        self._find_finishing_slots()
 
     def _end(self, move: SlotMigration) -> None:
         self._touched.setdefault(move.move, True)
         del self._moves[move.move]
+        self._find_finishing_slots()
         self._live.notices.append(MoveWentOn(move.move))
 
     # -- rows and digest --------------------------------------------------------------------------

@@ -11,19 +11,25 @@ from attrs import frozen
 
 from flowactor.codec import records
 from flowactor.codec.payloads.marks import NotPayload
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, Slot
+from flowactor.machine.level import PLANNED_HANDOVERS
 
 
 @record(81)
 @frozen
 class FreezeSlots:
-    """For the source: stop serving these slots and freeze their contents."""
+    """For the source: stop serving these slots and freeze their contents.
+
+    If steps are in progress, the operation only announces the move. It must then be repeated, and
+    takes effect once they have finished, or ``patience_ns`` after the announcement.
+    """
 
     move: int
     slots: tuple[Slot, ...]
     source: GroupId
     target: GroupId
+    patience_ns: int = since(PLANNED_HANDOVERS, default=0)
 
 
 @record(82)

@@ -3,12 +3,16 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
+from attrs import frozen
+
 from flowactor.codec import records
+from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId, StepKey
 from flowactor.machine.interaction.checkpoints import StepCheckpoints
 from flowactor.machine.interaction.heartbeats import StepProgress
-from flowactor.machine.queues.queued_steps import QueuedSteps
+from flowactor.machine.queues.queued_steps import QueuedSteps, name_in_queue
 from flowactor.machine.replies import RunStatus
+from flowactor.machine.rows.run_records import ResidentTable, RunRecords
 from flowactor.machine.rows.schema import RUN_ID, declare_table
 from flowactor.machine.rows.tables import (
     INTEGER_MAX,
@@ -41,6 +45,17 @@ STEPS: Final = declare_table(
 )
 
 
+@record(2192)
+@frozen
+class ReleasedAttempt:
+    """An attempt that its owner has left to the next owner without beginning it. Since level 10."""
+
+    attempt: int
+
+
+RELEASED: Final = ResidentTable[ReleasedAttempt]("released_attempts")
+
+
 class PendingSteps:
     """The pending steps of a group's runs. Implements ``RunPart``.
 
@@ -59,7 +74,9 @@ class PendingSteps:
         checkpoints: StepCheckpoints,
         queued: QueuedSteps,
         failing: FailingSteps,
+        run_records: RunRecords,
     ) -> None:
+        self._released: Final = run_records.table(RELEASED)
         self._failing: Final = failing
         self._queued: Final = queued
         self.became_due: Final[dict[RunId, list[StepKey]]] = {}
@@ -100,6 +117,39 @@ class PendingSteps:
         """Tell the run's owner that the step has a new attempt to execute."""
         self.became_due.setdefault(run.run_id, []).append(key)
 
+    def notify_owner(self, run: RunState) -> None:
+        """Make the run's owner check its steps again, although none has a new attempt."""
+        self.became_due.setdefault(run.run_id, [])
+
+    def release(self, run: RunState) -> None:
+        """Record that the owner has begun none of the attempts that are due (``handover``)."""
+        for key, step in sorted(run.steps.items()):
+            if step.state is StepState.RUNNING:
+                self._released.put(run.run_id, name_in_queue(key), ReleasedAttempt(step.attempt))
+
+    def is_released(self, run: RunState, key: StepKey) -> bool:
+        """True if the step's current attempt waits for the next owner."""
+        released = self._released.of(run.run_id)
+        if not released:
+            return False
+        return released.get(name_in_queue(key)) == ReleasedAttempt(run.steps[key].attempt)
+
+    def take_released(self, run: RunState) -> set[StepKey]:
+        """Return the steps whose attempts were released. The new owner may now begin them."""
+        keys = {key for key in run.steps if self.is_released(run, key)}
+        self._released.clear(run.run_id)
+        return keys
+
+    def may_be_executing(self, run: RunState) -> bool:
+        """True if a change of the run's owner could cut off an attempt."""
+        hold = self._holds.of(run.run_id)
+        if not run.owner or (hold and hold.has_new_owner):
+            return False
+        return any(
+            step.state is StepState.RUNNING and not self.is_released(run, key)
+            for key, step in run.steps.items()
+        )
+
     def drop(self, run: RunState, key: StepKey) -> None:
         """Remove a step, if it exists."""
         if step := run.steps.pop(key, None):
@@ -110,6 +160,8 @@ class PendingSteps:
                 self._failing.drop(run, step)
             if step.command.place is not None:
                 self._queued.drop(run, key)
+            if run.run_id in self._released.by_run:
+                self._released.delete(run.run_id, name_in_queue(key))
             if step.due_ns:
                 self._due.discard((step.due_ns, run.run_id, DueKind.RETRY, key))
 

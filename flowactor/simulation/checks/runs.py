@@ -29,10 +29,12 @@ from flowactor.machine.commands import (
     EndMessage,
     ScheduleStep,
 )
+from flowactor.machine.entries import decode_batch
 from flowactor.machine.events import Reminder, StepCompleted, StepEnded, TimerFired
 from flowactor.machine.forks.plan_values import unpacked
 from flowactor.machine.level import FAILED_MESSAGES
-from flowactor.machine.operations import Advance, InboxRef
+from flowactor.machine.migration.operations import ReleaseMove
+from flowactor.machine.operations import Advance, InboxRef, ReleaseRun
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import Filing, Keep
 from flowactor.machine.retention.old_answers import ANSWER_NS
@@ -268,12 +270,13 @@ class RunsChecker:
     def _lost(self, entry: Entry, owner: int, machine: Machine) -> None:
         """Check why a run changed its owner. A parked or moving run has none.
 
-        A draining node gives its runs away. A node that lost its vote loses them in the very entry
-        that commits this. In all other cases the leader must have given the owner up.
+        A node may drain, or release a run. A node that lost its vote loses its runs in the very
+        entry that commits this. In all other cases the leader must have given the owner up.
         """
         leaves = entry.kind is EntryKind.CONFIGURATION and owner not in machine.voters
         self._marks["owner lost its vote"] += leaves
-        if owner and not (leaves or machine.nodes[NodeId(owner)].draining):
+        known = machine.nodes.get(NodeId(owner))
+        if known and not (leaves or known.draining or _hands_over(entry)):
             self._given_away(entry.term, owner)
 
     def _check_voters(self, entry: Entry, machine: Machine) -> None:
@@ -612,3 +615,11 @@ class RunsChecker:
     def open(self) -> Mapping[RunId, RunBook]:
         """Runs that have not ended."""
         return {run_id: book for run_id, book in self.runs.items() if book.status.is_open}
+
+
+def _hands_over(entry: Entry) -> bool:
+    """True if the entry can give a new owner to runs that their owner has released."""
+    if entry.kind is EntryKind.CONFIGURATION or not entry.data:
+        return False
+    operations = decode_batch(entry.data).operations
+    return any(isinstance(each, ReleaseRun | ReleaseMove) for each in operations)

@@ -433,7 +433,7 @@ class NodeCluster(Machines[NodeHost]):
             with life.scope:
                 async with Node(self._app, config, surroundings) as life.node:
                     machine.is_fresh = False
-                    await life.stopping.wait()
+                    await life.wait_for_stop()
                 self._ended(machine, life, "stopped in good order", restart_ns=0)
         except StorageError as error:
             self._failed(machine, life, error)
@@ -571,7 +571,7 @@ class NodeCluster(Machines[NodeHost]):
                     self.remove(NodeId(target))
             case Restart(node=node):
                 machine.held += 1
-                self._stop(node)
+                self._stop(node, change.drain)
             case Replace(node=node, seeds=seeds):
                 self.lose_disk(node)
                 founded = self._checkers.topology.topology is not None
@@ -587,7 +587,7 @@ class NodeCluster(Machines[NodeHost]):
         if isinstance(change, Restart | Replace):
             self.restart(change.node)
 
-    def _stop(self, node: int) -> None:
+    def _stop(self, node: int, drain_seconds: float) -> None:
         """Ask the process to shut down gracefully, as by SIGTERM."""
         life = self.machines[node].life
         if life is None:
@@ -595,6 +595,7 @@ class NodeCluster(Machines[NodeHost]):
         if life.node is None:
             self.kill(node, "stopped before it served")
         else:
+            life.drain_seconds = drain_seconds
             life.stopping.set()
 
     def may_join(self, node: int) -> bool:

@@ -1,0 +1,74 @@
+"""Planned handovers: a run changes its owner between two steps, so that no step is cut off.
+
+A handover is planned when the run's owner drains before it stops, or when the run's hash slot is
+about to move to another group. The log says which attempts are due, but only the owner knows which
+of them it has begun. So the owner decides when the run may go:
+
+1. The log announces the handover, with ``FinishSteps`` for a node or ``FreezeSlots`` for slots.
+2. The owner begins no further attempt of the run, and lets those in progress finish.
+3. Once their outcomes are recorded, it proposes ``ReleaseRun`` if another attempt is due.
+4. The run of a draining node gets another owner at once. A run in a moving slot waits until the
+   other runs in those slots are ready too.
+
+The attempts of a released run have not begun, so they keep their numbers under the next owner. A
+run without a due attempt needs no release. If a step outlasts the time limit, its run changes the
+owner as it would after a crash. All this applies from level 10 on (rule *planned_handover*).
+"""
+
+from typing import Final
+
+from flowactor.machine.live_state import LiveState
+from flowactor.machine.migration.moves import SlotMigrations
+from flowactor.machine.operations import FinishSteps, ReleaseRun
+from flowactor.machine.ownership import Ownership
+from flowactor.machine.state import RunState
+
+
+class Handovers:
+    """The planned handovers of a group."""
+
+    def __init__(self, live: LiveState, ownership: Ownership, migrations: SlotMigrations) -> None:
+        self._live: Final = live
+        self._ownership: Final = ownership
+        self._migrations: Final = migrations
+
+    def is_planned(self, run: RunState) -> bool:
+        """True if the owner of this running run should begin no attempt, and release the run."""
+        if run.slot in self._migrations.finishing_slots:
+            return True
+        nodes = self._live.nodes
+        if not nodes[run.owner].is_finishing:
+            return False
+        successor = self._ownership.choose(run.workflow_type, run.version)
+        return bool(successor) and not nodes[successor].is_finishing
+
+    def apply(self, operation: FinishSteps | ReleaseRun) -> None:
+        """Apply or refuse an operation. Repeating one changes nothing."""
+        if isinstance(operation, FinishSteps):
+            self._begin_drain(operation)
+        else:
+            self._release(operation)
+
+    def _begin_drain(self, operation: FinishSteps) -> None:
+        live = self._live
+        node = live.nodes.get(operation.node)
+        if node is None or node.incarnation != operation.incarnation:
+            live.refuse("", "FinishSteps", f"node {operation.node} is unknown or has restarted")
+        elif not (node.draining or node.is_finishing):
+            node.is_finishing = True
+            live.nodes.put(node)
+            for run_id in sorted(live.open):
+                if (run := live.open[run_id]).owner == node.node and run.steps:
+                    live.steps.notify_owner(run)
+
+    def _release(self, operation: ReleaseRun) -> None:
+        live = self._live
+        run = live.open.get(operation.run_id)
+        if run is None or not run.owner or run.epoch != operation.epoch:
+            live.refuse(operation.run_id, "ReleaseRun", f"not running at epoch {operation.epoch}")
+            return
+        live.steps.release(run)
+        if run.slot in self._migrations.finishing_slots:
+            live.steps.notify_owner(run)
+        else:
+            self._ownership.assign_owner(run)

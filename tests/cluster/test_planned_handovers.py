@@ -1,0 +1,195 @@
+"""Drains and moves of hash slots let steps finish, and keep no new work waiting."""
+
+import random
+from collections import Counter
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+import flowactor as fa
+from flowactor.identity import slot_of
+from flowactor.limits import DRAIN_SECONDS
+from flowactor.machine.level import PLANNED_HANDOVERS
+from flowactor.observability.events import StepsCutOff
+from flowactor.placement.operations import AbortMove, CreateGroup, MoveSlots
+from tests.cluster.harness import cluster
+
+EXECUTIONS = Counter()
+QUEUE = fa.Queue("limited", concurrency=3)
+
+
+async def work(seconds: float) -> int:
+    EXECUTIONS[fa.step_info().idempotency_key] += 1
+    await trio.sleep(seconds)
+    return fa.step_info().attempt
+
+
+STEPS = {
+    "plain": fa.step(name="plain")(work),
+    "timed": fa.step(name="timed", start_to_close=600)(work),
+    "once": fa.step(name="once", at_most_once=True)(work),
+    "queued": fa.step(name="queued")(work).options(queue=QUEUE),
+}
+
+
+@fa.workflow
+async def branches(plan: list[list[tuple[str, float]]]) -> list[int]:
+    """Runs chains of steps and sleeps side by side, and returns the attempt of each step."""
+    attempts = []
+
+    async def follow(chain):
+        for kind, seconds in chain:
+            if kind == "sleep":
+                await fa.sleep(seconds)
+            else:
+                attempts.append(await STEPS[kind](seconds))
+
+    await fa.gather(*map(follow, plan))
+    return attempts
+
+
+APP = fa.App([branches, STEPS["plain"]], queues=[QUEUE])
+
+
+@pytest.fixture
+def draining_cluster(tmp_path):
+    @asynccontextmanager
+    async def start(slots=1000, **options):
+        EXECUTIONS.clear()
+        async with cluster(tmp_path, APP, **options) as c:
+            await c.stop()
+            for member in c.members.values():
+                member.drain, member.slots = DRAIN_SECONDS, slots
+            await c.start()
+            await c.settle()
+            yield c
+
+    return start
+
+
+async def start_chain(c, *chain, name="job"):
+    """Start a run on node 1, and wait until its first step is executing."""
+    before = len(EXECUTIONS)
+    run = await c.client(1).start(branches, [list(chain)], id=name)
+    await c.until(lambda: len(EXECUTIONS) > before)
+    return run
+
+
+async def seconds_of(awaitable):
+    began = trio.current_time()
+    await awaitable
+    return trio.current_time() - began
+
+
+def topology(c):
+    return c.node(c.running[0]).controller.topology
+
+
+async def add_group(c):
+    await c.client(1).manage(CreateGroup((1, 2, 3)))
+    await c.until(lambda: Counter(topology(c).slots)[2] == 512 and not topology(c).moves)
+
+
+async def move_away(c, names):
+    """Begin to move those of these runs that are in the same group as the first."""
+    table = topology(c).slots
+    source = table[slot_of(names[0])]
+    slots = sorted({slot for slot in map(slot_of, names) if table[slot] == source})
+    await c.client(1).manage(MoveSlots(tuple(slots), 3 - source))
+
+
+def generate_plan(choose):
+    def chain():
+        kinds = choose.choices([*STEPS, "sleep"], k=choose.randint(1, 4))
+        return [(kind, choose.choice([0, 0.02, 0.5, choose.uniform(0, 5)])) for kind in kinds]
+
+    return [chain() for _ in range(choose.randint(1, 3))]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(4))
+async def test_no_short_step_runs_twice(draining_cluster, autojump_clock, seed):
+    """Generated runs meet restarts of one node or of all, moves, and moves that are aborted."""
+    choose, names = random.Random(seed), []
+    async with draining_cluster(slots=choose.choice([2, 1000]), seed=seed) as c:
+        await add_group(c)
+        for event in choose.sample(["restart", "restart", "restart all", "move", "abort"], 5):
+            for _ in range(5):
+                names.append(f"run-{len(names)}")
+                client = c.client(choose.choice(c.running))
+                await client.start(branches, generate_plan(choose), id=names[-1])
+                await trio.sleep(choose.choice([0, 0.02, 0.5]))
+            if event.startswith("restart"):
+                nodes = c.running if event == "restart all" else [choose.choice(c.running)]
+                await c.stop(*nodes)
+                await c.start(*nodes)
+                await c.settle()
+            else:
+                await move_away(c, names[::-1])
+                await trio.sleep(0.3)
+                for move in list(topology(c).moves.values()) if event == "abort" else ():
+                    if move.can_abort:
+                        await c.client(1).manage(AbortMove(move.id))
+            await c.until(lambda: not topology(c).moves)
+        attempts = [x for name in names for x in await c.client(1).get_handle(name).result()]
+        await c.converge()
+        assert list(EXECUTIONS.values()) == [1] * len(attempts)
+        assert not c.seen(StepsCutOff)
+
+
+async def test_new_work_does_not_wait_for_a_draining_node(
+    draining_cluster, autojump_clock, nursery
+):
+    """That holds for new runs, and for the node's own runs when they wake up or end a step."""
+    async with draining_cluster() as c:
+        sleeper = await c.client(1).start(branches, [[("sleep", 2), ("plain", 0)]])
+        await trio.sleep(0.2)
+        slow = await start_chain(c, ("plain", 6), name="slow")
+        await trio.sleep(0.5)
+        await c.client(2).execute("plain", 0)  # advances log time
+        chain = await start_chain(c, ("plain", 1), ("timed", 0))
+        assert {c.owner(run) for run in (sleeper, slow, chain)} == {1}
+        nursery.start_soon(c.stop, 1)
+        with trio.fail_after(2):
+            for number in (1, 2, 3):
+                assert await c.client(number).execute("plain", 0.1) == 1
+            assert (await sleeper.result(), await chain.result()) == ([1], [1, 1])
+        assert await c.client(2).get_handle("slow").result() == [1]
+
+
+@pytest.mark.long
+async def test_idle_nodes_stop_at_once(draining_cluster, autojump_clock):
+    """So does the last one, which has no majority."""
+    async with draining_cluster() as c:
+        await c.client(1).start(branches, [[("sleep", 3600)]])
+        assert max([await seconds_of(c.stop(number)) for number in (1, 2, 3)]) < 0.5
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("level", [PLANNED_HANDOVERS - 1, PLANNED_HANDOVERS])
+async def test_a_long_step_is_cut_off_and_reported(draining_cluster, autojump_clock, level):
+    """The short step beside it finishes, also before the cluster is upgraded."""
+    async with draining_cluster(level=level) as c:
+        await c.client(1).start(branches, [[("plain", 3)], [("plain", 20)]], id="job")
+        await c.until(lambda: len(EXECUTIONS) == 2)
+        assert DRAIN_SECONDS <= await seconds_of(c.stop(1)) < 9
+        [report] = c.seen(StepsCutOff)
+        assert (report.count, "--drain" in report.advice) == (1, True)
+        assert await c.client(2).get_handle("job").result() == [1, 2]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("seconds", "attempts"), [(2, [1, 1]), (20, [2, 1])])
+async def test_a_move_waits_only_as_long_as_needed(
+    draining_cluster, autojump_clock, seconds, attempts
+):
+    """It continues when the step has ended, or at its time limit."""
+    async with draining_cluster() as c:
+        await add_group(c)
+        run = await start_chain(c, ("plain", seconds), ("plain", 6))
+        source = topology(c).slots[slot_of("job")]
+        await move_away(c, ["job"])
+        waited = await seconds_of(c.until(lambda: topology(c).slots[slot_of("job")] != source))
+        assert waited < min(seconds, DRAIN_SECONDS) + 1.5
+        assert await run.result() == attempts
