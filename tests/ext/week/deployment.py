@@ -1,0 +1,136 @@
+"""Operates the Django site in ``project/`` as the manual describes, with three nodes."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import threading
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.processes.addresses import free_addresses
+
+PROJECT = Path(__file__).with_name("project")
+PATIENCE_SECONDS = 120
+
+
+@dataclass(frozen=True)
+class Job:
+    """An enqueued task. The ledger names it by its ``number``, and the cluster by its ``id``."""
+
+    number: int
+    task: str
+    id: str
+
+
+class Deployment:
+    """The processes of the site. Each release is a copy of the project with edited code.
+
+    Attributes:
+        jobs: all tasks that were enqueued.
+        stop_seconds: how long each stop of a node took.
+    """
+
+    def __init__(self, folder, database):
+        self.addresses = free_addresses(3)
+        self.jobs, self.stop_seconds = [], []
+        self.release = 0
+        self._folder = folder
+        self._nodes = {}
+        self._web = None
+        self._web_lock = threading.Lock()
+        self._log = (folder / "log").open("a")
+        settings = {"ENGINE": "django.db.backends.postgresql", "NAME": database.name}
+        settings |= {"HOST": database.host, "PORT": database.port, "USER": database.user}
+        self._environment = os.environ | {
+            "WEEK_DATABASE": json.dumps(settings),
+            "WEEK_NODES": ",".join(self.addresses),
+            "WEEK_LEDGER": str(folder / "ledger"),
+        }
+
+    def start(self):
+        self._write_release()
+        self._run("manage.py", "migrate")
+        for address in self.addresses:
+            self._start_node(address)
+        for address in self.addresses:
+            self._wait_until(address, "--ready")
+        self._replace_web()
+
+    def deploy(self, choose):
+        """Roll out a new release, to the nodes and the web process in a random order."""
+        self._write_release()
+        for address in choose.sample([*self.addresses, "web"], 4):
+            if address == "web":
+                self._replace_web()
+            else:
+                self._wait_until(address, "--safe-to-stop")
+                self.stop_node(address)
+                self._start_node(address)
+                self._wait_until(address, "--ready")
+
+    def stop_node(self, address):
+        began = time.monotonic()
+        self._nodes[address].terminate()
+        assert self._nodes[address].wait(PATIENCE_SECONDS) == 0, self.log()[-3000:]
+        self.stop_seconds.append(time.monotonic() - began)
+
+    def enqueue(self, task, *arguments, in_transaction=False):
+        with self._web_lock:
+            number = len(self.jobs)
+            self._web.stdin.write(json.dumps([task, [number, *arguments], in_transaction]) + "\n")
+            self._web.stdin.flush()
+            job = Job(number, task, self._web.stdout.readline().strip())
+            assert job.id, self.log()[-3000:]
+            self.jobs.append(job)
+        return job
+
+    def executions(self):
+        return [json.loads(line) for line in (self._folder / "ledger").read_text().splitlines()]
+
+    def log(self):
+        return (self._folder / "log").read_text()
+
+    def close(self):
+        for process in filter(None, [*self._nodes.values(), self._web]):
+            with process:
+                process.kill()
+        self._log.close()
+
+    def _write_release(self):
+        self.release += 1
+        jobs = shutil.copytree(PROJECT, self._folder / f"release-{self.release}") / "jobs.py"
+        edited = "\n" * self.release + f"RELEASE = {self.release}"
+        jobs.write_text(jobs.read_text().replace("RELEASE = 0", edited))
+
+    def _start_node(self, address):
+        data = self._folder / f"data-{self.addresses.index(address)}"
+        options = ["--data", data, "--listen", address, "--peers", ",".join(self.addresses)]
+        self._nodes[address] = self._spawn("manage.py", "flowactor", "node", *options)
+
+    def _replace_web(self):
+        new = self._spawn("web.py", stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        with self._web_lock:
+            old, self._web = self._web, new
+        if old is not None:
+            old.communicate(timeout=PATIENCE_SECONDS)
+
+    def _wait_until(self, address, check):
+        options = ["--connect", address, check, "--wait", str(PATIENCE_SECONDS)]
+        self._run("-m", "flowactor", "health", *options)
+
+    def _run(self, *words):
+        assert self._spawn(*words).wait() == 0, self.log()[-3000:]
+
+    def _spawn(self, *words, stdin=subprocess.DEVNULL, stdout=None):
+        return subprocess.Popen(
+            [sys.executable, *words],
+            cwd=self._folder / f"release-{self.release}",
+            env=self._environment,
+            stdin=stdin,
+            stdout=stdout or self._log,
+            stderr=self._log,
+            text=True,
+        )

@@ -1,0 +1,24 @@
+"""The settings of the site. They must have no option that the guides do not show."""
+
+import json
+import os
+
+import django
+
+import flowactor as fa
+
+SECRET_KEY = "only for tests"
+USE_TZ = True
+INSTALLED_APPS = ["flowactor.ext.django", *([] if django.VERSION >= (6,) else ["django_tasks"])]
+DATABASES = {"default": json.loads(os.environ["WEEK_DATABASE"])}
+TASKS = {
+    "default": {
+        "BACKEND": "flowactor.ext.django.Backend",
+        "QUEUES": ["default", "uploads", "webhooks"],
+        "OPTIONS": {
+            "connect": os.environ["WEEK_NODES"],
+            "retry": {"webhooks": fa.RetryPolicy()},
+            "start_to_close": {"uploads": 1},
+        },
+    }
+}
