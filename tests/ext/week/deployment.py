@@ -133,4 +133,5 @@ class Deployment:
             stdout=stdout or self._log,
             stderr=self._log,
             text=True,
+            start_new_session=True,  # as under a process manager
         )
