@@ -5,6 +5,7 @@ test, in which one attempt may die. ``verdicts`` compares the trials, ``plugin``
 under a ``watchdog``, and ``summary`` compares their ``findings`` with the known ones.
 ``mock_effects`` judges the calls of mocks and fakes, and ``answers`` repeats their answers for the
 retry. ``stopping`` ends a dead attempt, and ``direct`` repeats the calls that need no node.
+``paths`` spares a test the crashes that earlier tests have covered.
 
 No simulator is involved. The user needs to know whether a step can be cut short and run again, and
 an ordinary test already supplies the input, the signals, the mock servers and a clean database. A
@@ -17,7 +18,7 @@ checkpoints behave as after a real crash. Its sibling steps keep running.
 Damage counts as a loss if the retry has skipped an effect that the crash prevented, and otherwise
 as a repetition. Locks that the system would free are freed when the attempt dies. Locks in Redis
 or a cache stay, because a retry must cope with them. They expire early only if the retry waits for
-them, and are removed after the trial.
+them, or if the task's next call comes much later. They are removed after the trial.
 
 Steps without observed effects are first crashed all in one trial, and one by one only if that
 fails. An async step cannot be held for an overlap, because the observers of plain drivers would

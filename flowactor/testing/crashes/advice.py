@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, Literal
 
 from attrs import evolve, frozen
 
@@ -10,6 +10,9 @@ from flowactor.testing.crashes.effects import Effect
 from flowactor.testing.crashes.observers.files import is_file
 from flowactor.testing.crashes.observers.services import COLLECTION
 from flowactor.testing.crashes.observers.smtp import EMAIL
+
+LockKind = Literal["", "expiring", "permanent"]
+"""The kind of lock that a crashed attempt has left in the way of its retry, if any."""
 
 _STEP_KEY: Final = "fa.step_info().idempotency_key"
 
@@ -19,6 +22,10 @@ _MAIL: Final = re.compile(
 )
 _LOCK: Final = (
     "if a lock keeps the retry out, give the lock a timeout, and let the retry wait for it"
+)
+_EXPIRING_LOCK: Final = (
+    "the lock of the crashed attempt has not expired when the retry begins, so let the retry wait"
+    " for it"
 )
 
 
@@ -45,6 +52,7 @@ class Advice:
         at_most_once: how to keep it from running twice, if its system can.
         once: a ready-made way to make its SQL writes take effect once.
         never_repeated: why its system does not repeat it after a crash.
+        is_periodic: a schedule calls it again, after the locks of a crashed call have expired.
     """
 
     noun: str
@@ -52,9 +60,10 @@ class Advice:
     at_most_once: str = ""
     once: str = ""
     never_repeated: str = ""
+    is_periodic: bool = False
 
     def for_loss(
-        self, crashed_after: str, message: Effect | None, *, has_lock: bool
+        self, crashed_after: str, message: Effect | None, lock: LockKind
     ) -> tuple[str, ...]:
         """For work that the retry does not do, which may include a message."""
         fix = (
@@ -66,7 +75,9 @@ class Advice:
         if message is not None and not self.never_repeated:
             ways = [x for x in self.for_repetition(message) if not x.startswith("if losing")]
             fix += f". A crash can then repeat {message.what}: {'; or '.join(ways)}"
-        return (_LOCK, fix) if has_lock else (fix,)
+        if not lock:
+            return (fix,)
+        return _EXPIRING_LOCK if lock == "expiring" else _LOCK, fix
 
     def for_failure(self, *, is_waiting: bool) -> tuple[str, ...]:
         """For a retry that raises, or never ends."""
@@ -141,5 +152,6 @@ CELERY_TASK: Final = Advice(
 EARLY_CELERY_TASK: Final = evolve(
     CELERY_TASK, at_most_once="", never_repeated="has acks_late off, so Celery does not repeat it"
 )
+PERIODIC_CELERY_TASK: Final = evolve(CELERY_TASK, is_periodic=True)
 DJANGO_TASK: Final = Advice("task", "a stable id (of the record, or context.task_result.id)")
 FUNCTION: Final = Advice("function", "a stable id (of the record or the job)")

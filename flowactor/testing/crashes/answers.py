@@ -132,7 +132,7 @@ class Call:
             ENCLOSING.reset(token)
 
     def _kept(self, value: Any) -> Any:
-        may_repeat = (self.attempt.may_repeat or self.earlier) and self.source != "service"
+        may_repeat = (self.attempt.keeps_answers or self.earlier) and self.source != "service"
         if may_repeat and not inspect.iscoroutine(value):
             with covered():
                 self.values.append(self.keep(value))

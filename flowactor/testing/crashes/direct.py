@@ -27,6 +27,7 @@ from flowactor.testing.crashes.advice import (
     DJANGO_TASK,
     EARLY_CELERY_TASK,
     FUNCTION,
+    PERIODIC_CELERY_TASK,
     STEP,
     Advice,
 )
@@ -53,7 +54,7 @@ from flowactor.workflow.engine.signatures import looks_async
 from flowactor.workflow.steps.calls import current_step
 from flowactor.workflow.steps.definition import Step
 
-_IS_ENQUEUED: Final = ContextVar("a step has enqueued this task", default=False)
+_ENQUEUED_BY: Final[ContextVar[Attempt | None]] = ContextVar("enqueuing attempt", default=None)
 
 
 def _trial() -> Trial | None:
@@ -63,7 +64,7 @@ def _trial() -> Trial | None:
         return None
     is_in_step = current_step() is not None and not is_in_step_attempt()
     is_part = ACTIVE.scheduler is not None or is_in_step or IS_COVERED.get()
-    return trial if _IS_ENQUEUED.get() or not is_part else None
+    return trial if _ENQUEUED_BY.get() or not is_part else None
 
 
 class _DirectCall:
@@ -86,8 +87,9 @@ class _DirectCall:
         __tracebackhide__ = True
         attempt, error = next(self._attempts), None
         self.current = attempt
+        attempt.parent = _ENQUEUED_BY.get()
         args, kwargs = map(as_argument, args), {x: as_argument(kwargs[x]) for x in kwargs}
-        token = _IS_ENQUEUED.set(False)
+        token = _ENQUEUED_BY.set(None)
         try:
             if attempt.may_repeat:
                 self._prepare_retry()
@@ -100,7 +102,7 @@ class _DirectCall:
                 self._end(attempt, f"raises {type(raised).__name__}: {raised}".splitlines()[0])
                 raise
         finally:
-            _IS_ENQUEUED.reset(token)
+            _ENQUEUED_BY.reset(token)
         if error is None:
             self._trial.reach_end(attempt, self._function)
         if not attempt.is_dead:
@@ -203,8 +205,11 @@ def _make_repeatable(function: Any, name: str, advice: Advice | Callable[[], Adv
         vars(function)["flowactor_repeatable"] = function
 
 
-def _celery_advice(acks_late: object) -> Advice:
-    return CELERY_TASK if acks_late else EARLY_CELERY_TASK
+def _celery_advice(app: Any, full_name: str, acks_late: object) -> Advice:
+    if not acks_late:
+        return EARLY_CELERY_TASK
+    scheduled = (entry.get("task") for entry in (app.conf.beat_schedule or {}).values())
+    return PERIODIC_CELERY_TASK if full_name in scheduled else CELERY_TASK
 
 
 def _observe_celery(module: Any) -> None:
@@ -221,7 +226,9 @@ def _observe_celery(module: Any) -> None:
             is_static = isinstance(value, staticmethod)
             function = value.__func__ if is_static else value
             if (is_static or inspect.isfunction(value)) and not _is_built_in(function):
-                wrapper = repeatable(function, name, lambda: _celery_advice(cls.acks_late))
+                wrapper = repeatable(
+                    function, name, lambda: _celery_advice(app, cls.name, cls.acks_late)
+                )
                 setattr(cls, attribute, staticmethod(wrapper) if is_static else wrapper)
         return result
 
@@ -235,13 +242,14 @@ def _declaring_celery_task(declare: Callable[..., Any]) -> Callable[..., Any]:
         celery = sys.modules["celery"]
         app = args[0] if args and isinstance(args[0], celery.Celery) else celery.current_app
 
-        def advice() -> Advice:
+        def advice(function: Any) -> Advice:
             given = options.get("acks_late", getattr(options.get("base"), "acks_late", None))
-            return _celery_advice(app.conf.task_acks_late if given is None else given)
+            name = options.get("name") or app.gen_task_name(function.__name__, function.__module__)
+            return _celery_advice(app, name, app.conf.task_acks_late if given is None else given)
 
         def noted(function: Any) -> Any:
             name = str(options.get("name") or getattr(function, "__name__", ""))
-            _make_repeatable(function, name.rpartition(".")[2], advice)
+            _make_repeatable(function, name.rpartition(".")[2], lambda: advice(function))
             return function
 
         if args and args[-1] is not app:
@@ -262,12 +270,12 @@ def _creating_django_task(check: Callable[[Any], None]) -> Callable[[Any], None]
 
 @contextmanager
 def _enqueuing(attempt: Attempt, name: str) -> Iterator[None]:
-    token = _IS_ENQUEUED.set(True)
+    token = _ENQUEUED_BY.set(attempt)
     try:
         with attempt.happening(Effect(f"enqueuing {name.rpartition('.')[2]}")):
             yield
     finally:
-        _IS_ENQUEUED.reset(token)
+        _ENQUEUED_BY.reset(token)
 
 
 def _of_celery(attempt: Attempt, task: Any, *_: Any, **__: Any) -> AbstractContextManager[None]:

@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from types import FrameType
 from typing import Any, Final, Protocol, TypeVar
 
-from attrs import frozen
+from attrs import field, frozen
 
 from flowactor.testing.crashes.sources import is_users_file
 
@@ -52,6 +52,7 @@ class Effect:
         store: what it writes to, which must end up as it does without a crash.
         content: the fields of a message, which must be the same as without a crash.
         unchecked: what the summary says that the step does, if the effect cannot be judged.
+        tables: the tables of the store that it is known to write to.
     """
 
     what: str
@@ -60,6 +61,7 @@ class Effect:
     store: Store | None = None
     content: Mapping[str, Any] | None = None
     unchecked: str = ""
+    tables: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 @frozen
@@ -69,15 +71,24 @@ class Uncertain(Effect):
     is_write: bool = False
 
 
+@frozen
+class Patch(Effect):
+    """A request that either sets values or appends them, so an identical one may be harmless."""
+
+    request: Hashable = None
+
+
 class Recorder(Protocol):
     """The trial that an attempt belongs to.
 
     Attributes:
         real_code: the names of supposed stand-ins that have turned out to have effects inside.
         answers_reads: repeated reads get their earlier answers, even from live stand-ins.
+        real_savepoints: the calls whose savepoints have turned out to be followed by a commit.
     """
 
     real_code: set[str]
+    real_savepoints: set[Hashable]
     answers_reads: bool
 
     def earlier_calls(self, attempt: "Attempt") -> Sequence[Any]:
@@ -108,6 +119,7 @@ class Attempt:
         line: the user's line of the latest write.
         may_repeat: a fault is going to strike it, or an attempt that it overlaps.
         is_direct, is_awaited: a test has called it without a node, and awaits that call.
+        parent: the attempt that has enqueued it, if it is a task that runs eagerly.
         calls: its ``answers.Call`` objects.
         has_ended: its body has returned. Threads that it has left behind are no longer observed.
         on_death, after_death, at_end: observers add functions to call when it dies, when the body
@@ -123,6 +135,7 @@ class Attempt:
         self.step: Final = step
         self.place: Final = place
         self.line = ""
+        self.parent: Attempt | None = None
         self.is_dead = self.has_ended = self.may_repeat = self.is_direct = self.is_awaited = False
         self.thread = threading.get_ident()
         self.calls: Final[list[Any]] = []
@@ -134,6 +147,11 @@ class Attempt:
         self.before_retry: Final[list[Callable[[], Awaitable[object]]]] = []
         self._unfinished: tuple[Effect, str] | None = None
         self._kept: Final[dict[Hashable, Any]] = {}
+
+    @property
+    def keeps_answers(self) -> bool:
+        """True if its calls may be repeated, either by its own retry or by its parent's."""
+        return self.may_repeat or (self.parent is not None and self.parent.keeps_answers)
 
     def kept(self, key: Hashable, create: Callable[[], T]) -> T:
         """The state that an observer keeps for this attempt."""

@@ -2,14 +2,16 @@
 
 Each line of the file has a key and, after a tab, a test that shows the finding. A key names the
 step and the damage, but no line and no test, so it survives edits and new tests of a known fault.
+It also survives when a transaction gains a table, as a cascade does with each new foreign key.
 """
 
+import re
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
 import pytest
-from attrs import frozen
+from attrs import field, frozen
 
 FILE: Final = "crash-findings.txt"
 LOST: Final = "lost"
@@ -19,16 +21,32 @@ NOTE: Final = "note"
 """It cannot happen with the project's settings, so it does not fail a test."""
 KINDS: Final = (LOST, REPEATED, UNTESTED, NOTE)
 _HEADER: Final = "# Known findings of flowactor's crash test. Update them with --crash-record.\n"
+_KEY: Final = re.compile(
+    r"(?P<crash>\w+: .*?)(?: after the commit to (?P<tables>[^:]*))?: (?P<subject>.*)"
+)
 
 
 @frozen
 class Finding:
-    """One report, with its first line as the ``title``. It is new if any of its keys is."""
+    """One report, with its first line as the ``title``. It is new if any of its keys is.
+    ``transactions`` has the tables of each commit that the test's steps usually make.
+    """
 
     kind: str
     title: str
     keys: list[str]
     test: str
+    transactions: list[list[str]] = field(factory=list)
+
+    def matches(self, key: str, recorded: str) -> bool:
+        """True if one of this finding's keys equals a recorded key, apart from new tables."""
+        now, then = _KEY.fullmatch(key), _KEY.fullmatch(recorded)
+        if not (now and then) or now["crash"] != then["crash"]:
+            return key == recorded
+        tables_now, tables_then = (set((x["tables"] or "").split(", ")) for x in (now, then))
+        commits = [tables for tables in self.transactions if now["subject"] in tables]
+        is_same_write = bool(commits) and all(then["subject"] in tables for tables in commits)
+        return tables_then <= tables_now and (now["subject"] == then["subject"] or is_same_write)
 
 
 def key_of(kind: str, what: str) -> str:
@@ -58,12 +76,18 @@ class KnownFindings:
 
     def has(self, finding: Finding) -> bool:
         """True if the finding does not fail its test."""
-        return bool(finding.keys) and all(key in self._tests for key in finding.keys)
+        return bool(finding.keys) and all(
+            any(finding.matches(key, recorded) for recorded in self._tests) for key in finding.keys
+        )
 
     def gone(self, found: Iterable[Finding], was_examined: Callable[[str], bool]) -> list[str]:
         """The keys that have not occurred, although their tests were examined."""
-        keys = {key for each in found for key in each.keys}
-        return [x for x, test in self._tests.items() if x not in keys and was_examined(test)]
+        keys = {key: each for each in found for key in each.keys}
+        return [
+            recorded
+            for recorded, test in self._tests.items()
+            if was_examined(test) and not any(x.matches(key, recorded) for key, x in keys.items())
+        ]
 
     def write(self, found: Iterable[Finding], gone: Iterable[str]) -> int:
         """Replace the file, but keep the entries of other tests. Returns the number of entries."""

@@ -5,7 +5,7 @@ import shlex
 import traceback
 import warnings
 from collections import Counter
-from collections.abc import Callable, Collection, Generator, Sequence
+from collections.abc import Callable, Collection, Generator, Hashable, Sequence
 from contextlib import nullcontext, suppress
 from typing import Any, Final
 
@@ -20,9 +20,10 @@ from flowactor.testing.crashes.findings import Finding, KnownFindings
 from flowactor.testing.crashes.hosts import HOSTS
 from flowactor.testing.crashes.observers import django, fakes, unobservable_libraries
 from flowactor.testing.crashes.patching import replace
+from flowactor.testing.crashes.paths import TestedPaths, paths_of
 from flowactor.testing.crashes.sources import is_test_file
 from flowactor.testing.crashes.summary import LEFT_OUT, NO_POINT, NO_STEP, Result, Summary, relative
-from flowactor.testing.crashes.trial import Point, Trial
+from flowactor.testing.crashes.trial import Place, Point, Trial
 from flowactor.testing.crashes.watchdog import Watchdog
 
 POINTS_PER_LINE: Final = 4
@@ -72,6 +73,7 @@ class CrashTest:
         self._known: Final = KnownFindings(config.rootpath)
         config.pluginmanager.register(Summary(config, self._known), "flowactor-crash-summary")
         self._reported: Final[dict[object, str]] = {}
+        self._paths: Final = TestedPaths()
         for target in _SUBTESTS:
             replace(target, _unless_repeated, is_optional=True)
         self._harmless: tuple[str, ...] = ()
@@ -194,6 +196,8 @@ class CrashTest:
     @pytest.hookimpl(hookwrapper=True)
     def pytest_runtest_call(self) -> Generator[None, object, None]:
         """Read the stores before the fixtures clean up."""
+        if self._trial is not None:
+            self._trial.in_fixtures.update(point.place for point in self._trial.points)
         yield
         if self._trial is not None:
             self._trial.read_stores()
@@ -202,7 +206,7 @@ class CrashTest:
     def pytest_runtest_teardown(self) -> None:
         """A lock that a dead attempt has left must not stop the fixtures, or later tests."""
         if self._trial is not None:
-            self._trial.release_locks(only_expiring=False)
+            self._trial.remove_locks()
 
     # -- choosing the trials ----------------------------------------------------------------------
 
@@ -222,7 +226,8 @@ class CrashTest:
                 own_notes=["left out, because Hypothesis varies it"], points={LEFT_OUT: 1}
             )
         result = Result(is_complete=not self._config.option.crash_point)
-        if fakes.find_fake_classes() and not HOSTS.remote:  # a step has only now imported a fake
+        # A step has only now imported a fake, or shown that its savepoints are not commits.
+        if (fakes.find_fake_classes() or first.real_savepoints) and not HOSTS.remote:
             again = self._repeat(item, first, seconds)
             first = first if again.error else again
         judge, refusal = verdicts.Judge(first, options.ignore), ""
@@ -263,8 +268,11 @@ class CrashTest:
         result: Result,
     ) -> None:
         names, wanted = _names_of(first.points), self._config.getoption("crash_point")
-        points = [x for x in first.points if names[x] == wanted] if wanted else self._chosen(first)
-        result.count("skipped in loops", 0 if wanted else len(self._eligible(first)) - len(points))
+        paths = paths_of(first)
+        if wanted:
+            points = [each for each in first.points if names[each] == wanted]
+        else:
+            points = self._worth_testing(first, paths, result)
         if not points:
             return
         # Steps without effects rarely go wrong, so they are first crashed all in one trial.
@@ -291,6 +299,8 @@ class CrashTest:
             symptoms = judge.symptoms(trial)
             result.count("tested" if trial.struck else "not reached again")
             result.notes += trial.notes
+            if self._needs_every_test(first, trial, symptoms):
+                self._paths.suspect(paths[point.place])
             if not trial.struck or HOSTS.remote:
                 result.listing.append(_listed(item, first, point, names[point], "not reached"))
                 continue
@@ -306,8 +316,34 @@ class CrashTest:
             result.listing.append(_listed(item, first, point, names[point], verdict))
             if is_new and symptoms:
                 verdicts.mark_reported(trial, symptoms, reported)
-                result.findings.append(finding := verdicts.finding_of(trial, symptoms, item.nodeid))
+                finding = verdicts.finding_of(first, trial, symptoms, item.nodeid)
+                result.findings.append(finding)
                 result.reports.append(self._report(item, trial, names[point], symptoms, finding))
+        self._paths.count_test(paths.values())
+
+    def _worth_testing(
+        self, first: Trial, paths: dict[Place, Hashable], result: Result
+    ) -> list[Point]:
+        """Return the points to crash at, and count the others in ``result``."""
+        points = self._chosen(first)
+        result.count("skipped in loops", len(self._eligible(first)) - len(points))
+        if self._config.option.crash_record:
+            return points
+        covered = {each for each in points if self._paths.is_covered(paths[each.place])}
+        result.count("covered by other tests", len(covered))
+        result.is_complete &= not covered
+        return [each for each in points if each not in covered]
+
+    def _needs_every_test(
+        self, first: Trial, trial: Trial, symptoms: list[verdicts.Symptom]
+    ) -> bool:
+        """True if this crash may do harm in other tests that the project does not know about."""
+        if not trial.struck:
+            return True
+        fails = verdicts.kind_of(trial, symptoms) in (findings.LOST, findings.REPEATED)
+        if fails and not self._known.has(verdicts.finding_of(first, trial, symptoms, "")):
+            return True
+        return bool(trial.skipped()) and not any(each.is_loss for each in symptoms)
 
     def _confirmed(
         self, item: pytest.Item, first: Trial, trial: Trial, judge: verdicts.Judge, seconds: float

@@ -20,7 +20,7 @@ from flowactor.errors import ConfigurationError, FlowactorError
 from flowactor.machine.failures import Failure
 from flowactor.simulation.real_steps.states import State, read_state, without_ids
 from flowactor.steps import Outcome
-from flowactor.testing.crashes.advice import AT_MOST_ONCE, STEP, Advice
+from flowactor.testing.crashes.advice import AT_MOST_ONCE, STEP, Advice, LockKind
 from flowactor.testing.crashes.effects import (
     ENCLOSING,
     IS_COVERED,
@@ -105,6 +105,9 @@ class Trial:
         notes: what could not be observed or compared.
         stuck: why a step has kept failing after the fault, or a run did not end.
         state: the contents of the stores, once ``read_stores`` has been called.
+        tables_read: the names of the tables in each store that was read.
+        writes: the tables that each effect is known to have written to.
+        in_fixtures: the attempts that ran before the test's own body.
         contents: what the messages have said, as a table for each kind of message.
         sequences: the numbers that each sequence of a database has handed out.
         touched: (step, subject) for each kind of message that a step has sent, and for each table
@@ -133,7 +136,12 @@ class Trial:
         self.outcomes: Final[dict[Place, str]] = {}
         self.real_code: set[str] = clean.real_code if clean else set()
         self.is_on_node = self.is_in_wide_fixture = self._has_fakes = False
-        self.has_timed_out = self.has_left_lock = self.answers_reads = False
+        self.has_timed_out = self.answers_reads = False
+        self.left_lock: LockKind = ""
+        self.real_savepoints: set[Hashable] = clean.real_savepoints if clean else set()
+        self.tables_read: Final[list[set[str]]] = []
+        self.writes: Final[dict[tuple[str, ...], None]] = {}
+        self.in_fixtures: Final[set[Place]] = set()
         self.alive: Final[dict[Attempt, None]] = {}
         self.clients: Final[dict[Any, None]] = {}
         self._attempts: Final[list[Attempt]] = []
@@ -251,8 +259,10 @@ class Trial:
             attempt = self._attempt_at(Place(name, ("", name), call, number), function)
             attempt.is_direct = True
             yield attempt
-            if advice.never_repeated:  # the next call comes much later
-                self.release_locks(only_expiring=True)
+            if advice.never_repeated or advice.is_periodic:  # the next call comes much later
+                has_expired = self.release_locks(only_expiring=True)
+                if has_expired and advice.is_periodic:
+                    self.note(f"after a crash, task `{name}` is locked out until its lock expires")
 
     def _attempt_at(self, place: Place, function: Any) -> Attempt:
         attempt = Attempt(self, place.step, place)
@@ -318,6 +328,7 @@ class Trial:
         if effect.store is not None:
             self._stores[effect.store.identity] = effect.store
             self.watch(attempt, effect.store)
+            self.writes[effect.tables] = None
         return self._passes(attempt, "effect", effect.what, line)
 
     def watch(self, attempt: Attempt, store: Store) -> None:
@@ -336,8 +347,17 @@ class Trial:
 
     def earlier_calls(self, attempt: Attempt) -> Sequence[Any]:
         """See ``Recorder``."""
-        others = self._struck_attempts.get(_call_at(attempt.place), ())
-        return [call for other in others if other is not attempt for call in other.calls]
+        return [call for other in self._replaced_by(attempt) for call in other.calls]
+
+    def _replaced_by(self, attempt: Attempt) -> list[Attempt]:
+        """A task that a retry enqueues again replaces the one that the crashed attempt enqueued."""
+        struck = self._struck_attempts.get(_call_at(attempt.place), ())
+        replaced = [other for other in struck if other is not attempt]
+        if attempt.parent is not None and (parents := self._replaced_by(attempt.parent)):
+            replaced += [
+                x for x in self._attempts if x.parent in parents and x.step == attempt.step
+            ]
+        return replaced
 
     def is_harmless(self, what: str) -> bool:
         """See ``Recorder``. The parentheses of a call are optional."""
@@ -367,7 +387,9 @@ class Trial:
         tables: dict[str, list[Any]] = {"": []}  # an empty dict would count as one table
         for store in list(self._stores.values()):
             try:
-                for name, rows in store.read().items():
+                contents = store.read()
+                self.tables_read.append(set(contents))
+                for name, rows in contents.items():
                     if rows is None:
                         self.note(f"the table {name} was not compared: its rows are not visible")
                     elif isinstance(rows, range):
@@ -385,14 +407,33 @@ class Trial:
             with suppress(ConfigurationError):  # it is nested too deeply
                 self.contents |= read_state(what, list(filter(None, rows)), now_seconds)
 
-    def release_locks(self, *, only_expiring: bool) -> None:
-        """Release the locks that dead attempts hold in other services."""
+    def has_written(self, table: str) -> bool:
+        """True if an effect has named this table. A trigger or a cascade may change others too."""
+        names = {table.lower(), table.lower().rpartition(".")[2]}  # statements may omit the schema
+        return any(name.lower() in names for tables in self.writes for name in tables)
+
+    def unread_in(self, other: "Trial") -> set[str]:
+        """The tables of the stores that this trial has read, and the other one has not."""
+        theirs = set[str]().union(*other.tables_read)
+        return {name for tables in self.tables_read if not tables & theirs for name in tables}
+
+    def remove_locks(self) -> None:
+        """At the end of the test, remove the locks that are left, and remember their kind."""
+        if self.release_locks(only_expiring=True):
+            self.left_lock = "expiring"
+        if self.release_locks(only_expiring=False):
+            self.left_lock = "permanent"
+
+    def release_locks(self, *, only_expiring: bool) -> bool:
+        """Release the locks that dead attempts hold in other services. True if there were any."""
+        has_released = False
         for attempt in list(self._attempts):
             for release in list(attempt.locks) if attempt.is_dead else ():
-                self.has_left_lock = True
                 with suppress(Exception), covered():  # the test may have stopped its server
                     if release(only_expiring):
                         attempt.locks.remove(release)
+                        has_released = True
+        return has_released
 
     def abandon(self, attempt: Attempt) -> None:
         """Let the node continue without the thread of this attempt."""

@@ -12,7 +12,7 @@ from attrs import evolve, frozen
 from flowactor.simulation.real_steps import states
 from flowactor.testing.crashes import findings
 from flowactor.testing.crashes.advice import STEP, Advice, ignore
-from flowactor.testing.crashes.effects import Uncertain
+from flowactor.testing.crashes.effects import Patch, Uncertain
 from flowactor.testing.crashes.observers.files import (
     GeneratedFiles,
     is_file,
@@ -164,7 +164,8 @@ class Judge:
         misses_call = skips and _COUNTS_CALLS.search(trial.statement + trial.error)
         if trial.error and ((outcome and advice is not STEP) or counts_work) and not misses_call:
             # Nobody may ever see a task's result. The test may have stopped before other calls.
-            found = found if trial.outcomes.keys() >= self._first.outcomes.keys() else surplus
+            if not trial.outcomes.keys() >= self._first.outcomes.keys():
+                found = [x for x in found if x.is_surplus or _was_skipped(trial, x)]
             if not found:
                 reason = "it counts logs, queries or time" if counts_work else outcome
                 reason = re.sub("` then returns .*", "` then returns another value", reason)
@@ -188,7 +189,7 @@ class Judge:
         effects = (x.effect for x in self._first.sent if x.effect.what in skipped)
         unsafe = (x for x in effects if x.key is None and not isinstance(x, Uncertain))
         message = next((each for each in unsafe if not self._is_harmless(each.what)), None)
-        return _advice(trial).for_loss(_cause(trial), message, has_lock=trial.has_left_lock)
+        return _advice(trial).for_loss(_cause(trial), message, trial.left_lock)
 
     def _other_outcome(self, trial: Trial) -> str:
         """Describe how the retry of a direct call has ended, if that is not as usual."""
@@ -256,9 +257,24 @@ class Judge:
                     " its name does not tell whether that does harm"
                 ] = None
                 continue
+            if isinstance(effect, Patch) and not is_lost and self._are_identical(trial, what):
+                self.uncertain[
+                    f"{line}: after a crash, an identical {what} is sent again, which does harm"
+                    " only if it appends or increments"
+                ] = None
+                continue
             text = f"{line}: {_sent(what, found[what])} instead of {expected[what]}"
             fixes = self._for_loss(trial) if is_lost else advice.for_repetition(effect)
             yield Symptom(what, text, fixes, is_surplus=not is_lost, is_loss=is_lost)
+
+    def _are_identical(self, trial: Trial, what: str) -> bool:
+        """True if the additional PATCH requests are all copies of others."""
+
+        def count_different(sent: list[Sent]) -> int:
+            effects = (each.effect for each in sent if each.effect.what == what)
+            return len({x.request if isinstance(x, Patch) else id(x) for x in effects})
+
+        return count_different(trial.sent) == count_different(self._first.sent)
 
     def _contents(self, trial: Trial) -> Iterator[Symptom]:
         first = self._first
@@ -288,7 +304,10 @@ class Judge:
         previous, state = self._files.masked(self._previous), self._files.masked(trial.state)
         for name, expected in sorted(self._growing.items()):
             found = states.size_of(state, name) - states.size_of(previous, name)
-            found *= name in state  # otherwise the trial has not written to it
+            if name not in state:  # its store was not read
+                if not (is_file(name) or self._lacks_write(trial, name)):
+                    continue
+                found = 0
             if found < expected or (found > expected and not self._is_harmless(name)):
                 text, is_loss = (
                     f"{name} gained {found} rows instead of {expected}",
@@ -297,7 +316,30 @@ class Judge:
                 fixes = self._for_loss(trial) if is_loss else _advice(trial).for_store(name, 1)
                 yield Symptom(name, text, fixes, is_loss=is_loss)
 
+    def _lacks_write(self, trial: Trial, table: str) -> bool:
+        return self._first.has_written(table) and not trial.has_written(table)
+
     def _stores(self, trial: Trial) -> Iterator[Symptom]:
+        """Compare the stores that both trials have read, which are those that a step has used.
+
+        A table that no statement has named may have been changed by a trigger, but also by the
+        test. So it counts only if the test has run to its end, and no named table shows the fault.
+        """
+        first = self._first
+        unread = {x for x in first.unread_in(trial) | trial.unread_in(first) if not is_file(x)}
+        for name in sorted(unread - self._growing.keys()):
+            if self._lacks_write(trial, name):
+                text = f"{name} is never written"
+                yield Symptom(name, text, self._for_loss(trial), is_loss=True)
+            elif trial.has_written(name) and not first.has_written(name):
+                self.notes.append(f"{name} is written only after a crash, so it was not compared")
+        found = [each for each in self._tables(trial) if each.subject not in unread]
+        named = [x for x in found if first.has_written(x.subject) or trial.has_written(x.subject)]
+        for each in found:
+            if each in named or is_file(each.subject) or not (named or trial.error):
+                yield each
+
+    def _tables(self, trial: Trial) -> Iterator[Symptom]:
         """A difference is a loss only if the retry has skipped an effect, or has moved on."""
         expected, found = self._comparable(self._first.state), self._comparable(trial.state)
         skipped, advice = trial.skipped(), _advice(trial)
@@ -331,6 +373,13 @@ class Judge:
 
 def _removals(trial: Trial) -> Counter[str]:
     return removals([site.what for x, site in trial.points.items() if x.kind == "effect"])
+
+
+def _was_skipped(trial: Trial, symptom: Symptom) -> bool:
+    """True for the loss of something that the crashed call itself should have written or sent."""
+    name = re.escape(symptom.subject.removeprefix("the file "))
+    is_named = any(re.search(rf"(?<!\w){name}(?!\w)", site.what) for site in trial.skipped())
+    return symptom.is_loss and is_named
 
 
 def _has_loss(symptoms: list[Symptom]) -> bool:
@@ -406,7 +455,7 @@ def _possible(trial: Trial, symptoms: list[Symptom]) -> list[Symptom]:
     return [each for each in symptoms if each.is_loss or not _advice(trial).never_repeated]
 
 
-def finding_of(trial: Trial, symptoms: list[Symptom], test: str) -> findings.Finding:
+def finding_of(first: Trial, trial: Trial, symptoms: list[Symptom], test: str) -> findings.Finding:
     """The line for the summary, and the keys for the file of known findings."""
     [(point, site)] = trial.struck.items()
     advice, kind = _advice(trial), kind_of(trial, symptoms)
@@ -425,7 +474,7 @@ def finding_of(trial: Trial, symptoms: list[Symptom], test: str) -> findings.Fin
         for each in _possible(trial, symptoms)
         if each.subject
     ]
-    return findings.Finding(kind, _title(trial), keys, test)
+    return findings.Finding(kind, _title(trial), keys, test, list(map(list, first.writes)))
 
 
 def _listed(sites: list[Site]) -> str:

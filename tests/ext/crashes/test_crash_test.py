@@ -5,6 +5,8 @@ import shlex
 
 import pytest
 
+from flowactor.testing.crashes.findings import Finding, KnownFindings
+
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
 
 ONLY_ONCE = "differed after a crash, but not when that crash was repeated"
@@ -188,6 +190,40 @@ def test_following_any_advice_makes_the_test_pass(crash_test, redis_port):
     for name in result.names:
         test, _, phrase = name.removesuffix("]").partition("[")
         assert phrase == "bug" or phrase in result.failed[f"{test}[bug]"]
+    assert "give the lock a timeout" not in result.failed["test_lock[bug]"]
+
+
+def test_only_what_a_crash_can_cause(crash_test, postgres):
+    """Doubts become notes, and a path that other tests have covered is not crashed again."""
+    result = crash_test("--crash-tasks", "-v", app="false_alarms", POSTGRES_URL=postgres.url)
+    notes = "\n".join(check(result))
+    assert "task `sweep` is locked out until its lock expires" in notes
+    assert "an identical PATCH /videos is sent again" in notes
+    assert "done is never written" in result.failed["test_unopened_database[bug]"]
+    assert "unrelated" not in result.failed["test_unopened_database[bug]"]
+    assert "the file old is not removed" in result.failed["test_retry_that_raises[bug]"]
+    assert re.findall(r"test_same_path\[(\d)\] give_defaults:2 ", result.output) == ["0", "1", "2"]
+
+
+@pytest.mark.parametrize(
+    ("crashed_after", "lost", "is_known"),
+    [
+        ("lines, orders", ["totals"], True),
+        ("remarks, orders, lines", ["totals"], True),
+        ("lines, orders", ["totals", "audit"], True),
+        ("lines, orders", ["totals", "stock"], False),
+        ("stock", ["totals"], False),
+    ],
+)
+def test_a_known_finding_survives_new_tables(tmp_path, crashed_after, lost, is_known):
+    """Either transaction may gain a table, but the loss of another transaction is new."""
+    key = "lost: task `purge` after the commit to {}: {}".format
+    (tmp_path / "crash-findings.txt").write_text(f"{key('lines, orders', 'totals')}\ttest\n")
+    transactions = [crashed_after.split(", "), ["totals", "audit"], ["stock"]]
+    finding = Finding("lost", "", [key(crashed_after, x) for x in lost], "test", transactions)
+    known = KnownFindings(tmp_path)
+    assert known.has(finding) == is_known
+    assert bool(known.gone([finding], lambda _: True)) == (crashed_after == "stock")
 
 
 JOB = """

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote_plus, urlsplit
 
-from flowactor.testing.crashes.effects import Effect
+from flowactor.testing.crashes.effects import Effect, Patch
 from flowactor.workflow.steps.calls import current_step
 
 _KEY_HEADER: Final = re.compile(r"idempoten|^(paypal|repeatability)-request-id$", re.IGNORECASE)
@@ -41,6 +41,9 @@ def request(method: Any, url: Any, headers: Any, body: Any) -> Effect | None:
     fields = {_text(name): _text(value) for name, value in pairs}
     key = next((value for name, value in fields.items() if _KEY_HEADER.search(name)), None)
     key = key or own_key(f"{_text(url)} {' '.join(fields.values())} {_text(body)}")
+    if method == "PATCH" and key is None and isinstance(body, str | bytes | dict | list | None):
+        whole = _text(url), repr(body)
+        return Patch(f"PATCH {path}", is_message=True, content=content, request=whole)
     return Effect(f"{method} {path}", is_message=True, key=key, content=content)
 
 

@@ -28,7 +28,12 @@ def _commands(client: Any, commands: Sequence[Sequence[Any]]) -> Effect | None:
     pool = client.connection_pool
     place = tuple(pool.connection_kwargs.get(name) for name in ("host", "port", "path", "db"))
     what = f"Redis {', '.join(dict.fromkeys(writes))}"
-    return Effect(what, "PUBLISH" in writes, store=Store(("redis", place), partial(_read, pool)))
+    return Effect(
+        what,
+        "PUBLISH" in writes,
+        store=Store(("redis", place), partial(_read, pool)),
+        tables=("Redis",),
+    )
 
 
 def _connect(pool: Any) -> Any:

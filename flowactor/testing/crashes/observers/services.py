@@ -55,7 +55,11 @@ def _writing_to_mongo(collection: Any, *_: Any, **__: Any) -> Effect:
         return {COLLECTION + name: list(database[name].find()) for name in names}
 
     identity = id(database._store)  # noqa: SLF001  # clients of one server share it
-    return Effect(f"the write to {collection.name}", store=Store(identity, read))
+    return Effect(
+        f"the write to {collection.name}",
+        store=Store(identity, read),
+        tables=(COLLECTION + collection.name,),
+    )
 
 
 def install() -> None:

@@ -3,6 +3,10 @@
 An effect is a commit of writes, or a write outside a transaction. A test may wrap everything in a
 transaction that it rolls back at its end. The step's outermost savepoint then counts as its
 transaction. If the step writes without one, the observer sets a savepoint to roll back to.
+
+An open transaction may also be a real one, which the test has merely begun by reading a row. That
+shows only when the step commits after releasing a savepoint. The call is then added to
+``Recorder.real_savepoints``, and the test is observed again without counting them as commits.
 """
 
 import re
@@ -102,6 +106,8 @@ class _Transaction:
         savepoints: those that the attempt has in an inherited transaction.
         tables: the tables that it has written to.
         has_own_savepoint: the observer has set a savepoint before those writes.
+        has_released: the release of a savepoint has been counted as a commit.
+        has_real_savepoints: no release counts as a commit. ``inner`` names these savepoints.
     """
 
     def __init__(self, attempt: Attempt, connection: Connection) -> None:
@@ -109,7 +115,13 @@ class _Transaction:
         self.is_inherited = connection.in_transaction() and not connection.is_always_open
         self.savepoints: Final[list[str]] = []
         self.tables: Final[dict[str, None]] = {}
-        self.has_own_savepoint = False
+        self.has_own_savepoint = self.has_released = False
+        self.has_real_savepoints: Final = (
+            self.is_inherited
+            and id(connection.raw) not in IN_TEST_CASE
+            and attempt.place._replace(attempt=0) in attempt.recorder.real_savepoints
+        )
+        self.inner: Final[set[str]] = set()
         self.thread: Final = threading.get_ident()  # aiosqlite has one of its own
         attempt.after_death.append(self.abort)
         attempt.kept(_Transaction, list[_Transaction]).append(self)
@@ -170,9 +182,22 @@ def abort(attempt: Attempt, raw: object) -> None:
             work.abort()
 
 
+def before_orm_commit(attempt: Attempt) -> None:
+    """An ORM is about to commit its outermost transaction."""
+    for work in attempt.kept(_Transaction, list[_Transaction]):
+        _check_savepoints(attempt, work)
+
+
+def _check_savepoints(attempt: Attempt, work: _Transaction) -> None:
+    """Call this at a commit. The savepoints that were released before it were real ones."""
+    if work.has_released:
+        attempt.recorder.real_savepoints.add(attempt.place._replace(attempt=0))
+
+
 def commit_in_test(attempt: Attempt) -> None:
     """An ORM has committed, but sent nothing, because the transaction belongs to the test."""
     for work in attempt.kept(_Transaction, list[_Transaction]):
+        work.has_released = False  # that was the ORM's way to commit
         if not work.is_inherited or not work.tables or work.savepoints:
             continue
         if work.thread == threading.get_ident():
@@ -190,6 +215,7 @@ def _committing(attempt: Attempt, work: _Transaction) -> Iterator[None]:
     tables = [name for name in work.tables if name and not name.startswith(OWN_TABLES)]
     what = f"the commit to {', '.join(tables)}" if tables else "a commit"
     work.tables.clear()
+    work.inner.clear()
     work.has_own_savepoint = False
     # The connection of a test stays open, so one snapshot at the end of the call is enough.
     is_deferred = (
@@ -200,7 +226,7 @@ def _committing(attempt: Attempt, work: _Transaction) -> Iterator[None]:
             store = attempt.kept((Store, work), lambda: _read_at_end(attempt, work))
         else:
             store = work.connection.store(work.is_inherited)
-    with attempt.happening(Effect(what, store=store)):
+    with attempt.happening(Effect(what, store=store, tables=tuple(tables))):
         yield
         if isinstance(store.read, Snapshot) and not is_deferred:
             store.read.take()
@@ -237,13 +263,34 @@ def _write(attempt: Attempt, work: _Transaction, sql: str) -> bool:
     is_first, work.tables[table] = not work.tables, None
     if connection.in_transaction():
         if work.is_inherited and not work.savepoints and not is_shared and is_first:
-            if attempt.may_repeat:
-                with covered():
-                    connection.undo(_OWN_SAVEPOINT)
-                work.has_own_savepoint = True
+            if not work.inner:
+                _set_own_savepoint(attempt, work)
             attempt.at_end.append(lambda: _note_uncommitted(attempt, work))
         return is_shared and not work.savepoints
     return connection.autocommits(sql)
+
+
+def _set_own_savepoint(attempt: Attempt, work: _Transaction) -> None:
+    if attempt.may_repeat:
+        with covered():
+            work.connection.undo(_OWN_SAVEPOINT)
+        work.has_own_savepoint = True
+
+
+def _is_real_savepoint(attempt: Attempt, work: _Transaction, verb: str, name: str) -> bool:
+    """Follow a statement that sets, releases or rolls back a real savepoint. False for others."""
+    if not (work.is_inherited and work.has_real_savepoints):
+        return False
+    if verb == "savepoint":
+        if not (work.tables or work.inner):  # a later one would be released with this one
+            _set_own_savepoint(attempt, work)
+        work.inner.add(name)
+        return True
+    if verb in ("release", "rollback") and name in work.inner:
+        if verb == "release":
+            work.inner.remove(name)
+        return True
+    return False
 
 
 def _note_uncommitted(attempt: Attempt, work: _Transaction) -> None:
@@ -258,7 +305,10 @@ def _control(attempt: Attempt, work: _Transaction, sql: str) -> bool:
     """Return True if the statement commits writes."""
     words = sql.lower().split() or [""]
     name = sql.rsplit(maxsplit=1)[-1] if sql else ""
+    if _is_real_savepoint(attempt, work, words[0], name):
+        return False
     if words[0] in ("commit", "end"):
+        _check_savepoints(attempt, work)
         work.is_inherited = False
         work.savepoints.clear()
     elif words[0] == "savepoint":
@@ -287,4 +337,5 @@ def _control(attempt: Attempt, work: _Transaction, sql: str) -> bool:
             work.abort()
         raise
     work.savepoints.clear()
+    work.has_released |= work.is_inherited and id(work.connection.raw) not in IN_TEST_CASE
     return bool(work.tables)

@@ -26,6 +26,7 @@ def _committing(commit: Callable[..., None]) -> Callable[..., None]:
         if (attempt := current_attempt()) is None or transaction.parent is not None:
             return commit(transaction, *args, **kwargs)
         attempt.check()
+        sql.before_orm_commit(attempt)
         commit(transaction, *args, **kwargs)
         return sql.commit_in_test(attempt)
 

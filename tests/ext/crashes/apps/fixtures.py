@@ -45,6 +45,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.send_header("content-length", "0")
         self.end_headers()
 
+    def do_PATCH(self):
+        self.do_POST()
+
     def do_PUT(self):
         self.do_POST()
 
