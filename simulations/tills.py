@@ -1,7 +1,8 @@
 """A workload in which several clients use the same idempotency keys, some with other arguments.
 
 Each start would replace the run if its key were forgotten, and each cancellation would end another
-run. At node depth, hash slots migrate meanwhile. The checker I62 judges the answers.
+run. A signal with an outbox's key would reach another run too. At node depth, hash slots migrate
+meanwhile. The checker I62 judges the answers.
 """
 
 from random import Random
@@ -10,6 +11,7 @@ from typing import Final
 from attrs import evolve
 
 import flowactor as fa
+from flowactor.identity import UNIQUE_ID_PREFIX
 from flowactor.limits import SIGNAL_ID_SECONDS
 from flowactor.simulation.faults import ClockJump
 from flowactor.simulation.scenario import Act, Cancel, Depth, Scenario, Signal, Start, Update
@@ -69,6 +71,8 @@ def with_tills(scenario: Scenario, depth: Depth) -> Scenario:
         begins = round(seconds * (client - 1) / REQUESTS_PER_KEY, 3)
         start = Start(begins, "KeyedTill", CANCELLED, (0, seconds), client=client)
         acts.append(evolve(start, if_running="replace", if_closed="replace"))
+        tip = Signal(round(begins + seconds / 12, 3), CANCELLED, "tip", (client,), client)
+        acts.append(evolve(tip, idempotency_key=f"{UNIQUE_ID_PREFIX}0"))
         acts.append(Cancel(round(begins + seconds / 6, 3), CANCELLED, client, idempotency_key="0"))
     moves = moves_near(rng, acts[:1], scenario.seconds) if depth is Depth.NODE else ()
     return evolve(

@@ -5,9 +5,10 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, Final, TypeVarTuple, overload
 
-from flowactor.client.bulk import BulkOperation, Progress, check_progress
+from flowactor.client.bulk import BulkOperation, Progress, check_progress, outbox_warning
 from flowactor.client.bulk_run import BulkReport
 from flowactor.client.calls import typed as typed_calls
+from flowactor.client.cluster import Cluster
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.forks.planning import Before, Matching, check_matching, step_name
 from flowactor.client.handle import WorkflowHandle
@@ -187,8 +188,12 @@ class Selection:
 
     async def _act(self, action: str, progress: Progress | None, **given: Any) -> int:
         check_progress(progress)  # before the action, which cannot be taken back
+        cluster = Cluster(self._sender)
+        warning = await outbox_warning(cluster, action)
         operation = await self.begin(action, **given)
         report = await operation.wait(progress)
+        if warning := warning or await outbox_warning(cluster, action):
+            logging.getLogger("flowactor").warning("%s", warning)
         if report.refused:
             text = "%d runs refused to %s; see client.get_bulk(%r).report(). The first: %s"
             logging.getLogger("flowactor").warning(

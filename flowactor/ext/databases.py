@@ -28,6 +28,13 @@ COMMIT_DURABLY: Final = (
     " WHERE current_setting('synchronous_commit') = 'off'"
 )
 """For PostgreSQL's current transaction. Every other setting already waits for the disk."""
+CLOCKS: Final = {
+    "postgresql": "date_part('epoch', clock_timestamp())",
+    **dict.fromkeys(MYSQL, "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6"),
+}
+"""The server's time in seconds since 1970. It orders the rows of writers whose clocks differ,
+without a lock or a read in their transactions. The writers of SQLite share one machine's clock.
+"""
 
 _TESTED: Final = ("postgresql", "sqlite", *MYSQL)
 _LOOK_ALIKE: Final = re.compile("TiDB|Vitess|OceanBase|CockroachDB|-YB-|Redshift")

@@ -2,11 +2,20 @@
 
 import secrets
 import time
+from typing import Final
+
+_LATEST: Final = [0.0]
 
 
 def now() -> float:
     """The current time, in seconds since 1970."""
     return time.time()
+
+
+def increasing_time() -> float:
+    """Like ``now``, but later than the previous result, even if the clock is frozen or set back."""
+    _LATEST[0] = result = max(now(), _LATEST[0] + 1e-6)
+    return result
 
 
 def unique_id() -> str:

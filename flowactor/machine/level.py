@@ -423,6 +423,9 @@ PLANNED_HANDOVERS: Final = 10
 steps. A move of hash slots first lets the steps in progress finish.
 """
 
+OUTBOX_SIGNALS: Final = 10
+"""From this level on, a signal that an outbox repeats does not reach a later run of its id."""
+
 
 def version_in_reply(version: int, level: int) -> str:
     """Like ``describe_version``. Replies are state, so their text depends on the level."""

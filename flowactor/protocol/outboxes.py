@@ -30,7 +30,7 @@ at which the oldest row was written instead of its age.
 @record(1700)
 @frozen
 class OutboxView:
-    """An outbox, as of the end of its relay's last round. Since level 7.
+    """An outbox, as of its relay's last report. Since level 7.
 
     Attributes:
         name: the name of the relay.

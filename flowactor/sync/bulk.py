@@ -8,15 +8,18 @@ from contextlib import suppress
 from typing import Any, Final
 
 from flowactor.client.bulk_run import BulkReport, BulkRun
-from flowactor.errors import DeadlineExceeded, InvalidInput, NotFound, Unavailable
+from flowactor.errors import DeadlineExceeded, FlowactorError, InvalidInput, NotFound, Unavailable
 from flowactor.machine.replies import RunStatus
 from flowactor.protocol.bulk import BULK_TYPE
+from flowactor.sync.cluster import Cluster
 from flowactor.sync.handle import WorkflowHandle
 
 Progress = Callable[[int, int], object]
 """Called with the number of runs that are done, and of all."""
 
 _LOOK_SECONDS: Final = 0.5
+_ACTIONS_ON_NEW_RUNS: Final = ("cancel", "terminate", "pause", "signal", "update")
+"""Other actions do nothing to a run that has just been started."""
 
 
 class BulkOperation:
@@ -61,6 +64,28 @@ class BulkOperation:
                 progress(report.done, report.total)
             if report.is_over:
                 return report
+
+
+def outbox_warning(cluster: Cluster, action: str) -> str:
+    """A warning if an outbox may have starts that the action would miss, or an empty string.
+
+    Ask before the action, because rows that are delivered meanwhile are missed too. Ask again
+    afterwards, because the relay may only just have found them.
+    """
+    if action not in _ACTIONS_ON_NEW_RUNS:
+        return ""
+    try:
+        view = cluster.view(everywhere=True)
+    except FlowactorError as error:
+        return f"Could not check whether an outbox has undelivered starts: {error}"
+    counts = [f"{each.waiting:,} in {each.name!r}" for each in view.outboxes if each.waiting]
+    if not counts:
+        return ""
+    return (
+        f"The outbox has undelivered starts or messages ({', '.join(counts)}), and a bulk action"
+        " reaches only runs that already exist. Delete the unwanted rows from the outbox, or wait"
+        " until they are delivered. Then repeat the action."
+    )
 
 
 def check_progress(progress: object) -> None:

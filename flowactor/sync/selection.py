@@ -18,7 +18,8 @@ from flowactor.machine.requests.control import Choice, decision_named
 from flowactor.protocol.bulk import StartBulk, reached_by
 from flowactor.protocol.run_views import RunView, SelectedRuns
 from flowactor.protocol.selection import Criteria, ListPlace, Placed, SelectRuns
-from flowactor.sync.bulk import BulkOperation, Progress, check_progress
+from flowactor.sync.bulk import BulkOperation, Progress, check_progress, outbox_warning
+from flowactor.sync.cluster import Cluster
 from flowactor.sync.handle import WorkflowHandle
 from flowactor.sync.request_sender import BlockingSender
 from flowactor.workflow import HandlerKind, attach_context_to_json
@@ -186,8 +187,12 @@ class Selection:
 
     def _act(self, action: str, progress: Progress | None, **given: Any) -> int:
         check_progress(progress)  # before the action, which cannot be taken back
+        cluster = Cluster(self._sender)
+        warning = outbox_warning(cluster, action)
         operation = self.begin(action, **given)
         report = operation.wait(progress)
+        if warning := warning or outbox_warning(cluster, action):
+            logging.getLogger("flowactor").warning("%s", warning)
         if report.refused:
             text = "%d runs refused to %s; see client.get_bulk(%r).report(). The first: %s"
             logging.getLogger("flowactor").warning(

@@ -8,6 +8,7 @@ from flowactor.cluster.service import runs
 from flowactor.machine.interaction.signal_ids import SignalIds
 from flowactor.machine.interaction.updates import Updates
 from flowactor.machine.replies import RunStatus
+from flowactor.machine.requests import SignalRun
 from flowactor.simulation.scenario import Depth, Scenario
 from simulations import swarm
 from simulations.executions import with_executions
@@ -50,6 +51,13 @@ def cancellation_keys_are_forgotten(
     original: Original, ids: SignalIds, workflow_id: str, key: str, now_ns: int
 ) -> None:
     """A repeated cancellation ends a later run of the workflow id."""
+
+
+@mutant(SignalRun._repeated, rule="key_names_one_request", workload=TILLS)
+def outbox_signal_reaches_a_later_run(original: Original, signal: SignalRun, live: Any) -> Any:
+    """The id of an outbox's signal counts only for the run that has accepted it."""
+    earlier, run = original(signal, live), live.find(signal.workflow_id, "")
+    return earlier if earlier and run and earlier.run_id == run.run_id else None
 
 
 @mutant(SignalIds.add, rule="key_names_one_request", workload=TILLS)

@@ -8,7 +8,7 @@ from flowactor.machine import TABLES
 from flowactor.machine.commands import CompleteRun, ContinueAsNew, Send
 from flowactor.machine.entries import ClientOperation
 from flowactor.machine.events import SignalReceived
-from flowactor.machine.level import REPEATABLE_SIGNALS, RaiseLevel
+from flowactor.machine.level import OUTBOX_SIGNALS, REPEATABLE_SIGNALS, RaiseLevel
 from flowactor.machine.messages.kinds import SendSignal
 from flowactor.machine.migration import rows as migrated_rows
 from flowactor.machine.operations import OpenSession
@@ -21,8 +21,8 @@ REPEATED = Done(changed=False)
 
 
 @pytest.fixture
-def group(group):
-    group.apply(RaiseLevel(LEVEL, "test"))
+def group(group, request):
+    group.apply(RaiseLevel(getattr(request, "param", LEVEL), "test"))
     return group
 
 
@@ -95,13 +95,26 @@ def test_a_repeated_signal_with_start_starts_nothing(group):
 def test_a_new_run_of_the_workflow_id_gets_its_own_signals(group):
     """A run that replaces another can get the same id, which then has a full window of its own."""
     group.start()
-    group.ask(signal("approve"))
+    approve = SignalRun("w", "", "paid", b"", id="approve")
+    group.ask(approve)
     group.advance(CompleteRun(b""))
     group.ask(start("second", policy=StartPolicy(if_closed=IfTaken.REPLACE)))
-    assert group.ask(signal("approve"), at=100) == Done()
+    assert group.ask(approve, at=100) == Done()
     group.apply(at=SIGNAL_ID_SECONDS + 1)
     group.apply(OpenSession("s"))
-    assert group.ask(signal("approve")) == REPEATED
+    assert group.ask(approve) == REPEATED
+
+
+@pytest.mark.parametrize(
+    ("group", "count"), [(OUTBOX_SIGNALS - 1, 1), (OUTBOX_SIGNALS, 0)], indirect=["group"]
+)
+def test_a_repeated_signal_of_an_outbox_spares_a_later_run(group, count):
+    """Its relay cannot know that the run was replaced after the first delivery."""
+    group.start()
+    group.ask(signal("a"))
+    group.ask(start("second", policy=StartPolicy(if_running=IfTaken.REPLACE)))
+    group.ask(signal("a"))
+    assert delivered(group, "second") == count
 
 
 def test_ids_expire_and_their_rows_are_deleted_in_batches(group):

@@ -13,6 +13,7 @@ from flowactor.cli.options import check_json, client_command, run_option
 from flowactor.cli.output import Output, is_terminal
 from flowactor.cli.run_tables import one_line
 from flowactor.client import BulkOperation, Client
+from flowactor.client.bulk import outbox_warning
 from flowactor.client.bulk_run import BulkReport
 from flowactor.client.forks.planning import Matching
 from flowactor.errors import InvalidInput
@@ -47,9 +48,10 @@ async def act_on_all(
     if not where.strip():
         raise InvalidInput("the search is empty: to select all open runs, write status=open")
     selection = client.search(where).reached_by(action)
+    warning = await outbox_warning(client.cluster, action)
     count = await selection.count()
     if not (count or yes):  # an operation could find runs that nobody has confirmed
-        return _show(output, None, BulkReport(action, "completed"))
+        return _show(output, None, BulkReport(action, "completed"), warning)
     if not yes:
         names = ", ".join(run.workflow_id for run in (await selection.page(_SHOWN)).runs)
         what = f"{action} {count:,} run{'s' * (count > 1)} ({names}{', ...' * (count > _SHOWN)})"
@@ -65,10 +67,12 @@ async def act_on_all(
             "The operation continues if you interrupt this command. To follow it again, run:"
             f" flowactor bulk {operation.id}"
         )
-    return await _follow(output, operation)
+    return await _follow(client, output, operation, warning)
 
 
-async def _follow(output: Output, operation: BulkOperation) -> Exit:
+async def _follow(
+    client: Client, output: Output, operation: BulkOperation, warning: str = ""
+) -> Exit:
     told = {0}
 
     def print_progress(done: int, total: int) -> None:
@@ -76,12 +80,12 @@ async def _follow(output: Output, operation: BulkOperation) -> Exit:
             told.add(done)
             output.complain(f"{done:,} of {total:,}")
 
-    return _show(
-        output, operation.id, await operation.wait(None if output.as_json else print_progress)
-    )
+    report = await operation.wait(None if output.as_json else print_progress)
+    warning = warning or await outbox_warning(client.cluster, report.action)
+    return _show(output, operation.id, report, warning)
 
 
-def _show(output: Output, operation: str | None, report: BulkReport) -> Exit:
+def _show(output: Output, operation: str | None, report: BulkReport, warning: str) -> Exit:
     if output.as_json:
         output.document({"operation": operation, **attrs.asdict(report)})
     else:
@@ -92,6 +96,8 @@ def _show(output: Output, operation: str | None, report: BulkReport) -> Exit:
         )
         if rows := [(each.workflow_id, one_line(each.error)) for each in report.refusals]:
             output.table("", ("id", "refused because"), rows)
+    if warning:
+        output.complain(warning)
     if report.status != "completed":
         return Exit.RUN_ENDED_BADLY
     return Exit.REFUSED if report.refused else Exit.OK
@@ -108,7 +114,7 @@ async def bulk(client: Client, output: Output, workflow_id: str) -> Exit:
     matching runs and ask for confirmation; without a terminal they need --yes. The operation
     continues after Ctrl-C, and this command follows it again.
     """
-    return await _follow(output, client.get_bulk(workflow_id))
+    return await _follow(client, output, client.get_bulk(workflow_id))
 
 
 @click.command(name="signal-all")

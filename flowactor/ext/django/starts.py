@@ -1,6 +1,6 @@
 """Starts and messages that commit together with the project's own rows."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import timedelta
 from typing import Final
@@ -14,6 +14,7 @@ from django.utils.asyncio import async_unsafe
 import flowactor as fa
 from flowactor.ext import outbox, system
 from flowactor.ext.django import conf, routing, under_test
+from flowactor.ext.outbox import keys, reading
 
 _PATIENCE_SECONDS: Final = 2
 """How long a start outside a transaction waits for the cluster before it uses the outbox."""
@@ -35,8 +36,8 @@ def start(
     """Start a run. Inside ``transaction.atomic``, it starts if and only if that commits.
 
     In a transaction, this only inserts a row, from which a node starts the run. Outside one, it
-    starts the run directly, and falls back to a row if the cluster does not answer, or if a
-    cancellation of the id is still in the outbox. In Django's tests, it always inserts a row.
+    starts the run directly, and falls back to a row if the cluster does not answer, or if the
+    start would overtake a row in the outbox. In Django's tests, it always inserts a row.
 
     Args:
         call: the workflow with its arguments and options, from ``fa.call``.
@@ -104,25 +105,36 @@ def start_row(row: outbox.Start, using: str | None = None, *, is_new_id: bool = 
     """Start the run of a row, or insert the row. See ``start``."""
     config = conf.load()
     alias = routing.deciding_alias(using)
-    if not (alias or is_new_id or under_test.is_testing()):
-        alias = _alias_of_cancellation(row.id, [using] if using else config.databases[:1])
-    unsent = row if alias else _send_directly(config, row)
+    in_line = None
+    if not (alias or under_test.is_testing()):
+        aliases = [using] if using else config.databases
+        if not is_new_id:
+            alias = _alias_where(reading.has_rows_for, row.id, aliases)
+        if not alias and (line := keys.line_in(row.key)):
+            in_line = _alias_where(reading.has_rows_in, line, aliases)
+    unsent = row if alias else _send_directly(config, row, is_behind=bool(in_line))
     if unsent is not None:
-        routing.tables_of(alias or using or config.databases[0]).add("starts", asdict(unsent))
+        alias = alias or in_line or using or config.databases[0]
+        routing.tables_of(alias).add("starts", asdict(unsent))
 
 
-def _alias_of_cancellation(workflow_id: str, aliases: Iterable[str]) -> str | None:
-    """The database with a waiting cancellation, which would hit a run that starts directly."""
+def _alias_where(
+    has_rows: Callable[[outbox.Tables, str], bool], name: str, aliases: Iterable[str]
+) -> str | None:
+    """The first database that has waiting rows for this workflow id or line."""
     for alias in aliases:
         with suppress(Error, ImproperlyConfigured):  # a direct start needs no working outbox
-            if outbox.has_cancellation(routing.tables_of(alias), workflow_id):
+            if has_rows(routing.tables_of(alias), name):
                 return alias
     return None
 
 
-def _send_directly(config: conf.Config, row: outbox.Start) -> outbox.Start | None:
+def _send_directly(
+    config: conf.Config, row: outbox.Start, *, is_behind: bool
+) -> outbox.Start | None:
     """Returns the row to insert if the outbox has to take over. If the start may have arrived after
-    all, the row says so, which keeps the relay from starting a second run.
+    all, the row says so, which keeps the relay from starting a second run. ``is_behind``
+    means that the outbox has earlier starts of the same line.
     """
     if under_test.is_testing():
         if config.databases:
@@ -133,17 +145,27 @@ def _send_directly(config: conf.Config, row: outbox.Start) -> outbox.Start | Non
     since_outage = system.now() - _LAST_OUTAGE.get(config.connect, 0)
     if config.databases and 0 <= since_outage < _BYPASS_SECONDS:
         return row
+    began = system.now()
     timeouts = dict.fromkeys(("connect_timeout", "request_timeout"), _PATIENCE_SECONDS)
     try:
-        obstacle = _start(conf.connect(config.connect, config.tls, config.token, **timeouts), row)
+        client = conf.connect(config.connect, config.tls, config.token, **timeouts)
+        if is_behind and _keeps_order(client, row.decoded()):
+            return row
+        obstacle = _start(client, row)
     except fa.WorldError as error:
         if not config.databases:
             raise
         _LAST_OUTAGE[config.connect] = system.now()
-        return evolve(row, attempted=row.created) if error.outcome_unknown else row
+        return evolve(row, attempted=began) if error.outcome_unknown else row
     if obstacle and not config.databases:
         raise obstacle
     return row if obstacle else None
+
+
+def _keeps_order(client: fa.sync.Client, call: fa.Call) -> bool:
+    """True if the order of the call's line matters. See ``outbox.ordering``."""
+    assert call.place is not None
+    return bool(call.place.key) or client.queues.describe(call.place.queue).queue.concurrency == 1
 
 
 def _start(client: fa.sync.Client, row: outbox.Start) -> fa.AlreadyExists | None:

@@ -18,6 +18,8 @@ from flowactor.ext import databases, outbox
 from flowactor.ext.django import under_test
 from flowactor.ext.django.schemas import home_prefix, raw_query, table_names
 from flowactor.ext.outbox import waking
+from flowactor.ext.outbox.keys import LINE_LENGTH
+from flowactor.ext.outbox.tables import LINE
 
 if TYPE_CHECKING:
     from django.db.models import QuerySet
@@ -27,7 +29,7 @@ R = TypeVar("R")
 _NEW: Final = {"attempted": 0.0, "due": 0.0, "error": ""}
 _DEFAULTS: Final = {"starts": _NEW, "messages": {**_NEW, "refused": 0.0, "patience": 0.0}}
 """Django does not tell the database about the defaults of columns."""
-_SIGNS: Final = {"exact": "=", "gt": ">", "lt": "<", "lte": "<="}
+_SIGNS: Final = {"exact": "=", "gt": ">", "lt": "<", "lte": "<=", "like": "LIKE"}
 _PARAMETERS_MAX: Final = 999
 """The limit of older versions of SQLite for one statement."""
 _SEEN: Final[WeakKeyDictionary[object, list[str]]] = WeakKeyDictionary()
@@ -103,8 +105,14 @@ class Tables:
                 with suppress(Error):  # the relay also polls
                     raw_query(connection, waking.NOTIFY)
 
-        self.insert(table, [row])
         connection = connections[self.alias]
+        sql, clock = _Statement(connection), databases.CLOCKS.get(connection.vendor)
+        values = {
+            sql.column(name): clock if clock and name == "created" else sql.listed([value])
+            for name, value in {**_DEFAULTS[table], **row}.items()
+        }
+        columns, expressions = ", ".join(values), ", ".join(values.values())
+        sql.write("INSERT INTO", sql.rows(table), f"({columns}) VALUES ({expressions})")
         # Tests may count the callbacks, and without autocommit Django may never call them.
         if connection.vendor == "postgresql" and not under_test.is_testing():
             is_atomic = connection.in_atomic_block
@@ -194,6 +202,8 @@ class _Statement:
         self._values: Final[list[object]] = []
 
     def column(self, name: str) -> str:
+        if name == LINE:
+            return f"SUBSTR({self.column('key')}, 1, {LINE_LENGTH})"
         return str(self.connection.ops.quote_name("workflow_id" if name == "id" else name))
 
     def listed(self, values: Sequence[object]) -> str:

@@ -12,7 +12,7 @@ import flowactor as fa
 from flowactor.ext import outbox
 from flowactor.ext.django import conf, under_test
 from flowactor.ext.django.tables import Tables
-from flowactor.ext.outbox.tables import load
+from flowactor.ext.outbox.tables import IS_WAITING, load
 from flowactor.testing import SkippingClock, skipping_time
 
 _OUTBOX: Final[tuple[outbox.Table, ...]] = ("starts", "messages")
@@ -66,16 +66,19 @@ class LocalNode:
             if left == before:
                 self._raise_refusal(*next((row for row in left if row[3]), left[0]))
             for tables, table, key, _ in left:
-                tables.update(table, ("key", "exact", key), due=0)
+                tables.update(table, ("key", "exact", key), IS_WAITING, due=0)
             before = left
 
     def _raise_refusal(self, tables: Tables, table: outbox.Table, key: str, error: str) -> None:
         """Remove a row that the relay could not deliver, and give the test its error."""
         is_it: outbox.Condition = ("key", "exact", key)
         starts = load(tables, "starts", outbox.Start, is_it)
-        tables.delete(table, is_it)
+        is_given_up = not tables.count(table, is_it, IS_WAITING)
+        tables.delete(table, [key])
         if table == "messages":
             raise fa.Refused(f"a message could not be delivered: {error or 'no relay has run'}")
+        if is_given_up:
+            raise fa.Refused(f"a start could not be delivered: {error}")
         if obstacle := starts[0].obstacle(starts[0].send(self.client).describe()):
             raise obstacle
 

@@ -1,14 +1,15 @@
 """The part of a transactional outbox that does not depend on the database library.
 
 The application inserts a row in its own transaction (``rows``). The relay, a scheduled step
-(``relay``), delivers the rows to the cluster (``delivery``) if it holds the database's lease
-(``lease``). It moves them to a journal, from which a restored cluster delivers them again
-(``journal``), and it deletes old rows (``pruning``). An integration provides only ``Tables``.
+(``relay``), works if it holds the database's lease (``lease``). It reads a batch (``reading``),
+arranges it (``ordering``), and delivers it to the cluster (``delivery``). It moves the rows to a
+journal, from which a restored cluster delivers them again (``journal``), and it deletes old rows
+(``pruning``). An integration provides only ``Tables``.
 """
 
-from flowactor.ext.outbox.delivery import has_cancellation
+from flowactor.ext.outbox.keys import new_key
 from flowactor.ext.outbox.relay import KEEP, relay_of
-from flowactor.ext.outbox.rows import IfClosed, IfRunning, Message, Start, new_key, seconds_of
+from flowactor.ext.outbox.rows import IfClosed, IfRunning, Message, Start, seconds_of
 from flowactor.ext.outbox.tables import PAYLOADS, SIZE, Condition, Subquery, Table, Tables
 
 __all__ = [
@@ -23,7 +24,6 @@ __all__ = [
     "Subquery",
     "Table",
     "Tables",
-    "has_cancellation",
     "new_key",
     "relay_of",
     "seconds_of",

@@ -1,4 +1,4 @@
-"""Delivers the rows of the outbox exactly once, and in order for each workflow id.
+"""Delivers the rows of the outbox exactly once, in the order that ``ordering`` has chosen.
 
 A relay may die after it has delivered a row and before it has removed it. Repeating it is harmless
 for a limited time: a start is recognized for as long as its run is retained, and a signal or a
@@ -16,29 +16,22 @@ To learn a run's retention period, the relay creates a delayed run of the same c
 """
 
 import math
-from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from itertools import chain
 from typing import Final, TypeVar
 
 import anyio
-from attrs import frozen
+from attrs import evolve, frozen
 
 import flowactor as fa
 from flowactor.errors import MalformedDataError
 from flowactor.ext import system
-from flowactor.ext.outbox.rows import LANE_LENGTH, LANES, Message, Row, Start
-from flowactor.ext.outbox.tables import (
-    BATCH_BYTES,
-    SIZE,
-    Condition,
-    Subquery,
-    Tables,
-    fitting,
-    load,
-    load_batch,
-)
+from flowactor.ext.outbox import ordering
+from flowactor.ext.outbox.ordering import Batch, Chain, Turn
+from flowactor.ext.outbox.reading import Pending, by_id
+from flowactor.ext.outbox.rows import CONFLICT, CleanupError, Message, Row, Start
+from flowactor.ext.outbox.tables import IS_WAITING, NEVER, Condition, Table, Tables
 from flowactor.extending import RunView, deliver, is_tracing, repeatable, start_all
 
 T = TypeVar("T")
@@ -54,12 +47,14 @@ PATIENCE_SECONDS: Final = 15 * 60
 """For how long a refused message is retried. Its run may be a child that does not exist yet, or the
 nodes may be waiting for a deploy. Much later, it could reach a new run with the same id.
 """
-NEVER: Final = 1e18
-"""The ``due`` of a message that the relay has given up. It no longer holds up later messages."""
+CLEANUP_SECONDS: Final = 10
+"""For how long a start that replaces any run waits behind a start that waits for a cleanup."""
+_LOOK_UP_SECONDS: Final = 1
+"""How long a batch waits for the limits of a queue, whose actor may have no owner."""
 _ERROR_LENGTH_MAX: Final = 4000
 """Even with escapes, the text fits into a column of MySQL's type TEXT."""
 _SEQUENCE_SECONDS: Final = 1
-"""For how long a batch sends the messages of one run, each of which takes a commit."""
+"""For how long a batch sends the rows of one id or line, each of which takes a commit."""
 _SIGNAL_ID_SECONDS: Final = 23 * 3600
 """How long the cluster remembers a signal, less a margin for its clocks."""
 _RETENTION_SECONDS_MIN: Final = 1
@@ -73,245 +68,279 @@ _PROBE_DELAY_SECONDS: Final = 1e9
 
 
 class _DoubtError(fa.Refused):
-    """Only an operator can tell whether a message should be delivered."""
-
-
-@frozen
-class Batch:
-    """The rows to deliver next.
-
-    Attributes:
-        sequences: the rows of each workflow id, in order.
-        has_more: further rows may be due.
-    """
-
-    sequences: list[list[Row]]
-    has_more: bool
-
-    @property
-    def busy_ids(self) -> set[str]:
-        """The workflow ids that take up a large part of the batch."""
-        return {rows[0].id for rows in self.sequences if len(rows) > BATCH_ROWS // 20}
+    """Only an operator can tell whether a row should be delivered."""
 
 
 @frozen
 class Outcome:
-    """The outcome of delivering a row. An ``error`` means that it stays, and is skipped until
-    ``due``.
+    """The outcome of a turn.
 
     Attributes:
-        is_sent: False if it stays because of an earlier row of its sequence.
-        is_unknown: the cluster may have accepted it despite the error.
-        is_refused: it, or a message before it, was refused for a reason that may last.
-        is_taken: it is a start, and its id belongs to another run.
+        is_sent: False if the row stays because of an earlier row.
+        error: why it was refused.
+        due: when to try again, or 0 for the next batch.
+        is_refused: it, or an earlier row of its id, was refused for a reason that may last.
+        leaves_line: it stays in the outbox, but later starts of its line need not wait for it.
+        remedy: the later start that takes its place.
+        awaits_cleanup: it is a start, and the run that has its id is being cancelled.
     """
 
-    row: Row
-    error: str = ""
-    due: float = 0.0
+    turn: Turn
     is_sent: bool = True
-    is_unknown: bool = False
+    error: fa.FlowactorError | None = None
+    due: float = 0.0
     is_refused: bool = False
-    is_taken: bool = False
+    leaves_line: bool = False
+    remedy: Start | None = None
+    awaits_cleanup: bool = False
 
     @property
     def is_delivered(self) -> bool:
         """True if the cluster has accepted the row."""
-        return self.is_sent and not self.error
-
-    def holds_up(self, later: Row) -> bool:
-        """True if a later row of the sequence has to wait. A message that was written before a
-        start is for the run that already has the id, if there is one.
-        """
-        is_older = isinstance(later, Message) and later.created < self.row.created
-        return not (self.is_delivered or (self.is_taken and is_older))
+        return self.is_sent and self.error is None
 
 
-def next_batch(
-    tables: Tables, now: float, *, has_messages: bool, overtaken: Collection[str] | None = None
-) -> Batch:
-    """Read the oldest rows that are due, except those that have to wait for a refused row.
-    In a backlog, every lane of starts gets a share of the batch.
-
-    Args:
-        tables: the database.
-        now: the current time.
-        has_messages: False with the tables of version 0.3.0.
-        overtaken: to look behind a backlog, the workflow ids to leave out. Every id with a refused
-            row is then left out too, even if its retry is due.
+async def arrange(client: fa.Client, rows: Sequence[Pending], unordered: set[str]) -> Batch:
+    """Ask the cluster what the order of these rows depends on, and plan their batch. This updates
+    ``unordered``, the lines whose order does not matter.
     """
-    is_due: Condition = ("due", "lte", now)
-    where, messages, has_more_messages = [is_due], list[Message](), False
-    if has_messages:
-        after = now if overtaken is None else 0
-        is_refused: list[Condition] = [("due", "gt", after), ("due", "lt", NEVER)]
-        if overtaken:
-            where.append(("id", "not in", sorted(overtaken)))
-        where.append(("id", "not in", Subquery("messages", "id", is_refused)))
-        is_free: Condition = ("id", "not in", Subquery("starts", "id", is_refused))
-        # Messages are read first, so every start that was committed before one of them is visible.
-        messages, has_more_messages = load_batch(
-            tables, "messages", Message, *where, is_free, order=["number"], limit=BATCH_ROWS
-        )
-    starts, has_more_starts = load_batch(
-        tables, "starts", Start, *where, order=["due", "created"], limit=BATCH_ROWS
-    )
-    if has_more_starts:
-        starts += _from_other_lanes(tables, where, starts)
-    if has_more_starts and messages:
-        count = _count_with_starts(tables, messages)
-        messages, has_more_messages = messages[:count], has_more_messages or count < len(messages)
-    ids = {each.id for each in messages}
-    if has_more_starts and ids:
-        starts = [each for each in starts if each.id not in ids]
-        starts += load(tables, "starts", Start, ("id", "in", sorted(ids)), order=["created"])
-    if has_more_messages:  # an unread cancellation may precede a later start
-        late = {each.id for each in starts if each.created > messages[-1].created} - ids
-        is_unread: list[Condition] = [("id", "in", sorted(late)), ("due", "lt", NEVER)]
-        held = {x for (x,) in tables.select("messages", ["id"], *is_unread)} if late else set()
-        starts = [x for x in starts if x.id not in held or x.created <= messages[-1].created]
-    sequences = in_order(starts, messages)
-    is_cut = sum(map(len, sequences)) < len(starts) + len(messages)
-    return Batch(sequences, has_more_starts or has_more_messages or is_cut)
+
+    async def holder_of(workflow_id: str) -> ordering.Holder:
+        try:
+            return await _find(client, workflow_id)
+        except fa.FlowactorError as error:
+            return error
+
+    async def look_up(line: str) -> None:
+        with anyio.move_on_after(_LOOK_UP_SECONDS), suppress(fa.FlowactorError):
+            view = await client.queues.describe(queues[line])
+            (unordered.discard if view.queue.concurrency == 1 else unordered.add)(line)
+
+    ids, queues = ordering.ids_to_look_up(rows), ordering.queues_to_look_up(rows)
+    await for_each(list(queues), look_up)
+    holders = dict(zip(ids, await for_each(ids, holder_of), strict=True))
+    return ordering.plan(rows, holders, unordered)
 
 
-def _from_other_lanes(tables: Tables, where: list[Condition], oldest: list[Start]) -> list[Start]:
-    """Read the first starts of each lane that has less than its share of the ``oldest`` ones."""
-    lanes, end = dict[str, str](), ""  # the keys of each lane are between these two strings
-    while len(lanes) < BATCH_ROWS and (
-        found := tables.select("starts", ["key"], ("key", "gt", end), order=["key"], limit=1)
-    ):
-        lane = found[0][0][:LANE_LENGTH] if found[0][0].startswith(LANES) else ""
-        if lane in lanes:
-            break
-        lanes[lane] = end = f"{lane}g" if lane else LANES
-    share, order, ids = BATCH_ROWS // max(1, len(lanes)), ["due", "created"], set[str]()
-    for lane, end in lanes.items():
-        if sum(lane < each.key < end for each in oldest) < min(share, len(oldest)):
-            own: list[Condition] = [*where, ("key", "gt", lane), ("key", "lt", end)]
-            ids.update(
-                x for (x,) in tables.select("starts", ["id"], *own, order=order, limit=share)
-            )
-    if not (ids := ids - {each.id for each in oldest}):
-        return []
-    # An earlier start of the same id may be in any lane, and must not be overtaken.
-    is_chosen: Condition = ("id", "in", sorted(ids))
-    return load_batch(tables, "starts", Start, *where, is_chosen, order=order, limit=BATCH_ROWS)[0]
-
-
-def _count_with_starts(tables: Tables, messages: Sequence[Message]) -> int:
-    """How many of the messages fit into a batch that must also have the starts of their runs."""
-    sizes, ids = Counter[str](), sorted({each.id for each in messages})
-    for workflow_id, size in tables.select("starts", ["id", SIZE], ("id", "in", ids)):
-        sizes[workflow_id] += size
-    return fitting((sizes.pop(each.id, 0) for each in messages), BATCH_BYTES)
-
-
-def in_order(starts: Iterable[Start], messages: Iterable[Message]) -> list[list[Row]]:
-    """Return the rows that each workflow id gets in one batch.
-
-    A start comes before all messages, unless a cancellation was written before it. Only that
-    comparison depends on the writers' clocks. A cancellation is alone in its sequence, so that its
-    repetition can tell the run that it was meant for from a later one.
-    """
-    by_id: dict[str, list[Row]] = {}
-    for message in messages:
-        by_id.setdefault(message.id, []).append(message)
-    for start in sorted(starts, key=lambda each: each.created):
-        rows = by_id.setdefault(start.id, [])
-        earlier = (
-            index + 1
-            for index, row in enumerate(rows)
-            if isinstance(row, Start) or (_is_cancellation(row) and row.created < start.created)
-        )
-        rows.insert(max(earlier, default=0), start)
-    return [
-        rows[: next((index or 1 for index, row in enumerate(rows) if _is_cancellation(row)), None)]
-        for rows in by_id.values()
-    ]
-
-
-def has_cancellation(tables: Tables, workflow_id: str) -> bool:
-    """True if a cancellation of this workflow id is yet to be delivered."""
-    where: list[Condition] = [("id", "exact", workflow_id), ("due", "lt", NEVER)]
-    return tables.has("messages") and any(
-        map(_is_cancellation, load(tables, "messages", Message, *where))
-    )
-
-
-def _is_cancellation(row: Row) -> bool:
-    with suppress(fa.FlowactorError):  # its delivery reports a damaged row
-        return isinstance(row, Message) and fa.Message.from_bytes(row.message).kind == "cancel"
-    return False
-
-
-def mark(tables: Tables, batch: Batch, now: float) -> None:
+def mark(tables: Tables, batch: Batch, now: float) -> bool:
     """Note that the delivery of these rows begins. A negative ``due`` names the latest relay that
     has begun it, since two relays of one cluster may overlap.
+
+    Returns False if the batch is outdated, because a row has been deleted or given up since.
     """
     tables.commit_durably()  # or a crash of the database could undo the transaction of a row
-    rows = [row for sequence in batch.sequences for row in sequence]
+    rows, is_current = batch.rows, True
     for table in sorted({row.table for row in rows}):
         keys = [row.key for row in rows if row.table == table]
-        is_listed: Condition = ("key", "in", keys)
-        is_new: list[Condition] = [("attempted", "exact", 0), ("due", "lte", now)]
-        if tables.update(table, is_listed, *is_new, attempted=now, due=-now) < len(keys):
-            tables.update(table, is_listed, ("attempted", "exact", 0), attempted=now)
-            tables.update(table, is_listed, ("due", "lte", now), due=-now)
+        where: list[Condition] = [("key", "in", keys), IS_WAITING]
+        is_new: Condition = ("attempted", "exact", 0)
+        if tables.update(table, *where, is_new, attempted=now, due=-now) < len(keys):
+            tables.update(table, *where, due=-now)
+            is_current &= tables.count(table, *where) == len(keys)
+    return is_current
 
 
 async def send(client: fa.Client, batch: Batch) -> list[Outcome]:
-    """Deliver each sequence up to its first refusal, or for as long as the others can wait."""
-    starts = [row for row, *later in batch.sequences if isinstance(row, Start) and not later]
-    answers = await _start_together(client, starts)
-    done = {row.key: Outcome(row) for row in starts if answers.get(row.key) == row.run_id}
-    until = anyio.current_time() + _SEQUENCE_SECONDS
-
-    async def send_sequence(rows: list[Row]) -> list[Outcome]:
-        outcomes: list[Outcome] = []
-        for row in rows:
-            obstacle = next((each for each in outcomes if each.holds_up(row)), None)
-            if obstacle or (outcomes and anyio.current_time() > until):
-                is_refused = bool(obstacle and obstacle.is_refused)
-                outcomes.append(Outcome(row, is_sent=False, is_refused=is_refused))
-            else:
-                outcomes.append(await _send(client, row, answers.get(row.key)))
-        return outcomes
-
-    rest = [rows for rows in batch.sequences if rows[0].key not in done]
-    return [*done.values(), *chain(*await for_each(rest, send_sequence))]
+    """Deliver each row after its predecessors, for as long as later batches can wait."""
+    return _with_postponements(await _Sending(client, batch).run())
 
 
-async def _start_together(client: fa.Client, rows: Sequence[Start]) -> dict[str, _Answer]:
-    """Send the rows that need no other request first, and return the answers by their keys."""
+class _Sending:
+    """The delivery of one batch."""
+
+    def __init__(self, client: fa.Client, batch: Batch) -> None:
+        self._client: Final = client
+        self._turns: Final = batch.turns
+        self._by_id: Final = by_id(turn.pending for turn in batch.turns)
+        self._obstacles: Final[dict[Chain, Outcome]] = {}
+        self._undeployed: Final = defaultdict[Chain, dict[object, fa.FlowactorError]](dict)
+        self._advanced: Final[set[Chain]] = set()
+        self._until = math.inf
+
+    async def run(self) -> list[Outcome]:
+        last, before = dict[Chain, Pending](), dict[Pending, list[Pending]]()
+        for turn in self._turns:
+            before[turn.pending] = [last[chain] for chain in turn.chains if chain in last]
+            last.update(dict.fromkeys(turn.chains, turn.pending))
+        first = [turn for turn in self._turns if not before[turn.pending]]
+        answers = await _start_together(self._client, first)
+        outcomes = {
+            turn.pending: self._note(Outcome(turn))
+            for turn in first
+            if isinstance(turn.row, Start) and answers.get(turn.row.key) == turn.row.run_id
+        }
+        rest = [turn for turn in self._turns if turn.pending not in outcomes]
+        ended = {turn.pending: anyio.Event() for turn in rest}
+        self._until = anyio.current_time() + _SEQUENCE_SECONDS
+
+        async def take(turn: Turn) -> None:
+            for earlier in before[turn.pending]:
+                if earlier not in outcomes:
+                    await ended[earlier].wait()
+            outcome = await self._take(turn, answers.get(turn.pending.key))
+            outcomes[turn.pending] = self._note(outcome)
+            ended[turn.pending].set()
+
+        await for_each(rest, take)
+        return [outcomes[turn.pending] for turn in self._turns]
+
+    def _note(self, outcome: Outcome) -> Outcome:
+        chains = outcome.turn.chains
+        if outcome.is_delivered:
+            self._advanced.update(chains)
+        else:
+            for chain in chains[:1] if outcome.leaves_line else chains:
+                self._obstacles.setdefault(chain, outcome)
+        return outcome
+
+    async def _take(self, turn: Turn, answer: _Answer | None) -> Outcome:
+        if obstacle := self._obstacles.get(turn.chains[0]):
+            self._note_undeployed(turn, obstacle.turn.pending.call, obstacle.error)
+            is_refused = obstacle.is_refused and obstacle.turn.pending.table == "messages"
+            leaves_line = obstacle.leaves_line
+            return Outcome(turn, is_sent=False, is_refused=is_refused, leaves_line=leaves_line)
+        is_late = anyio.current_time() > self._until and not self._advanced.isdisjoint(turn.chains)
+        if turn.row is None or is_late or turn.chains[-1] in self._obstacles:
+            return Outcome(turn, is_sent=False)
+        error = turn.error or await self._send_in_line(turn, turn.row, answer)
+        return Outcome(turn) if error is None else await self._refused(turn, turn.row, error)
+
+    async def _send_in_line(
+        self, turn: Turn, row: Row, answer: _Answer | None
+    ) -> fa.FlowactorError | None:
+        """A start shares the refusal of an earlier one that lacks the same workflow type or queue.
+        Otherwise a deploy between the two requests would reverse their order.
+        """
+        call, undeployed = turn.pending.call, self._undeployed[turn.chains[-1]]
+        for part, earlier in undeployed.items():
+            if call and ordering.missing_part(earlier, call) == part:
+                return earlier
+        error = await _send(self._client, row, answer)
+        self._note_undeployed(turn, call, error)
+        return error
+
+    def _note_undeployed(
+        self, turn: Turn, call: fa.Call | None, error: fa.FlowactorError | None
+    ) -> None:
+        if call and isinstance(error, fa.UnknownWorkflowType | fa.NotFound):
+            self._undeployed[turn.chains[-1]][ordering.missing_part(error, call)] = error
+
+    async def _refused(self, turn: Turn, row: Row, error: fa.FlowactorError) -> Outcome:
+        due = _next_attempt(row, error, system.now())
+        fa.logger.warning(
+            "the outbox could not %s %r, and %s: %s",
+            "start" if isinstance(row, Start) else "deliver a message to",
+            row.id,
+            "has given up" if due == NEVER else "will retry",
+            _text_of(error),
+        )
+        outcome = Outcome(turn, error=error, due=due, is_refused=_may_last(error))
+        own = self._by_id[row.id]
+        later = own[own.index(turn.pending) + 1 :]
+        if due == NEVER or not outcome.is_refused:
+            return outcome
+        remedy, is_taken = None, isinstance(row, Start) and _text_of(error).startswith(CONFLICT)
+        if any(is_taken or each.table == "starts" for each in later):
+            try:
+                holder = await _find(self._client, row.id)
+            except fa.FlowactorError:
+                return outcome  # the next attempt looks again
+            if is_taken and ordering.freeing_cancellation(turn.pending, holder, later):
+                return evolve(outcome, due=system.now())  # the next batch begins with that
+            remedy = ordering.remedy_for(turn.pending, error, holder, later)
+        awaits_cleanup = isinstance(error, CleanupError)
+        leaves_line = not (remedy or awaits_cleanup)
+        return evolve(
+            outcome, leaves_line=leaves_line, remedy=remedy, awaits_cleanup=awaits_cleanup
+        )
+
+
+def _with_postponements(outcomes: list[Outcome]) -> list[Outcome]:
+    """Let the starts that are stuck behind a refused row wait for its next attempt. Otherwise they
+    would fill every batch. ``reading`` skips such messages by their workflow id.
+    """
+    dues, moving, result = dict[Chain, float](), set[Chain](), list[Outcome]()
+    for each in outcomes:
+        chains, due = each.turn.chains, each.due
+        is_given_up = due == NEVER or (each.remedy and not each.awaits_cleanup)
+        if each.is_delivered or is_given_up or not (each.is_sent or moving.isdisjoint(chains)):
+            moving.update(chains)
+        elif due := due or max(dues.get(chain, 0.0) for chain in chains):
+            dues.update(dict.fromkeys(chains, due))
+        is_postponed = due != each.due and each.turn.pending.table == "starts"
+        result.append(evolve(each, due=due) if is_postponed else each)
+    return result
+
+
+async def _start_together(client: fa.Client, turns: Sequence[Turn]) -> dict[str, _Answer]:
+    """Send the starts that need no other request first, and return the answers by their keys."""
     calls = {}
-    for row in () if is_tracing() else rows:
+    for turn in () if is_tracing() else turns:
+        row, call = turn.row, turn.pending.call
+        if not isinstance(row, Start) or call is None or turn.error:
+            continue
         if not (row.attempted or row.not_before or row.policies):
-            with suppress(fa.FlowactorError):  # its own delivery reports a damaged row
-                calls[row.key] = repeatable(row.decoded(), row.key), row.id
+            calls[row.key] = repeatable(call, row.key), row.id
     return dict(zip(calls, await start_all(client, calls.values()), strict=True)) if calls else {}
 
 
 def settle(tables: Tables, outcomes: Sequence[Outcome], began: float, now: float) -> None:
     """Delete the rows that were delivered, and update the others."""
-    delivered = [each.row for each in outcomes if each.is_delivered]
-    for table in sorted({row.table for row in delivered}):
-        tables.delete(table, [row.key for row in delivered if row.table == table])
+    for table in (Message.table, Start.table):
+        own = {x.turn.pending.key: x for x in outcomes if x.turn.pending.table == table}
+        if delivered := [key for key, each in own.items() if each.is_delivered]:
+            tables.delete(table, delivered)
+        left = {key: each for key, each in own.items() if not each.is_delivered}
+        _update_remaining(tables, table, left, began, now)
     for each in outcomes:
-        row, values = each.row, dict[str, object]()
-        is_it: Condition = ("key", "exact", row.key)
-        if not (each.is_delivered or each.is_unknown):  # unless another relay has tried it too
-            is_only: list[Condition] = [("attempted", "exact", began), ("due", "exact", -began)]
-            tables.update(row.table, is_it, *is_only, attempted=0)
+        if each.remedy and not (each.awaits_cleanup and _is_recent(tables, each.remedy, now)):
+            _give_up(tables, each)
+
+
+def _update_remaining(
+    tables: Tables, table: Table, left: dict[str, Outcome], began: float, now: float
+) -> None:
+    if certain := [key for key, x in left.items() if not (x.error and x.error.outcome_unknown)]:
+        is_only_attempt: list[Condition] = [("attempted", "exact", began), ("due", "exact", -began)]
+        tables.update(table, ("key", "in", certain), *is_only_attempt, attempted=0)
+    if table == "messages" and (refused := [key for key, x in left.items() if x.is_refused]):
+        tables.update(table, ("key", "in", refused), ("refused", "exact", 0), refused=now)
+    postponed = defaultdict[float, list[str]](list)
+    for key, each in left.items():
         if each.error:
-            values = {"error": each.error, "due": each.due}
-        if each.is_refused and isinstance(row, Message) and not row.refused:
-            values["refused"] = now
-        if values:
-            tables.update(row.table, is_it, **values)
+            error = _text_of(each.error)
+            tables.update(table, ("key", "exact", key), IS_WAITING, error=error, due=each.due)
+        elif each.due:
+            postponed[each.due].append(key)
+    for due, keys in postponed.items():
+        tables.update(table, ("key", "in", keys), IS_WAITING, due=due)
 
 
-async def _send(client: fa.Client, row: Row, answer: _Answer | None) -> Outcome:
+def _is_recent(tables: Tables, start: Start, now: float) -> bool:
+    """True if the start is new, or a cancellation of its id may just have arrived."""
+    since = now - CLEANUP_SECONDS
+    where: list[Condition] = [("at", "gt", since), ("id", "exact", start.id)]
+    return start.created > since or (tables.has("journal") and tables.count("journal", *where) > 0)
+
+
+def _give_up(tables: Tables, refused: Outcome) -> None:
+    """Give up a row that has a remedy. The messages for the run of a start are given up with it."""
+    row, error = refused.turn.row, refused.error
+    assert row is not None
+    assert error is not None
+    text = f"Given up for a later start of this id, so you can delete this row. {_text_of(error)}"
+    if not tables.update(row.table, ("key", "exact", row.key), IS_WAITING, error=text, due=NEVER):
+        return  # another relay has dealt with it
+    if isinstance(row, Message) or not tables.has("messages"):
+        return
+    later: list[Condition] = [("id", "exact", row.id), ("created", "gt", row.created), IS_WAITING]
+    text = "Given up together with the start of its run, so you can delete this row"
+    for (until,) in tables.select("starts", ["created"], *later, order=["created"], limit=1):
+        for (key,) in tables.select("messages", ["key"], *later, ("created", "lt", until)):
+            tables.update("messages", ("key", "exact", key), error=text, due=NEVER)
+
+
+async def _send(client: fa.Client, row: Row, answer: _Answer | None) -> fa.FlowactorError | None:
     try:
         with fa.context(dict.fromkeys(fa.current_context())):  # only the row's own context
             if isinstance(row, Message):
@@ -319,25 +348,16 @@ async def _send(client: fa.Client, row: Row, answer: _Answer | None) -> Outcome:
             elif not row.attempted or await _should_repeat(client, row):
                 await _send_start(client, row, answer)
     except fa.FlowactorError as error:  # one row must not hold up other runs
-        kind = "Refused" if isinstance(error, _DoubtError) else type(error).__name__
-        reason, due = f"{kind}: {error}", _next_attempt(row, error, system.now())
-        fa.logger.warning(
-            "the outbox could not %s %r, and %s: %s",
-            "start" if isinstance(row, Start) else "deliver a message to",
-            row.id,
-            "has given up" if due == NEVER else "will retry",
-            reason,
-        )
-        is_refused = isinstance(row, Message) and _may_last(error)
-        return Outcome(
-            row,
-            reason.replace("\0", "")[:_ERROR_LENGTH_MAX],
-            due,
-            is_unknown=error.outcome_unknown,
-            is_refused=is_refused,
-            is_taken=isinstance(row, Start) and isinstance(error, fa.AlreadyExists),
-        )
-    return Outcome(row)
+        return error
+    return None
+
+
+def _text_of(error: fa.FlowactorError) -> str:
+    """The value of the column ``error``. It names only public classes."""
+    kind = (
+        type(error).__bases__[0] if isinstance(error, _DoubtError | CleanupError) else type(error)
+    )
+    return f"{kind.__name__}: {error}".replace("\0", "")[:_ERROR_LENGTH_MAX]
 
 
 def _may_last(error: fa.FlowactorError) -> bool:
@@ -350,7 +370,7 @@ def _next_attempt(row: Row, error: fa.FlowactorError, now: float) -> float:
     if isinstance(row, Message) and _may_last(error):
         # A cancellation must not wait for a run: that would be a later one with the same id.
         # After a restore, though, its run is known to come.
-        is_missed = _is_cancellation(row) and not row.patience
+        is_missed = row.is_cancellation and not row.patience
         is_final = isinstance(error, fa.AlreadyClosed | _DoubtError)
         if is_missed or is_final or seconds > PATIENCE_SECONDS + row.patience:
             return NEVER
@@ -390,12 +410,10 @@ async def _find(client: fa.Client, workflow_id: str, run_id: str = "") -> RunVie
 async def _send_message(client: fa.Client, row: Message) -> None:
     message = fa.Message.from_bytes(row.message)
     if message.kind == "cancel":
-        if (
-            row.attempted
-            and (await client.get_handle(row.id).describe()).started_ns
-            > (row.attempted + RETRY_SECONDS_MAX) * 1e9
-        ):
-            raise _DoubtError(f"the run {row.id!r} began after an earlier delivery. {_ADVICE}")
+        if row.attempted and _may_be_later(await client.get_handle(row.id).describe(), row):
+            raise _DoubtError(
+                f"the run {row.id!r} may have begun after an earlier delivery. {_ADVICE}"
+            )
         with suppress(fa.AlreadyClosed):  # there is nothing left to cancel
             await deliver(client, message, row.key, insist=bool(row.patience or row.refused))
     elif message.kind == "signal" and 0 < row.attempted < system.now() - _SIGNAL_ID_SECONDS:
@@ -405,6 +423,16 @@ async def _send_message(client: fa.Client, row: Message) -> None:
         )
     else:
         await deliver(client, message, row.key)
+
+
+def _may_be_later(run: RunView, row: Message) -> bool:
+    """True if repeating a cancellation could hit a later run. The margin for the clocks changes
+    sides once the cluster has forgotten the first delivery.
+    """
+    is_forgotten = row.attempted < system.now() - _SIGNAL_ID_SECONDS
+    is_at_risk = is_forgotten and run.status.is_open and not run.cancel_requested
+    margin = -RETRY_SECONDS_MAX if is_at_risk else RETRY_SECONDS_MAX
+    return run.started_ns > (row.attempted + margin) * 1e9
 
 
 async def _should_repeat(client: fa.Client, row: Start) -> bool:
@@ -418,7 +446,7 @@ async def _should_repeat(client: fa.Client, row: Start) -> bool:
             return True
         if await _find(client, row.id, row.run_id):
             return False
-        raise fa.Refused(
+        raise _DoubtError(
             f"an earlier start of {row.id!r} was interrupted too long ago to tell whether it"
             " arrived. If it did, delete this row of the outbox. Otherwise, set the row's column"
             " 'attempted' to 0"
@@ -430,7 +458,7 @@ async def _should_repeat(client: fa.Client, row: Start) -> bool:
         return True
     retention = await _retention_of(client, row)
     if system.now() - max(row.attempted, row.not_before) >= retention:
-        raise fa.Refused(
+        raise _DoubtError(
             f"an earlier start of {row.id!r} was interrupted, and its run may have finished and"
             f" been deleted since, because its retention is {retention:g} s. If it has run, delete"
             " this row of the outbox. Otherwise, set the row's column 'attempted' to 0"

@@ -18,10 +18,18 @@ from attrs import asdict, astuple, evolve, frozen
 
 import flowactor as fa
 from flowactor.ext import system
-from flowactor.ext.outbox import delivery, journal, pruning, stopping, waking
+from flowactor.ext.outbox import delivery, journal, pruning, reading, stopping, waking
 from flowactor.ext.outbox.lease import LEASE_SECONDS, Lease, Watch, claimed
 from flowactor.ext.outbox.rows import seconds_of
-from flowactor.ext.outbox.tables import Condition, Table, Tables, UseTables, load, retrying
+from flowactor.ext.outbox.tables import (
+    IS_WAITING,
+    Condition,
+    Table,
+    Tables,
+    UseTables,
+    load,
+    retrying,
+)
 from flowactor.extending import (
     OutboxReport,
     has_stopped,
@@ -155,7 +163,9 @@ class Round:
         self._keep: Final = keep
         self._variable: Final = self._impatient.variable(f"flowactor.outbox/{name}", dict[str, Any])
         self._lease: Lease | None = None  # None with the tables of version 0.3.0
-        self._overtaken: set[str] | None = None  # see delivery.next_batch
+        self._overtaken: reading.Busy | None = None  # see reading.read_batch
+        self._unreported: State | None = None  # see _report_backlog
+        self._unordered: Final[set[str]] = set()
 
     async def run(
         self, *, is_told: bool, is_scheduled: bool, wait: waking.Wait = anyio.sleep_forever
@@ -183,7 +193,7 @@ class Round:
             if has_lease and not await self._keeps_lease(Lease(origin, cluster, system.now())):
                 raise
             state, is_pruning = State(), False
-        has_more = False
+        has_more, self._unreported = False, state
         overtime = 0 if is_scheduled else _OVERTIME_SECONDS
         pause = POLL_SECONDS if wait is anyio.sleep_forever else _LISTENING_POLL_SECONDS
         while anyio.current_time() < until + overtime * has_more:
@@ -372,22 +382,32 @@ class Round:
     async def deliver_batch(self) -> bool:
         """Deliver the oldest rows. Returns True if more rows may be waiting.
 
-        After a full batch, busy runs and retries wait until the other runs have had their turn.
+        After a full batch, busy ids, busy lines and retries wait until other rows had a batch.
         """
         began, lease, overtaken = system.now(), self._lease, self._overtaken
-        batch = await self._use(
-            lambda x: delivery.next_batch(x, began, has_messages=bool(lease), overtaken=overtaken)
+        read = partial(
+            reading.read_batch,
+            now=began,
+            limit=delivery.BATCH_ROWS,
+            has_messages=bool(lease),
+            overtaken=overtaken,
+            unordered=self._unordered,
         )
-        self._overtaken = batch.busy_ids.union(overtaken or ()) if batch.has_more else None
-        has_more = batch.has_more or overtaken is not None
-        if not batch.sequences:
+        rows, is_full = await self._use(read)
+        self._overtaken = None
+        if not rows:
             return overtaken is not None
+        batch = await delivery.arrange(self._impatient, rows, self._unordered)
+        if is_full:
+            await self._report_backlog()
+            busy = batch.busy(overtaken or reading.Busy(), max(1, delivery.BATCH_ROWS // 20))
+            self._overtaken = None if busy == overtaken else busy
 
-        def mark(tables: Tables) -> int:
+        def mark(tables: Tables) -> tuple[int, bool]:
             self._check_lease(tables)
-            delivery.mark(tables, batch, began)
+            is_current = delivery.mark(tables, batch, began)
             # An earlier counter only makes a restored cluster more careful.
-            return counter or (journal.newest(tables, lease.origin) if lease else 0)
+            return counter or (journal.newest(tables, lease.origin) if lease else 0), is_current
 
         def settle(tables: Tables) -> None:
             self._check_lease(tables)
@@ -397,12 +417,15 @@ class Round:
             delivery.settle(tables, outcomes, began, system.now())
 
         counter = await self._advance() if lease else 0
-        first = await self._use(mark)
-        outcomes = await delivery.send(self._impatient, batch)
-        delivered = [each.row for each in outcomes if each.is_delivered]
+        first, is_current = await self._use(mark)
+        if is_current:
+            outcomes = await delivery.send(self._impatient, batch)
+        else:
+            outcomes = [delivery.Outcome(turn, is_sent=False) for turn in batch.turns]
+        delivered = [each.turn.row for each in outcomes if each.is_delivered and each.turn.row]
         last = await self._advance() if lease and delivered else 0
         await self._use(settle)
-        return has_more or not all(each.is_sent for each in outcomes)
+        return is_full or overtaken is not None or not all(each.is_sent for each in outcomes)
 
     async def _prune(self, state: State) -> bool:
         """Delete old rows. Returns True if there may be more."""
@@ -425,6 +448,13 @@ class Round:
         return await pruning.prune_batch(self._impatient, self._use, before) or has_more
 
     # -- reports ----------------------------------------------------------------------------------
+
+    async def _report_backlog(self) -> None:
+        """Report a backlog before its first runs appear, so that a bulk action can warn of it."""
+        if (state := self._unreported) is not None:
+            self._unreported, report = None, await self._report(state)
+            with suppress(fa.WorldError):  # the end of the round reports again
+                await report_outbox(self._impatient, self._name, report, system.now())
 
     async def _report(self, state: State) -> OutboxReport:
         report = await self._use(lambda x: _counts(x, has_messages=bool(self._lease)))
@@ -473,17 +503,16 @@ async def _counts_after_failure(name: str, client: fa.Client, use: UseTables) ->
 
 
 def _counts(tables: Tables, *, has_messages: bool) -> OutboxReport:
-    is_waiting: Condition = ("due", "lt", delivery.NEVER)
-    is_refused: Condition = ("due", "gt", 0)
+    is_refused: list[Condition] = [("due", "gt", 0), ("error", "gt", "")]
     names: list[Table] = ["starts", "messages"] if has_messages else ["starts"]
     times: list[Sequence[Any]] = []
     examples: list[Sequence[Any]] = []
     for table in names:
-        times += tables.select(table, ["created"], is_waiting, order=["created"], limit=1)
-        examples += tables.select(table, ["id", "error"], is_refused, order=["created"], limit=1)
+        times += tables.select(table, ["created"], IS_WAITING, order=["created"], limit=1)
+        examples += tables.select(table, ["id", "error"], *is_refused, order=["created"], limit=1)
     return OutboxReport(
-        waiting=sum(tables.count(table, is_waiting) for table in names),
+        waiting=sum(tables.count(table, IS_WAITING) for table in names),
         oldest=min((created for (created,) in times), default=0.0),
-        refused=sum(tables.count(table, is_refused) for table in names),
+        refused=sum(tables.count(table, *is_refused) for table in names),
         example=next((f"{target}: {error}"[:_TEXT_MAX] for target, error in examples), ""),
     )

@@ -1,7 +1,7 @@
 """The rows that an application writes to the outbox."""
 
 import math
-import zlib
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any, ClassVar, Final, Literal, get_args
 
@@ -9,6 +9,7 @@ from attrs import field, frozen
 
 import flowactor as fa
 from flowactor.ext import system
+from flowactor.ext.outbox.keys import new_key
 from flowactor.ext.outbox.tables import Table
 from flowactor.extending import RunView, repeatable, repeatable_run_id
 
@@ -17,16 +18,16 @@ ID_BYTES_MAX: Final = 1024
 
 IfRunning = Literal["attach", "refuse", "replace"]
 IfClosed = Literal["attach", "refuse", "replace", "retry"]
-LANES: Final = "fff"
-LANE_LENGTH: Final = len(LANES) + 4
-"""The key of a start begins with its *lane*: ``LANES`` and four digits that stand for its queue, or
-for its workflow type if it has no queue. So the primary key is an index of the lanes, and the table
-needs no new column. Older relays ignore lanes, and all keys of older writers count as one lane.
-"""
+CONFLICT: Final = "AlreadyExists: workflow id "
+"""Begins the column ``error`` of a start whose id belongs to another run."""
 _POLICIES: Final = b"policies "
 """Begins a line before the serialized call. The table cannot get new columns, and an older relay
 must refuse such a row, whereas it would ignore a new field of the call.
 """
+
+
+class CleanupError(fa.AlreadyExists):
+    """A start has to wait until the cancelled run that has its id has ended."""
 
 
 @frozen
@@ -34,7 +35,7 @@ class Start:
     """A run to start.
 
     Attributes:
-        key: the row's primary key. Several rows may have the same workflow ``id``.
+        key: the row's primary key (see ``keys``). Several rows may have the same workflow ``id``.
         call: the serialized ``fa.Call``, after the policies of the start, if it has any.
         created, not_before: seconds since 1970. ``not_before`` is 0 if the run has no delay.
         attempted: the time of the first delivery whose outcome is unknown, or 0.
@@ -77,7 +78,7 @@ class Start:
             closed = _checked_policy("if_closed", if_closed, get_args(IfClosed))
             data = _POLICIES + f"{running},{closed}\n".encode() + data
         not_before = 0.0 if delay is None else now + seconds_of("delay", delay)
-        return Start(new_key(call), workflow_id, data, now, not_before)
+        return Start(new_key(call), workflow_id, data, system.increasing_time(), not_before)
 
     @property
     def policies(self) -> dict[str, Any]:
@@ -93,6 +94,16 @@ class Start:
         """The id of the run that this row creates, unless it attaches to another run."""
         return repeatable_run_id(self.id, self.key)
 
+    @property
+    def may_replace(self) -> bool:
+        """True if its policies let it take the id from another run."""
+        return not {"replace", "retry"}.isdisjoint(self.policies.values())
+
+    def replaces(self, run: RunView) -> bool:
+        """True if its policies let it take the id from this run."""
+        policy = self.policies.get("if_running" if run.status.is_open else "if_closed")
+        return policy == "replace" or (policy == "retry" and run.status != fa.RunStatus.COMPLETED)
+
     def decoded(self) -> fa.Call:
         """The call to start."""
         has_policies = self.call.startswith(_POLICIES)
@@ -107,7 +118,7 @@ class Start:
         if run.status.is_open:
             if not run.cancel_requested or self.policies.get("if_running") == "replace":
                 return None
-            return fa.AlreadyExists(f"the earlier run of {self.id!r} is still being cancelled")
+            return CleanupError(f"the earlier run of {self.id!r} is still being cancelled")
         is_stopped = run.status in (fa.RunStatus.CANCELLED, fa.RunStatus.TERMINATED)
         if "if_closed" in self.policies or not is_stopped:
             return None
@@ -145,6 +156,13 @@ class Message:
     refused: float = 0.0
     patience: float = 0.0
 
+    @property
+    def is_cancellation(self) -> bool:
+        """True if the message cancels its run."""
+        with suppress(fa.FlowactorError):  # its delivery reports a damaged row
+            return fa.Message.from_bytes(self.message).kind == "cancel"
+        return False
+
     @staticmethod
     def values_of(message: object) -> dict[str, Any]:
         """Return the columns of a new row.
@@ -161,18 +179,11 @@ class Message:
             "key": system.unique_id(),
             "id": message.id,
             "message": data,
-            "created": system.now(),
+            "created": system.increasing_time(),
         }
 
 
 Row = Start | Message
-
-
-def new_key(call: fa.Call) -> str:
-    """Return 32 hexadecimal digits for the key of a start, of which 25 are random."""
-    lane = (call.place.queue, call.place.priority > 0) if call.place else call.name
-    number = zlib.crc32(ascii(lane).encode()) % 10_000
-    return f"{LANES}{number:04}{system.unique_id()[LANE_LENGTH:]}"
 
 
 def seconds_of(name: str, span: object, *, may_be_infinite: bool = False) -> float:

@@ -11,7 +11,8 @@ writes them during an upgrade, so their columns must not change.
 ``lease``     the fields of ``lease.Lease``
 ============  ======================================================================================
 
-A new start or message has ``due`` 0. After a refusal, it is skipped until that time.
+A new start or message has ``due`` 0. After a refusal, that column has the time of the next attempt,
+and so it does in the starts that wait for the refused row.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -33,11 +34,17 @@ _STATEMENT_BYTES: Final = 1024 * 1024
 """The payloads in one INSERT. Escaping may double them, and MariaDB's default limit is 16 MiB."""
 SIZE: Final = "size"
 """``select`` takes this as a column: the length of the row's payload."""
+LINE: Final = "line"
+"""A condition on starts takes this as a column: the prefix of the key that names a line."""
 PAYLOADS: Final = {"starts": "call", "messages": "message", "journal": "data"}
 
 Table = Literal["steps", "starts", "messages", "journal", "lease"]
-Condition = tuple[str, Literal["exact", "gt", "lt", "lte", "in", "not in"], Any]
+Condition = tuple[str, Literal["exact", "gt", "lt", "lte", "like", "in", "not in"], Any]
 """A column, a comparison and a value. For ``in`` and ``not in``, it is a list or a ``Subquery``."""
+
+NEVER: Final = 1e18
+"""The ``due`` of a row that the relay has given up. It no longer holds up later rows."""
+IS_WAITING: Final[Condition] = ("due", "lt", NEVER)
 
 
 @attrs.frozen
@@ -130,20 +137,6 @@ def load(
 def fitting(sizes: Iterable[int], limit: int) -> int:
     """How many of the first rows fit into ``limit`` bytes. The first one always does."""
     return sum(total <= limit or not at for at, total in enumerate(accumulate(sizes)))
-
-
-def load_batch(
-    tables: Tables, table: Table, cls: type[T], *where: Condition, order: Sequence[str], limit: int
-) -> tuple[list[T], bool]:
-    """Like ``load``, but at most ``BATCH_BYTES``. Also returns True if there may be more rows."""
-    sizes = [size for (size,) in tables.select(table, [SIZE], *where, order=order, limit=limit)]
-    if not sizes:
-        return [], False
-    count = fitting(sizes, BATCH_BYTES)
-    # One more row than expected shows whether others have been committed in between.
-    limit = count if count < len(sizes) else min(count + 1, limit)
-    rows = load(tables, table, cls, *where, order=order, limit=limit)
-    return rows, len(rows) == limit
 
 
 def insert_all(tables: Tables, table: Table, rows: Sequence[Mapping[str, Any]]) -> None:

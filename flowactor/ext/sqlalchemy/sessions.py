@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, cast
 import sqlalchemy as sql
 
 import flowactor as fa
+from flowactor.ext import databases
 from flowactor.ext.sqlalchemy import engines, waking
 
 if TYPE_CHECKING:  # importing this needs greenlet
@@ -27,7 +28,7 @@ def insert(
         session: a session or a connection, sync or async.
         engine: the engine through which the relay reads the table.
         table: one of flowactor's tables.
-        values: the row to insert.
+        values: the row to insert. A database server sets ``created`` from its own clock.
 
     Returns:
         A coroutine that does the work if the session is async, otherwise None.
@@ -38,6 +39,9 @@ def insert(
     """
     ours: Any = getattr(engine, "sync_engine", engine)
     statement = table.insert()
+    if clock := databases.CLOCKS.get(ours.dialect.name):
+        statement = statement.values(created=sql.literal_column(clock))
+        values = {name: value for name, value in values.items() if name != "created"}
 
     def execute(target: Any) -> None:
         connection = _connection_to(ours, target, statement, caller)

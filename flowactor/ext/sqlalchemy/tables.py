@@ -9,6 +9,8 @@ import sqlalchemy as sql
 from sqlalchemy.dialects import mysql
 
 from flowactor.ext import databases, outbox
+from flowactor.ext.outbox.keys import LINE_LENGTH
+from flowactor.ext.outbox.tables import LINE
 
 _PAYLOAD: Final = sql.LargeBinary(2**24)
 """The length matters only to MySQL, whose default is 64 KiB."""
@@ -17,6 +19,7 @@ _COMPARISONS: Final[dict[str, Callable[[Any, Any], Any]]] = {
     "gt": operator.gt,
     "lt": operator.lt,
     "lte": operator.le,
+    "like": lambda column, pattern: column.like(pattern),
     "in": lambda column, values: column.in_(values),
     "not in": lambda column, values: column.not_in(values),
 }
@@ -95,6 +98,8 @@ class Tables:
         return name in ("id", "workflow_id") and self._connection.dialect.name in databases.MYSQL
 
     def _compared(self, table: outbox.Table, name: str) -> Any:
+        if name == LINE:
+            return sql.func.substr(self._tables[table].c.key, 1, LINE_LENGTH, type_=sql.String)
         column = self._tables[table].c[name]
         if not self._is_binary(name):
             return column

@@ -12,9 +12,9 @@ the ids of cancellations. The uses of the id of a signal or an update are counte
 
 A plain signal is a duplicate if the run that accepted the id is its target, or an origin of its
 target. A signal with ``start=`` is a duplicate whichever run accepted it, because its sender cannot
-know how many runs have ended since the first attempt. The limit is a time rather than a count
-because callers know how long they retry, but not how many other signals arrive. An imported run has
-no signal ids.
+know how many runs have ended since the first attempt. Since level 10, so is a signal from an
+outbox. The limit is a time rather than a count because callers know how long they retry, but not
+how many other signals arrive. An imported run has no signal ids.
 """
 
 from hashlib import blake2b

@@ -6,11 +6,12 @@ from attrs import frozen
 
 from flowactor.codec.payloads.marks import NotPayload, Payload
 from flowactor.codec.record_layouts import record, since
+from flowactor.identity import UNIQUE_ID_PREFIX
 from flowactor.limits import ENDS_REFUSED_MAX, INBOX_ITEMS_MAX
 from flowactor.machine.call_identities import STABLE_KEYS, new_cause, reuse_cause
 from flowactor.machine.events import SignalReceived
 from flowactor.machine.interaction.signal_ids import AcceptedSignal
-from flowactor.machine.level import REPEATABLE_SIGNALS, UPDATES
+from flowactor.machine.level import OUTBOX_SIGNALS, REPEATABLE_SIGNALS, UPDATES
 from flowactor.machine.replies import Done, Ending, Rejected, Reply
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.requests.state import MachineState
@@ -94,9 +95,11 @@ class SignalRun:
         """The accepted signal that this request repeats, if any.
 
         With ``start``, the request is addressed to the workflow id, so every run of that id counts.
+        The same holds for the signals of an outbox, whose ids are never used for another signal.
         Otherwise only the addressed run counts, and the runs whose signals it inherited as a fork.
         """
-        if self.start is not None:
+        is_unique = live.level >= OUTBOX_SIGNALS and self.id.startswith(UNIQUE_ID_PREFIX)
+        if self.start is not None or is_unique:
             return live.signal_ids.find(self.workflow_id, self.id, live.clock_ns)
         run = live.find(self.workflow_id, self.run_id)
         if run is None:

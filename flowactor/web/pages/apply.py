@@ -8,6 +8,7 @@ from typing import Final
 
 from starlette.responses import Response
 
+from flowactor.client.bulk import outbox_warning
 from flowactor.errors import (
     DeadlineExceeded,
     InvalidInput,
@@ -34,7 +35,13 @@ async def confirm(visit: Visit) -> Response:
     found = await selection.page(_SHOWN, count_max=REQUEST_NUMBER_MAX)
     choice = wanted.describe(found, _kind_of(action))
     return visit.page(
-        "apply.html", action=action, wanted=wanted, found=found, choice=choice, until_ns=until_ns
+        "apply.html",
+        action=action,
+        wanted=wanted,
+        found=found,
+        choice=choice,
+        until_ns=until_ns,
+        warning=await outbox_warning(visit.client.cluster, action.name),
     )
 
 
@@ -61,7 +68,12 @@ async def progress(visit: Visit) -> Response:
     report = await operation.report()
     action, wanted = action_named(report.action or visit.asked("action")), RunFilter.of(visit)
     return visit.page(
-        "applied.html", action=action, wanted=wanted, operation=operation, report=report
+        "applied.html",
+        action=action,
+        wanted=wanted,
+        operation=operation,
+        report=report,
+        warning=await outbox_warning(visit.client.cluster, action.name),
     )
 
 

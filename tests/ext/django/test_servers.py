@@ -10,7 +10,7 @@ import flowactor as fa
 from flowactor.ext.django import make_app, models, once, send, start
 from flowactor.ext.django.hook import OwnConnections
 from flowactor.ext.django.tables import Tables
-from flowactor.ext.outbox import has_cancellation
+from flowactor.ext.outbox.reading import has_rows_for
 from flowactor.steps import connection_budget
 from tests.ext.conftest import MySQLDatabase, create_mysql_database, pgbouncer
 from tests.ext.django import setups
@@ -84,7 +84,7 @@ def test_mysql_migrates_its_tables_and_compares_ids_exactly(configure, mysql_por
         models.Start.objects.using("mysql").update(due=1e11)
     call_command("migrate", "flowactor", database="mysql", verbosity=0)
     others = ["link-É", "link-e", "link-é ", "link-🔗"]
-    assert [x for x in ("link-é", *others) if has_cancellation(Tables("mysql"), x)] == ["link-é"]
+    assert [x for x in ("link-é", *others) if has_rows_for(Tables("mysql"), x)] == ["link-é"]
     write(*others)
     client, relay = request.getfixturevalue("relayed")
     relay()

@@ -8,7 +8,7 @@ from attrs import asdict, evolve
 
 import flowactor as fa
 from flowactor.ext import outbox
-from flowactor.ext.outbox import delivery
+from flowactor.ext.outbox import ordering, reading
 from flowactor.ext.sqlalchemy.tables import Tables, define_tables
 from tests.ext.sqlalchemy.conftest import url  # noqa: F401
 
@@ -21,14 +21,18 @@ CALLS = [
 
 
 @pytest.fixture
-def tables(url, monkeypatch):  # noqa: F811
-    monkeypatch.setattr(delivery, "BATCH_ROWS", 10)
+def tables(url):  # noqa: F811
     engine, metadata = sql.create_engine(url), sql.MetaData()
     defined = define_tables(metadata)
     metadata.create_all(engine)
     with engine.begin() as connection:
         yield Tables(connection, defined)
     engine.dispose()
+
+
+def next_batch(tables):
+    rows, _ = reading.read_batch(tables, 1e12, 10, has_messages=True)
+    return ordering.plan(rows, {}, {each.line for each in rows}).rows
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -42,8 +46,7 @@ def test_every_lane_advances_in_every_batch(tables, seed):
             waiting[evolve(row, key=key, created=float(len(waiting)))] = lane
     tables.insert("starts", [asdict(row) for row in waiting])
     while waiting:
-        batch = delivery.next_batch(tables, 1e12, has_messages=True)
-        rows = [row for sequence in batch.sequences for row in sequence]
+        rows = next_batch(tables)
         for lane in set(waiting.values()):
             first = next(row for row in waiting if waiting[row] == lane)
             assert first.id in {row.id for row in rows}
@@ -58,5 +61,15 @@ def test_a_backlog_of_messages_holds_up_only_the_starts_of_their_ids(tables):
     cancellations = [outbox.Message.values_of(fa.Message.cancel(str(x))) for x in range(30)]
     tables.insert("messages", cancellations)
     tables.insert("starts", [asdict(outbox.Start.of(CALLS[0], x)) for x in ("29", "other")])
-    batch = delivery.next_batch(tables, 1e12, has_messages=True)
-    assert [rows[0].id for rows in batch.sequences if rows[0].table == "starts"] == ["other"]
+    assert [row.id for row in next_batch(tables) if row.table == "starts"] == ["other"]
+
+
+def test_a_negative_priority_gets_the_room_that_is_left(tables):
+    """It is older than all other starts, and still advances."""
+    for priority, count in ((-10, 40), (0, 13)):
+        call = fa.call("Mail", queue="bulk", priority=priority)
+        tables.insert("starts", [asdict(outbox.Start.of(call, None)) for _ in range(count)])
+    for expected in ([-10] + [0] * 10, [-10] * 7 + [0] * 3, [-10] * 10):
+        rows = next_batch(tables)
+        assert [row.decoded().place.priority for row in rows] == expected
+        tables.delete("starts", [row.key for row in rows])

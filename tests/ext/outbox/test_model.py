@@ -1,41 +1,23 @@
-"""Starts and messages arrive exactly once and in order, through crashes and restores."""
+"""Starts and messages arrive exactly once and in order, through crashes and restores.
+
+Each seed runs on a ``MockClock`` of its own.
+"""
 
 import pytest
 from attrs import evolve
 
-from flowactor.ext import system
-from flowactor.ext.outbox import delivery, journal, relay
+from flowactor.ext.outbox import delivery, journal, ordering, reading
 from flowactor.extending import repeatable_run_id
-from tests.ext.outbox import model
-
-
-@pytest.fixture(autouse=True)
-def _small_and_virtual(monkeypatch):
-    monkeypatch.setattr(system, "now", model.now)
-    monkeypatch.setattr(delivery, "BATCH_ROWS", 3)
-    monkeypatch.setattr(delivery, "start_all", model.Cluster.start_all)
-    monkeypatch.setattr(journal, "PAGE_ROWS", 2)
-    monkeypatch.setattr(relay, "_HOLDERS", {})
-
-
-async def play(seeds):
-    for seed in seeds:
-        world = model.World(seed, is_calm=seed % 4 == 0)
-        await world.play()
-        try:
-            world.check()
-        except AssertionError as error:
-            error.add_note(f"seed {seed}")
-            raise
-
+from tests.ext.outbox.campaign import play
 
 MANY = [pytest.param(range(at, at + 50), id=f"many-{at}") for at in range(4, 404, 50)]
 
 
 @pytest.mark.parametrize("seeds", [pytest.param(range(4), id="few"), *MANY])
-async def test_every_committed_row_arrives_once_and_in_order(seeds, autojump_clock):
+def test_every_committed_row_arrives_once_and_in_order(seeds):
     """Relays die and overlap, answers get lost, and any backup is restored, also days later."""
-    await play(seeds)
+    for seed in seeds:
+        play(seed)
 
 
 async def start_all_and_hope(cluster, calls):
@@ -43,7 +25,29 @@ async def start_all_and_hope(cluster, calls):
     return [repeatable_run_id(target, call.start_key) for call, target in calls]
 
 
-ROW = journal.Entry.row
+def without_lines(rows, holders, _):
+    return PLAN(rows, holders, {each.line for each in rows})
+
+
+def with_keys_only(rows, holders, _):
+    return PLAN(rows, holders, ordering.queues_to_look_up(rows))
+
+
+def starts_before_signals(rows, holders, unordered):
+    return PLAN(rows, dict.fromkeys(holders), unordered)
+
+
+def past_refused_starts(self, outcome):
+    return outcome if outcome.error and outcome.turn.row.table == "starts" else NOTE(self, outcome)
+
+
+def only_candidates(self, candidates):
+    keys = {each.key for each in candidates}
+    return [each for each in ADDED(self, candidates) if each.key in keys]
+
+
+ROW, PLAN = journal.Entry.row, ordering.plan
+NOTE, ADDED = delivery._Sending._note, reading._Predecessors.added_to
 MUTANTS = {
     "nothing is repeated": (journal, "newest", lambda *_: 0),
     "no doubt about a batch": (journal.Entry, "row", lambda *x: evolve(ROW(*x), attempted=0)),
@@ -51,13 +55,18 @@ MUTANTS = {
     "no wait for the recovery": (journal, "is_recovering", lambda _: False),
     "ids last for good": (delivery, "_SIGNAL_ID_SECONDS", 1e12),
     "errors of a batch are lost": (delivery, "start_all", start_all_and_hope),
-    "no order": (delivery, "in_order", lambda starts, rest: [[x] for x in (*rest, *starts)]),
+    "lines have no order": (ordering, "plan", without_lines),
+    "a serial queue has no order": (ordering, "plan", with_keys_only),
+    "starts pass signals": (ordering, "plan", starts_before_signals),
+    "rows pass a refused start": (delivery._Sending, "_note", past_refused_starts),
+    "only a batch has an order": (reading._Predecessors, "added_to", only_candidates),
+    "no start is a remedy": (ordering, "remedy_for", lambda *_: None),
+    "no cancellation is a remedy": (ordering, "freeing_cancellation", lambda *_: None),
 }
 
 
 @pytest.mark.parametrize("name", MUTANTS)
-async def test_the_model_notices_a_broken_rule(name, monkeypatch, autojump_clock):
+def test_the_model_notices_a_broken_rule(name):
     """So its silence means something."""
-    monkeypatch.setattr(*MUTANTS[name])
     with pytest.raises(AssertionError):
-        await play(range(300))
+        [play(seed, MUTANTS[name]) for seed in range(300)]

@@ -268,7 +268,7 @@ def test_other_runs_overtake_a_backlog(small_shop, monkeypatch, backlog):
     shop, batches, send = small_shop, [], delivery.send
 
     def watched(client, batch):
-        batches.append({rows[0].id for rows in batch.sequences})
+        batches.append({row.id for row in batch.rows})
         return send(client, batch)
 
     monkeypatch.setattr(delivery, "BATCH_ROWS", 2)

@@ -6,6 +6,7 @@ import pytest
 import sqlalchemy as sql
 
 import flowactor as fa
+from flowactor.ext.outbox import delivery
 from tests.ext.sqlalchemy.shop import Shop, wait_until
 
 pytestmark = pytest.mark.processes
@@ -138,6 +139,32 @@ def test_a_start_that_has_attached_does_not_replace_the_run_later(ann):
         ann.run.terminate()
     assert ann.relay() == []
     assert ann.statuses() == ["terminated"]
+
+
+@pytest.mark.parametrize("url", ["sqlite"], indirect=True)
+def test_a_replacement_does_not_wait_for_an_endless_cleanup(ann, monkeypatch):
+    """The start before it is given up, and never replaces it."""
+    ann.client.start(Subscription.run, "pro", True, id="ann")
+    ann.cancel()
+    ann.subscribe("basic", if_closed="replace")
+    ann.subscribe("gold", if_running="replace", if_closed="replace")
+    monkeypatch.setattr(delivery, "CLEANUP_SECONDS", 600)
+    assert len(ann.relay()) == 2
+    monkeypatch.setattr(delivery, "CLEANUP_SECONDS", 0)
+    wait_until(lambda: len(ann.relay()) == 1)
+    ann.run.terminate()
+    assert ann.relay()[0].startswith("Given up for a later start")
+    assert ann.statuses() == ["terminated", "terminated"]
+
+
+@pytest.mark.parametrize("url", ["sqlite"], indirect=True)
+def test_a_cancellation_frees_the_id_for_a_refused_start(ann):
+    """It reaches the run that had the id when it was written."""
+    ann.subscribe("pro")
+    ann.subscribe("basic", if_closed="replace")
+    ann.cancel()
+    wait_until(lambda: not ann.relay())
+    assert ann.statuses() == ["running", "cancelled"]
 
 
 def test_an_invalid_policy_is_refused_before_the_commit(ann):

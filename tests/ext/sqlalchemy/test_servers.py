@@ -10,7 +10,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 import flowactor as fa
 from flowactor.ext import databases
-from flowactor.ext.outbox import delivery, journal
+from flowactor.ext.outbox import delivery, journal, reading
 from flowactor.ext.outbox.tables import BATCH_BYTES
 from flowactor.ext.sqlalchemy import Database
 from flowactor.ext.sqlalchemy.tables import Tables
@@ -59,9 +59,11 @@ def test_mysql_takes_a_backlog_beyond_its_packet_size(shop):
     with shop.engine.begin() as connection:
         for number in range(12):
             db.start(connection, fa.call(size, os.urandom(1_500_000)), id=str(number))
-        batch = delivery.next_batch(Tables(connection, db._tables), 1e12, has_messages=True)
-    assert batch.has_more
-    assert BATCH_BYTES / 2 < sum(len(row.call) for (row,) in batch.sequences) <= BATCH_BYTES
+        rows, has_more = reading.read_batch(
+            Tables(connection, db._tables), 1e12, 200, has_messages=True
+        )
+    assert has_more
+    assert BATCH_BYTES / 2 < sum(len(each.row.call) for each in rows) <= BATCH_BYTES
     while shop.column(db.starts.c.id):
         client.execute(db.relay.run)
     assert client.get_handle("11").result() == 1_500_000
@@ -160,7 +162,7 @@ def test_a_row_is_durable_before_it_is_delivered(make_project):
     project = make_project(setups.Project, "postgres")
     engine = project.create_engine(connect_args={"options": "-c synchronous_commit=off"})
     with engine.begin() as connection:
-        delivery.mark(Tables(connection, project.db._tables), delivery.Batch([], False), 0)
+        delivery.mark(Tables(connection, project.db._tables), delivery.Batch([]), 0)
         assert connection.exec_driver_sql("SHOW synchronous_commit").scalar() == "on"
 
 

@@ -57,6 +57,26 @@ async def test_a_stopped_group_holds_up_only_its_own_rows(small_shop, tmp_path, 
         assert await c.client(1).select(type=ship).count() == len(names)
 
 
+async def test_starts_keep_their_order_across_groups(small_shop, tmp_path):
+    """Those with a key do, and so do all in a queue that runs one at a time."""
+    shop, queues = small_shop, [fa.Queue("keyed", per_key=1), fa.Queue("serial", concurrency=1)]
+    booked = {"keyed": [], "serial": []}
+
+    @fa.step(name="book")
+    async def book(queue: str, number: int) -> None:
+        booked[queue].append(number)
+
+    with shop.engine.begin() as connection:
+        for number in range(12):
+            for queue, key in (("keyed", "ann"), ("serial", None)):
+                shop.db.start(connection, fa.call(book.run, queue, number, queue=queue, key=key))
+    app = fa.App([book, shop.db.relay], queues=queues, schedules=[shop.db.schedule])
+    async with separate_groups(tmp_path, app) as c:
+        await c.client(1).execute(shop.db.relay.run)
+        await c.until(lambda: all(len(each) == 12 for each in booked.values()))
+    assert booked["keyed"] == booked["serial"] == list(range(12))
+
+
 async def test_a_failing_relay_keeps_the_numbers_of_another_node(small_shop, tmp_path, monkeypatch):
     """The last report is in a group that the relay's node does not have."""
     shop = small_shop

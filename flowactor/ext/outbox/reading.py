@@ -1,0 +1,352 @@
+"""Reads the rows of the next batch.
+
+First, *candidates* are chosen among the rows that are due. That choice is about fairness, and
+cannot affect the order, because every row that precedes a candidate in its workflow id or its line
+is then read as well. Such a row is tried again even if its retry is not due yet, so a new start
+cannot overtake a start that was refused just before a deploy.
+
+The column ``created`` orders starts among each other and among messages. It comes from the
+database's clock (``databases.CLOCKS``), so the clocks of the writers do not matter. Messages keep
+the order of their numbers.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import Final
+
+from attrs import Factory, define, frozen
+
+import flowactor as fa
+from flowactor.ext.outbox import keys
+from flowactor.ext.outbox.rows import CONFLICT, Message, Row, Start
+from flowactor.ext.outbox.tables import (
+    BATCH_BYTES,
+    IS_WAITING,
+    LINE,
+    SIZE,
+    Condition,
+    Subquery,
+    Table,
+    Tables,
+    fitting,
+    load,
+)
+
+_VALUES_MAX: Final = 900
+"""For one ``IN``. Older versions of SQLite allow 999 parameters in a statement."""
+_LOW_SHARE: Final = 0.1
+"""The part of a batch that is left to negative priorities while other starts have a backlog."""
+_OLDEST: Final = ("due", "created")
+_IS_IN_LINE: Final[Condition] = (
+    "key",
+    "not in",
+    Subquery("starts", "key", [("due", "gt", 0), ("error", "like", f"{CONFLICT}%")]),
+)
+"""A start whose id is taken has left its line. It may stay in the table for a long time."""
+
+
+@define(eq=False)
+class Pending:
+    """A row in the outbox, with what the relay has read about it.
+
+    Attributes:
+        position: sorts the rows of both tables in the order in which they were written.
+        line: see ``keys``. It is empty if the row has no line.
+        row: None if the payload has not been read.
+        call: the call of a start, unless it is damaged or has not been read.
+        unread: where it may have predecessors that have not been read: in the ``"starts"`` or the
+            ``"messages"`` of its workflow id, or in its ``"line"``.
+    """
+
+    table: Table
+    key: str
+    id: str
+    position: tuple[float, int, str]
+    size: int
+    error: str
+    line: str
+    row: Row | None = None
+    call: fa.Call | None = None
+    unread: set[str] = Factory(lambda: {"starts", "messages", "line"})
+
+    @property
+    def has_conflict(self) -> bool:
+        """True for a start that was last refused because its id belongs to another run."""
+        return self.table == "starts" and self.error.startswith(CONFLICT)
+
+
+@frozen
+class Busy:
+    """The workflow ids and the lines that have taken up large parts of the previous batches."""
+
+    ids: frozenset[str] = frozenset()
+    lines: frozenset[str] = frozenset()
+
+
+def read_batch(
+    tables: Tables,
+    now: float,
+    limit: int,
+    *,
+    has_messages: bool,
+    overtaken: Busy | None = None,
+    unordered: Collection[str] = (),
+) -> tuple[list[Pending], bool]:
+    """Return the candidates and their predecessors in order, and whether more rows may be due.
+
+    Args:
+        tables: the database.
+        now: the current time.
+        limit: the usual number of candidates from each table.
+        has_messages: False with the tables of version 0.3.0.
+        overtaken: to look behind a backlog, the rows to leave out. Retries are then left out too.
+        unordered: the lines whose order does not matter.
+    """
+    due = now if overtaken is None else 0
+    where: list[Condition] = [("due", "lte", due)]
+    if overtaken and overtaken.ids:
+        where.append(("id", "not in", sorted(overtaken.ids)))
+    messages, has_more_messages = list[Pending](), False
+    if has_messages:
+        is_postponed: list[Condition] = [("due", "gt", due), IS_WAITING]
+        is_free: list[Condition] = [
+            ("id", "not in", Subquery(table, "id", is_postponed))
+            for table in (Message.table, Start.table)
+        ]
+        found = _select(tables, "messages", [*where, *is_free], ["number"], limit)
+        messages = _within_bytes(found)
+        has_more_messages = len(found) == limit or len(messages) < len(found)
+    if overtaken and overtaken.lines:
+        where.append((LINE, "not in", sorted(overtaken.lines)))
+    starts = _select(tables, "starts", where, _OLDEST, limit)
+    if has_more_starts := len(starts) == limit or len(_within_bytes(starts)) < len(starts):
+        starts = _from_all_lanes(tables, where, starts, limit)
+    reader = _Predecessors(tables, 2 * limit + 1, has_messages, unordered)
+    rows = reader.added_to([*messages, *starts])
+    _load_payloads(tables, _within_bytes(rows, 3 * BATCH_BYTES))
+    return rows, has_more_messages or has_more_starts
+
+
+def has_rows_for(tables: Tables, workflow_id: str) -> bool:
+    """True if a start or a message for this workflow id is yet to be delivered."""
+    return any(
+        tables.select(table, ["key"], ("id", "exact", workflow_id), IS_WAITING, limit=1)
+        for table in filter(tables.has, (Message.table, Start.table))
+    )
+
+
+def has_rows_in(tables: Tables, line: str) -> bool:
+    """True if a start in this line is yet to be delivered."""
+    where = [*_between(line, keys.end_of(line)), IS_WAITING, _IS_IN_LINE]
+    return bool(tables.select("starts", ["key"], *where, limit=1))
+
+
+def by_id(rows: Iterable[Pending]) -> dict[str, list[Pending]]:
+    """Group the rows by their workflow ids, and keep their order."""
+    groups = defaultdict[str, list[Pending]](list)
+    for each in rows:
+        groups[each.id].append(each)
+    return groups
+
+
+# -- candidates -----------------------------------------------------------------------------------
+
+
+def _from_all_lanes(
+    tables: Tables, where: list[Condition], oldest: list[Pending], limit: int
+) -> list[Pending]:
+    """Choose from a backlog: the oldest starts, and a share for each lane. Negative priorities get
+    the room that the other starts leave.
+    """
+    lanes, chosen = _lanes(tables, limit), list[Pending]()
+    low = {lane: end for lane, end in lanes.items() if lane > keys.LOW_LANES}
+    usual = {lane: end for lane, end in lanes.items() if lane not in low}
+    if not (low and usual):
+        return _with_shares(tables, where, lanes, oldest, limit)
+    sides: list[Condition] = [("key", "lt", keys.LOW_LANES), ("key", "gt", keys.LOW_LANES)]
+    for some, side in zip((usual, low), sides, strict=True):
+        room = max(limit - len(chosen), int(limit * _LOW_SHARE), 1)
+        oldest = _select(tables, "starts", [*where, side], _OLDEST, room)
+        chosen += _with_shares(tables, where, some, oldest, room)
+    return chosen
+
+
+def _lanes(tables: Tables, limit: int) -> dict[str, str]:
+    """The lanes that have rows. The keys of each lane are between these two strings."""
+    lanes, end = dict[str, str](), ""
+    while len(lanes) < limit and (
+        found := tables.select("starts", ["key"], ("key", "gt", end), order=["key"], limit=1)
+    ):
+        lane = found[0][0][: keys.LANE_LENGTH] if found[0][0].startswith(keys.LANES) else ""
+        if lane in lanes:
+            break
+        lanes[lane] = end = keys.end_of(lane) if lane else keys.LANES
+    return lanes
+
+
+def _with_shares(
+    tables: Tables, where: list[Condition], lanes: dict[str, str], oldest: list[Pending], limit: int
+) -> list[Pending]:
+    """Add the first starts of each lane that has less than its share of the ``oldest`` ones."""
+    oldest, others = _within_bytes(oldest), list[Pending]()
+    share = max(1, limit // max(1, len(lanes)))
+    for lane, end in lanes.items():
+        if sum(lane < each.key < end for each in oldest) < min(share, len(oldest)):
+            others += _select(tables, "starts", [*where, *_between(lane, end)], _OLDEST, share)
+    return oldest + _within_bytes(others)
+
+
+# -- predecessors ---------------------------------------------------------------------------------
+
+
+@define
+class _Predecessors:
+    """Finds the rows that precede other rows. It reads the first ``page`` rows of an id or a line
+    at most, and notes in ``Pending.unread`` where that was not enough.
+    """
+
+    _tables: Tables
+    _page: int
+    _has_messages: bool
+    _unordered: Collection[str]
+    _known: dict[str, Pending] = Factory(dict)
+    _ids: dict[str, list[Pending]] = Factory(dict)
+    _refused_ids: set[str] = Factory(set)
+    _lines: dict[str, list[Pending]] = Factory(dict)
+
+    def added_to(self, candidates: list[Pending]) -> list[Pending]:
+        """Return the candidates with their direct and indirect predecessors, in order."""
+        new, chosen = set(map(self._unique, candidates)), set[Pending]()
+        while new:
+            chosen |= new
+            self._read_ids({each.id for each in new}.difference(self._ids))
+            self._read_lines({x.line for x in new}.difference(self._lines, self._unordered, [""]))
+            ordered, needed = _in_order(new), set[Pending]()
+            for last in {each.id: each for each in ordered}.values():
+                rows = self._ids[last.id]
+                has_refusal = last.id in self._refused_ids  # a later row may be its remedy
+                needed.update(x for x in rows if has_refusal or x.position <= last.position)
+                needed.update([x for x in rows if x.table == "starts"][:1])  # see ``ordering``
+            for last in {each.line: each for each in ordered}.values():
+                rows = self._lines.get(last.line, [])
+                needed.update(each for each in rows if each.position <= last.position)
+            new = needed - chosen
+        for each in chosen:
+            if not each.line or each.has_conflict:
+                each.unread.discard("line")
+        return _in_order(chosen)
+
+    def _read_ids(self, ids: set[str]) -> None:
+        """Only a statement that follows the one that found a row is sure to see all of the row's
+        predecessors. So the starts are read both before and after the messages.
+        """
+        starts, _ = self._first_rows("starts", "id", ids)
+        messages, more_messages = self._first_rows(
+            "messages", "id", ids if self._has_messages else ()
+        )
+        starts_now, more_starts = self._first_rows("starts", "id", set(messages))
+        for name in ids:
+            created = 0.0
+            for each in messages[name]:
+                created = max(created, each.position[0])  # older versions used the writer's clock
+                each.position = (created, *each.position[1:])
+                each.unread.discard("messages")
+                if name not in more_starts or each.position < starts_now[name][-1].position:
+                    each.unread.discard("starts")
+            for each in starts[name]:
+                each.unread.discard("starts")
+                if name not in more_messages or each.position < messages[name][-1].position:
+                    each.unread.discard("messages")
+            self._ids[name] = _in_order({*starts[name], *messages[name], *starts_now[name]})
+
+    def _read_lines(self, lines: set[str]) -> None:
+        found, _ = self._first_rows("starts", LINE, lines)
+        for line in lines:
+            self._lines[line] = found[line]
+            for each in found[line]:
+                each.unread.discard("line")
+
+    def _first_rows(
+        self, table: Table, column: str, values: Collection[str]
+    ) -> tuple[defaultdict[str, list[Pending]], set[str]]:
+        """Return the first rows of each id or line, and the ids or lines that may have more."""
+        first, have_more = defaultdict[str, list[Pending]](list), set[str]()
+        order = ["number"] if table == "messages" else ["created", "key"]
+        left = sorted(values)
+        while some := left[:_VALUES_MAX]:
+            where: list[Condition] = [(column, "in", some), IS_WAITING]
+            if column == LINE:
+                where += [*_between(some[0], keys.end_of(some[-1])), _IS_IN_LINE]
+            page = _select(self._tables, table, where, order, self._page)
+            found = defaultdict[str, list[Pending]](list)
+            for each in map(self._unique, page):
+                found[each.line if column == LINE else each.id].append(each)
+            done = set(some)
+            if len(page) == self._page:  # ask again for the values that were crowded out
+                done = {x for x, rows in found.items() if len(rows) >= len(page) // len(found)}
+                for value in sorted(done):
+                    if len(found) > 1 and any(x.id in self._refused_ids for x in found[value]):
+                        # These rows may not advance, so they need a whole page to get past them.
+                        alone, more = self._first_rows(table, column, [value])
+                        found[value] = alone[value]
+                        have_more |= more
+                    else:
+                        have_more.add(value)
+            first.update({value: rows for value, rows in found.items() if value in done})
+            left = [value for value in left if value not in done]
+        return first, have_more
+
+    def _unique(self, found: Pending) -> Pending:
+        if found.error:
+            self._refused_ids.add(found.id)
+        return self._known.setdefault(found.key, found)
+
+
+# -- statements -----------------------------------------------------------------------------------
+
+
+def _select(
+    tables: Tables, table: Table, where: list[Condition], order: Sequence[str], limit: int
+) -> list[Pending]:
+    is_start = table == "starts"
+    columns = ["key", "id", "created", SIZE, "error", *([] if is_start else ["number"])]
+    rows = []
+    for found in tables.select(table, columns, *where, order=order, limit=limit):
+        key, workflow_id, created, size, error = found[:5]
+        number, line = (0, keys.line_in(key)) if is_start else (found[5], "")
+        position = (created, number, key)
+        rows.append(Pending(table, key, workflow_id, position, size, error or "", line))
+    return rows
+
+
+def _load_payloads(tables: Tables, rows: list[Pending]) -> None:
+    by_key = {each.key: each for each in rows}
+
+    def listed(table: Table) -> Iterator[Condition]:
+        own = [each.key for each in rows if each.table == table]
+        for first in range(0, len(own), _VALUES_MAX):
+            yield ("key", "in", own[first : first + _VALUES_MAX])
+
+    for is_listed in listed("messages"):
+        for message in load(tables, "messages", Message, is_listed):
+            by_key[message.key].row = message
+    for is_listed in listed("starts"):
+        for start in load(tables, "starts", Start, is_listed):
+            pending = by_key[start.key]
+            pending.row = start
+            with suppress(fa.FlowactorError):  # its delivery reports a damaged row
+                pending.call = start.decoded()
+                pending.line = pending.line or keys.line_of(pending.call)  # an older key has none
+
+
+def _between(first: str, end: str) -> list[Condition]:
+    return [("key", "gt", first), ("key", "lt", end)]
+
+
+def _within_bytes(rows: list[Pending], limit: int = BATCH_BYTES) -> list[Pending]:
+    return rows[: fitting((each.size for each in rows), limit)]
+
+
+def _in_order(rows: Iterable[Pending]) -> list[Pending]:
+    return sorted(rows, key=lambda each: each.position)
