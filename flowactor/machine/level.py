@@ -383,6 +383,11 @@ IDLE_STEPS_LEAVE_QUEUES: Final = 9
 executing.
 """
 
+NESTED_ERRORS: Final = 10
+"""In runs that start at this level or a later one, an error keeps the errors and lazy strings in
+its fields, and the attributes of its built-in base class, such as ``errno``.
+"""
+
 WRAPPED_ERRORS: Final = 9
 """In runs that start at this level or a later one, an error keeps its message even if that includes
 an argument or attribute that could not be stored, such as another error.

@@ -12,7 +12,7 @@ from attrs import define, evolve, field, frozen
 from flowactor.client import Client
 from flowactor.client.connection.request_sender import expect
 from flowactor.codec import records
-from flowactor.codec.changes.classes import ADVICE, collecting_doubts
+from flowactor.codec.changes.classes import ADVICE, KEEP_OLD_CODE, collecting_doubts
 from flowactor.codec.changes.differences import Differences, noting_differences
 from flowactor.codec.changes.envelope import only_value
 from flowactor.codec.escaping import escaped
@@ -60,8 +60,8 @@ class DeploymentReport:
         stopped_schedules: the schedules that would keep requesting code that the app lacks, and the
             code that they need.
         unreadable: the problem of each variable and schedule whose values the new code cannot read.
-        ambiguous: changes of classes that would affect values from before level 7 without parking
-            their runs. Each names one such run, actor or variable.
+        ambiguous: changes that would affect values or runs from earlier levels without parking
+            the runs. Each names one such run, actor or variable.
         warnings: what could not be checked, and changes that may be harmless.
         unstable: new fields whose default factory would give a stored value another content in
             every replay. Each names one run or schedule that has such a value.
@@ -165,6 +165,7 @@ async def check_deployment(
     unreadable = _unreadable_schedules(app, schedules, notes)
     unreadable |= {f"variable {name}": text for name, text in variables.unreadable.items()}
     suspected = [f"{where}: {text}" for text, where in (variables.doubts | notes.doubts).items()]
+    losses = tuple(text for text in suspected if ADVICE in text or KEEP_OLD_CODE in text)
     unstable, warnings = notes.judged()
     return DeploymentReport(
         checked,
@@ -174,8 +175,8 @@ async def check_deployment(
         missing,
         _stopped_schedules(app, schedules),
         unreadable,
-        tuple(text for text in suspected if ADVICE in text),
-        (*(text for text in suspected if ADVICE not in text), *warnings, *variables.warnings),
+        losses,
+        (*(text for text in suspected if text not in losses), *warnings, *variables.warnings),
         tuple(unstable),
     )
 

@@ -32,6 +32,8 @@ C = TypeVar("C", bound=Callable[..., Any])
 
 ADVICE: Final = "@fa.changed("
 """Every message about an ambiguous change contains this."""
+KEEP_OLD_CODE: Final = "Keep the earlier declaration for as long as such values are stored"
+"""The advice for a change that would alter a stored value, and that cannot be declared."""
 
 _DECLARED: Final = "__flowactor_changed__"
 """A class attribute, so that it survives decorators that create the class again."""

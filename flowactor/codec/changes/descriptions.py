@@ -50,11 +50,9 @@ import zlib
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final
 
-import attrs
 import cbor2
 from attrs import frozen
 
-from flowactor._support.lazy_annotations import read_annotations
 from flowactor.codec.cbor import load_one, load_unchecked
 from flowactor.codec.changes.classes import Names, names_of
 from flowactor.codec.changes.envelope import tail_of
@@ -63,7 +61,12 @@ from flowactor.codec.json.untyped import VALUE_KEY
 from flowactor.codec.payloads.context import DESCRIBED_VALUES, NAMED_VALUES
 from flowactor.codec.payloads.converter_registry import Converter, converter_of
 from flowactor.codec.payloads.encoder import is_large_enum
-from flowactor.codec.payloads.fields import descriptor_fields, field_hints, layout_of
+from flowactor.codec.payloads.fields import (
+    descriptor_fields,
+    field_hints,
+    layout_of,
+    unannotated_fields,
+)
 from flowactor.codec.payloads.forms import DEPTH_MAX
 from flowactor.codec.payloads.input_shape import excess_in_payload
 from flowactor.codec.payloads.input_work import size_of
@@ -421,9 +424,7 @@ def hints_by_field(hint: Any) -> dict[str, Any]:
         return {}
     if is_typed_dict(hint):
         return hints
-    if attrs.has(cls):  # ``attr.ib(type=...)`` is not an annotation
-        annotated = {name for base in cls.__mro__ for name in read_annotations(base)}
-        hints |= {x.name: x.type for x in attrs.fields(cls) if x.type and x.name not in annotated}
+    hints |= unannotated_fields(cls)
     names = [field.name for field in layout_of(cls).fields] if is_fielded(cls) else cls._fields
     return {name: hints.get(name, Any) for name in names}
 

@@ -23,12 +23,20 @@ from typing import Any, Final
 from attrs import define, evolve, field
 from cbor2 import CBORTag
 
-from flowactor.codec.changes.classes import Match, Names, doubt, match_names, names_of
+from flowactor.codec.changes.classes import (
+    KEEP_OLD_CODE,
+    Match,
+    Names,
+    doubt,
+    match_names,
+    names_of,
+)
 from flowactor.codec.changes.descriptions import (
     CONVERTER,
     ENUM,
     MODEL,
     NAMED_TUPLE,
+    OBJECT,
     OPEN_MODEL,
     PATH,
     TYPED_DICT,
@@ -42,7 +50,12 @@ from flowactor.codec.changes.differences import note_dropped, note_filled, note_
 from flowactor.codec.changes.kept_fields import Kept
 from flowactor.codec.changes.members import Token, is_left_to_enum, member_for, token_of
 from flowactor.codec.json.untyped import VALUE_KEY
-from flowactor.codec.payloads.context import CALL, DESCRIBED_VALUES, level_in_effect
+from flowactor.codec.payloads.context import (
+    CALL,
+    DESCRIBED_VALUES,
+    UNCONVERTED_VALUES,
+    level_in_effect,
+)
 from flowactor.codec.payloads.converter_registry import CONVERTERS, has_converter, is_converted
 from flowactor.codec.payloads.decoder import Decode, Reader
 from flowactor.codec.payloads.fields import cattrs_overrides
@@ -80,6 +93,7 @@ from flowactor.codec.payloads.types import (
     same_name,
     type_name,
 )
+from flowactor.limits import LEVEL
 
 _ARRAY_CLASSES: Final[dict[str, type]] = {
     "list": list,
@@ -197,13 +211,51 @@ class _ChangedReader(Reader):
             if members:
                 return self.first_fit(stored, members, hint)
         target = part.target(hint)
-        plain = part.rewritten(target)
-        if is_enum(type(plain)):
-            return plain
-        value = super().hook(target)(plain, target)
+        if part.has_become_model(target):
+            value = self._as_model(part, target)
+        else:
+            value = self._decoded(part.rewritten(target), target)
         if part.kept is not None:
             note_kept(value, part.kept)
         return value
+
+    def _decoded(self, plain: Any, target: Any) -> Any:
+        return plain if is_enum(type(plain)) else super().hook(target)(plain, target)
+
+    def _as_model(self, part: "_Part", cls: Any) -> Any:
+        """Read an object whose class has become a model, without converting its fields again."""
+        # A plain map may also be a caller's dict, which the old constructor had yet to convert.
+        is_finished = isinstance(part.rest, ARRAYS) or CALL.is_result
+        if CALL.source:
+            validated = self._decoded(part.rewritten(cls), cls)
+            if CALL.differences is not None and not is_finished:
+                CALL.differences.may_have_filled = True  # so the node stores the validated model
+            return validated
+        if level_in_effect(LEVEL) < UNCONVERTED_VALUES:
+            validated = self._decoded(part.rewritten(cls), cls)
+            with suppress(TypeMismatch):
+                if problem := _conversion(self._decoded(part.as_model(cls), cls), validated):
+                    doubt(problem)
+            return validated
+        exact = self._decoded(part.as_model(cls), cls)
+        if not is_finished:
+            problem = ""
+            with suppress(TypeMismatch):  # new rules do not apply to stored values
+                problem = _conversion(exact, self._decoded(part.rewritten(cls), cls))
+            if problem:
+                raise TypeMismatch(problem)
+        return exact
+
+
+def _conversion(exact: Any, validated: Any) -> str:
+    """Describe the first stored field that validation changes. Empty if there is none."""
+    for name in sorted(exact.model_fields_set & validated.model_fields_set):
+        if getattr(exact, name) != getattr(validated, name):
+            return (
+                f"{type(exact).__qualname__} has become a Pydantic model, whose validation would"
+                f" change the stored field {name!r}. {KEEP_OLD_CODE}"
+            )
+    return ""
 
 
 class _Part:
@@ -395,7 +447,8 @@ class _Part:
             return self._member(hint)
         match rest:
             case [Mapping(), *_] if body is NO_FIRST_FORM:
-                return self._model(hint) if len(rest) == _MODEL_PARTS else self._object(hint)
+                was_model = len(rest) == _MODEL_PARTS
+                return self._model(hint, self.name, rest) if was_model else self._object(hint)
         if isinstance(body, Mapping) and (is_fielded(hint) or isinstance(rest, ARRAYS)):
             return self._object(hint)
         if isinstance(rest, Mapping):
@@ -564,6 +617,23 @@ class _Part:
         inner = self._part(plain.value[2], old, keeps_type=False)
         return annotated(UNDECLARED, NO_FIRST_FORM, inner)
 
+    def has_become_model(self, hint: Any) -> bool:
+        """True if ``hint`` is a model, and the value was written when it was another class."""
+        return (
+            self._kind(self.old) in (OBJECT, TYPED_DICT)
+            and is_model(hint)
+            and not has_converter(hint)
+            and same_name(self.old.name, type_name(hint))
+            and (isinstance(self.body, Mapping) or isinstance(self.rest, ARRAYS))
+        )
+
+    def as_model(self, cls: Any) -> Any:
+        """The wire form that the value would have if it had been written as this model."""
+        given = {} if self.body is NO_FIRST_FORM else dict(self.body)
+        if isinstance(self.rest, ARRAYS):
+            given.update(self.rest[0])
+        return self._model(cls, type_name(cls), (given, [*given], None, None))
+
     def _object(self, hint: Any) -> Any:
         cls = origin_of(hint)
         if not (is_fielded(cls) or is_model(cls)):
@@ -585,11 +655,11 @@ class _Part:
         more[1:] = [self._part(attributes, keeps_type=False) for attributes in more[1:]]
         return annotated(self.name, NO_FIRST_FORM, [fields, *more])
 
-    def _model(self, hint: Any) -> Any:
+    def _model(self, hint: Any, class_name: str, rest: Any) -> Any:
         cls = origin_of(hint)
         if not (is_model(cls) or is_fielded(cls)):
             return self.plain
-        stored, given, extra, private = self.rest
+        stored, given, extra, private = rest
         had_extras, extra, private = extra is not None, _as_dict(extra), _as_dict(private)
         stored = {**stored, **private}
         match = self._match(stored, hint)
@@ -614,9 +684,9 @@ class _Part:
             fields,
             [renamed.get(name, name) for name in given],
             extra if extra or allows_extras else None,
-            private if private or self.rest[-1] is not None else None,
+            private if private or rest[-1] is not None else None,
         ]
-        return annotated(self.name, NO_FIRST_FORM, parts)
+        return annotated(class_name, NO_FIRST_FORM, parts)
 
 
 def _values(cls: Any) -> list[Any]:

@@ -55,6 +55,13 @@ KEPT_FIELDS: Final = 9
 class lacks is written again, with a note that the field was removed.
 """
 
+UNCONVERTED_VALUES: Final = 10
+"""In runs and messages that begin at this level or a later one, the fields of attrs classes keep
+their types without hints. A stored field is not converted or replaced if its class becomes a model,
+or if it gets ``init=False``. A boolean is not a member of an enum of numbers, and a new field of a
+model follows ``validate_default``.
+"""
+
 
 class _Active(threading.local):
     scheduler: Any = None
@@ -84,6 +91,8 @@ class _Call(threading.local):
         differences: see ``changes.differences``.
         kept: the ``KeptFields`` that the encoder adds to their objects, else None.
         in_attributes: the encoder is inside an attribute that is not a field.
+        is_result: the decoder reads a result that was written with the hint of its function. A map
+            in it is a finished object, and never a caller's input for a constructor.
         is_unusual: the generated writers have met a part that may not come back exactly as it is.
     """
 
@@ -98,6 +107,7 @@ class _Call(threading.local):
     differences: Any = None
     kept: Any = None
     in_attributes = False
+    is_result = False
     is_unusual = False
 
 

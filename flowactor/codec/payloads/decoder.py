@@ -11,7 +11,7 @@ import typing
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any, Final, Optional
 
 import attrs
 import cattrs
@@ -29,7 +29,7 @@ from flowactor.codec.json.numbers import (
 )
 from flowactor.codec.json.untyped import VALUE_KEY, without_types
 from flowactor.codec.payloads import numpy_values
-from flowactor.codec.payloads.context import CALL, NAMED_VALUES, level_in_effect
+from flowactor.codec.payloads.context import CALL, NAMED_VALUES, UNCONVERTED_VALUES, level_in_effect
 from flowactor.codec.payloads.converter_registry import (
     CONVERTERS,
     Converter,
@@ -46,6 +46,7 @@ from flowactor.codec.payloads.fields import (
     layout_of,
     rebuild,
     text_hints,
+    unannotated_fields,
 )
 from flowactor.codec.payloads.forms import (
     ARRAYS,
@@ -181,6 +182,11 @@ def _check_lookup(cls: Any, raw: Any) -> None:
         check_hashing(raw, "__repr__")  # the enum puts it into its error
 
 
+def _is_unconverted() -> bool:
+    """False for a run that started before ``UNCONVERTED_VALUES``."""
+    return level_in_effect(LEVEL) >= UNCONVERTED_VALUES
+
+
 class Reader:
     """The cattrs hooks whose behaviour depends on the source.
 
@@ -294,7 +300,8 @@ class Reader:
 
     def lazy_hints(self, hint: Any) -> dict[str, Any]:
         """The fields of a class that are decoded through ``hook`` instead of by cattrs."""
-        return text_hints(hint)
+        unannotated = unannotated_fields(origin_of(hint))
+        return text_hints(hint) | {name: Any for name, x in unannotated.items() if x is Any}
 
     def any(self, value: Any, _: Any = None) -> Any:
         kind = type(value)
@@ -404,7 +411,8 @@ class Reader:
             hint = cls[tuple(Any for _ in variables)]
         # Shown as JSON, an object has the fields that are no parameters, too.
         others = {field.name for field in layout_of(cls).fields if not field.is_parameter}
-        others_hints = field_hints(hint) if others else {}
+        is_plain = layout_of(cls).is_plain
+        hints = {} if is_plain else field_hints(hint) | unannotated_fields(cls)
         marks = cattrs_overrides(cls)
         lazy: Any = {
             name: attrs.evolve(mark, struct_hook=mark.struct_hook or self.lazily(x))
@@ -435,11 +443,13 @@ class Reader:
             value = dict(_counted(value))
             if has_code:
                 check_constructor(cls, value.keys() - others)
-            if not (self.json and others):
+            if not is_plain and CALL.is_result and not marks:  # the class was plain at that time
+                return rebuild(cls, self.fields(value, hints), initialize=True)
+            if not (others and (self.json or (not self.strict and _is_unconverted()))):
                 made = read(value, hint)
                 _count_object(field_count)
                 return made
-            given = self.fields({x: value.pop(x) for x in others & value.keys()}, others_hints)
+            given = self.fields({x: value.pop(x) for x in others & value.keys()}, hints)
             made = read(value, hint)
             _count_object(field_count)
             for name, field in given.items():
@@ -512,11 +522,14 @@ class Reader:
         announce(cls)
 
         def decode(value: Any, _: Any) -> Any:
-            if is_annotated(value) and is_named(value.value[0], cls):
+            if is_annotated(value) and (is_named(value.value[0], cls) or not cls.__members__):
                 return self.exact(value, cls)
             raw = self.any(untagged(value, type_name(cls)))
             if isinstance(raw, enum.Enum) and all(member.value is not raw for member in cls):
                 raise expected(type_name(cls), value)  # an equal member of another enum
+            is_stored_bool = type(raw) is bool and not self.json and _is_unconverted()
+            if is_stored_bool and all(type(member.value) is int for member in cls):
+                raise expected(type_name(cls), value)  # Python would take True for 1
             if CALL.source:
                 _check_lookup(cls, raw)
             try:
@@ -735,8 +748,10 @@ class Reader:
         if rest is not None and len(rest) == _MODEL_PARTS:
             initialize = False  # it was a model
         plain: Any = {} if first is NO_FIRST_FORM else untagged(first, name)
-        values = self.fields({**plain, **others}, field_hints(hint))
-        cls = origin_of(hint)
+        cls, hints = origin_of(hint), field_hints(hint)
+        for field, declared in unannotated_fields(cls).items():
+            hints[field] = Optional[declared]  # noqa: UP045  # also without ``|``
+        values = self.fields({**plain, **others}, hints)
         attributes = rest[-1] if initialize and len(rest) >= _WITH_ATTRIBUTES else None
         if attributes is not None and len(rest) == _WITH_ATTRIBUTES:
             layout = layout_of(cls)
@@ -768,7 +783,7 @@ class Reader:
         inner: Any = base
         had_no_hint = isinstance(first, CBORTag)
         if issubclass(base, dict):
-            value_hint = int if base is collections.Counter else argument(hint, 1)
+            value_hint = int if origin_of(hint) is collections.Counter else argument(hint, 1)
             inner = hint if is_typed_dict(hint) else dict[argument(hint, 0), value_hint]  # type: ignore[misc]
         elif issubclass(base, (list, tuple, set, frozenset, collections.deque)):
             first = untagged(first, base.__name__)

@@ -31,6 +31,7 @@ from flowactor.codec.payloads.context import (
     FAITHFUL_VALUES,
     NAMED_VALUES,
     NUMPY_VALUES,
+    UNCONVERTED_VALUES,
     level_in_effect,
 )
 from flowactor.codec.payloads.converter_registry import (
@@ -48,6 +49,7 @@ from flowactor.codec.payloads.fields import (
     own_state,
     rebuild,
     text_hints,
+    unannotated_fields,
     undefined_type,
 )
 from flowactor.codec.payloads.forms import (
@@ -432,6 +434,10 @@ def _with_class(value: Any, declared: type | None, first: Any, **rest: Any) -> A
     if (attributes := _other_attributes(value)) and _is_faithful():
         rest["attributes"] = {name: _encode_any(item) for name, item in attributes.items()}
     if is_named_tuple(kind):
+        has_other_items = tuple.__len__(value) != len(value._fields)  # ``platform.uname()``
+        if has_other_items and level_in_effect(CALL.level) >= UNCONVERTED_VALUES:
+            text = f"{type_name(kind)} cannot be stored, because it computes a field: use _asdict()"
+            raise TypeMismatch(text, unencodable=True)
         _noted(kind)
         if CALL.kept and kind is not declared:  # it may have been written without its kept fields
             CALL.kept.new.add(type_name(kind))
@@ -599,10 +605,19 @@ def _fields_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
     hints = field_hints(hint)
     # cattrs encodes a type variable by the class of the value, without naming that class.
     open_hints = {name: found for name, found in hints.items() if _has_variable(found)}
-    if not open_hints:
+    # It does the same for a field without any type.
+    untyped = {name: Any for name, found in unannotated_fields(cls).items() if found is Any}
+    if not open_hints and not untyped:
         return write
     write_named = made_of(text_hints(hint) | open_hints)
-    return lambda value: write_named(value) if _is_described() else write(value)
+    write_all_named = made_of(text_hints(hint) | open_hints | untyped)
+
+    def encode(value: Any) -> Any:
+        if level_in_effect(CALL.level) >= UNCONVERTED_VALUES:
+            return write_all_named(value)
+        return write_named(value) if _is_described() else write(value)
+
+    return encode
 
 
 def _has_variable(hint: Any) -> bool:

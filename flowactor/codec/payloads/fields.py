@@ -268,6 +268,8 @@ def field_hints(hint: Any) -> dict[str, Any]:
         for base in reversed(cls.__mro__):
             own = read_annotations(base)
             hints.update({name: Any if isinstance(x, str) else x for name, x in own.items()})
+    if is_named_tuple(cls):  # ``collections.namedtuple`` has no hints
+        hints = dict.fromkeys(cls._fields, Any) | hints
     variables = _variables(hint)
     hints = {name: _filled_in(found, variables) for name, found in hints.items()}
     if is_fielded(cls):
@@ -275,6 +277,15 @@ def field_hints(hint: Any) -> dict[str, Any]:
             if field.allows_none:  # ``count: int = None``
                 hints[field.name] = Optional[bare(hints.get(field.name, Any))]  # noqa: UP045
     return hints
+
+
+@functools.cache
+def unannotated_fields(cls: Any) -> dict[str, Any]:
+    """The types of the fields of an attrs class that have no annotation, as in ``attr.ib()``."""
+    if not attrs.has(cls):
+        return {}
+    annotated = {name for base in cls.__mro__ for name in read_annotations(base)}
+    return {x.name: x.type or Any for x in attrs.fields(cls) if x.name not in annotated}
 
 
 def undefined_type(cls: Any, error: NameError) -> TypeMismatch:

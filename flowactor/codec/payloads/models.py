@@ -1,5 +1,6 @@
 """Pydantic models. They are rebuilt from their parts, so validators do not run a second time."""
 
+import copy
 import enum
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
@@ -14,6 +15,7 @@ from flowactor.codec.payloads.context import (
     CALL,
     DESCRIBED_VALUES,
     FAITHFUL_VALUES,
+    UNCONVERTED_VALUES,
     level_in_effect,
 )
 from flowactor.codec.payloads.forms import (
@@ -144,7 +146,7 @@ def model_from_parts(cls: Any, parts: Any, from_wire: Hook) -> Any:
         missing = [name for name in declared if not hasattr(newest, name)]
         if missing:
             raise TypeMismatch(f"the field {missing[0]!r} is missing")
-        values = {name: values.get(name, newest.__dict__[name]) for name in declared}
+        values = {x: values[x] if x in values else _default_in(newest, x) for x in declared}
         private = {**(getattr(newest, _PRIVATE, None) or {}), **(private or {})} or None
     made = cls.__new__(cls)
     object.__setattr__(made, "__dict__", values)
@@ -154,6 +156,25 @@ def model_from_parts(cls: Any, parts: Any, from_wire: Hook) -> Any:
     if private is not None or not cls.__pydantic_root_model__:
         object.__setattr__(made, _PRIVATE, private)
     return made
+
+
+def _default_in(model: Any, name: str) -> Any:
+    """The value for a new field. ``model_construct`` has ignored ``validate_default``."""
+    cls, default = type(model), model.__dict__[name]
+    validates = cls.model_fields[name].validate_default
+    if validates is None:
+        validates = cls.model_config.get("validate_default")
+    if not validates or level_in_effect(LEVEL) < UNCONVERTED_VALUES:
+        return default
+    scratch = copy.deepcopy(model)  # the validators of the whole model may change other fields
+    try:
+        cls.__pydantic_validator__.validate_assignment(scratch, name, default)
+    except ValueError as error:
+        raise TypeMismatch(
+            f"the default of the new field {name!r} cannot be validated for a stored value: give"
+            f" the field its final default and validate_default=False ({error})"
+        ) from error
+    return scratch.__dict__[name]
 
 
 def uses_enum_values(cls: Any) -> bool:

@@ -30,6 +30,7 @@ from flowactor.codec.payloads.context import CALL, FAITHFUL_VALUES, level_in_eff
 from flowactor.codec.payloads.declared_classes import note_sent
 from flowactor.codec.payloads.fields import rebuild
 from flowactor.codec.payloads.forms import EXACT_VALUES
+from flowactor.codec.payloads.input_shape import excess_in_payload
 from flowactor.codec.payloads.kinds import set_attributes, slots_of
 from flowactor.codec.truncation import shortened
 from flowactor.errors import CallerError, NonRetryableError, StepFailed
@@ -42,8 +43,8 @@ from flowactor.limits import (
 )
 from flowactor.machine.failure_members import MEMBERS, members_of
 from flowactor.machine.failures import Failure, Frame, without_log
-from flowactor.machine.level import LIBRARY_ERRORS, TRACEBACKS, WRAPPED_ERRORS
-from flowactor.workflow.engine import failure_fields, library_errors, tracebacks
+from flowactor.machine.level import LIBRARY_ERRORS, NESTED_ERRORS, TRACEBACKS, WRAPPED_ERRORS
+from flowactor.workflow.engine import failure_fields, library_errors, nested_errors, tracebacks
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.engine.shown_parts import restore_shown, shown_parts
 
@@ -260,6 +261,8 @@ class _Encoder:
         self._keeps_tracebacks: Final = level >= TRACEBACKS
         self._is_faithful: Final = level_in_effect(level) >= FAITHFUL_VALUES
         self._restores: Final = level_in_effect(level) >= LIBRARY_ERRORS
+        self._enclosing: Final[list[BaseException]] = []  # whose fields are being encoded
+        self._markers_left = nested_errors.ERRORS_MAX
 
     def failure(self, error: BaseException, *, retryable: bool, depth: int = 0) -> Failure:
         error_type, cause = _qualified(type(error)), error.__cause__
@@ -318,6 +321,10 @@ class _Encoder:
             self._left -= sum(len(name) + len(text) for name, text in lost.items())
         if given is not fields and level_in_effect(self._level) >= WRAPPED_ERRORS:
             restore |= self._shown(_message(error), given, fields)
+        if level_in_effect(self._level) >= NESTED_ERRORS:
+            restore |= self._built_in(error)
+            if given is not fields:
+                restore |= self._nested(error, given)
         if restore:
             fields = {**fields, _RESTORE: restore}
         if isinstance(error, BaseExceptionGroup):
@@ -325,6 +332,54 @@ class _Encoder:
         if not fields:
             return b""
         return payloads.encode_exact(fields, None, "fields", level=self._level)
+
+    def _built_in(self, error: BaseException) -> dict[str, Any]:
+        """A subclass with its own constructor is rebuilt without the constructor of its base."""
+        if not isinstance(type(error).__init__, types.FunctionType):
+            return {}
+        values = {name: slot.__get__(error) for name, slot in _built_in_slots(error).items()}
+        found = {name: value for name, value in values.items() if value is not None}
+        if not found or (size := failure_fields.size_of(found, self._level)) > self._left:
+            return {}
+        self._left -= int(size)
+        return {"built-in": found}
+
+    def _nested(self, error: BaseException, given: dict[str, Any]) -> dict[str, Any]:
+        """The second form of fields (``nested_errors``). Each gets half of the space at most."""
+        if len(self._enclosing) >= nested_errors.NESTING_MAX:
+            return {}
+        self._enclosing.append(error)
+        fields, found = dict(given), {}
+        if (message := nested_errors.django_message(error)) is not None:
+            fields["message"] = message
+        for name, value in fields.items():
+            left = self._left
+            self._left = room = left // 2
+            marked = nested_errors.with_markers(value, partial(self._marker, name))
+            self._left = left
+            if marked is not given[name] and room > 0:
+                fitted, size = failure_fields.fitting({name: marked}, room, self._level)
+                if type(fitted.get(name)) is type(marked):
+                    found[name] = fitted[name]
+                    self._left -= size
+        self._enclosing.pop()
+        return {"nested": found} if found else {}
+
+    def _marker(self, field: str, error: Exception) -> list[Any] | None:
+        """An error inside a field, without its traceback and causes. Empty for the owner itself."""
+        if error is self._enclosing[-1] and field != _ARGS:
+            return []
+        is_enclosing = any(error is each for each in self._enclosing)
+        is_full = self._left <= 0 or not self._markers_left
+        if is_enclosing or is_full or isinstance(error, ExceptionGroup):
+            return None
+        self._left -= _HEAD_BYTES
+        self._markers_left -= 1
+        with suppress(Exception):  # as in ``encode_failure``
+            if CALL.is_request:
+                note_sent(type(error))
+            return [_qualified(type(error)), self._text(_message(error)), self._details(error, 0)]
+        return None
 
     def _shown(self, message: str, given: dict[str, Any], stored: dict[str, Any]) -> dict[str, Any]:
         def in_message(text: str) -> str | None:
@@ -468,7 +523,7 @@ def _fields(error: BaseException, level: int) -> dict[str, Any]:
     return {**fields, **vars(error)}
 
 
-def _rebuilt(failure: Failure, file_of: Callable[[Frame], str]) -> Exception:
+def _rebuilt(failure: Failure, file_of: Callable[[Frame], str], nesting: int = 0) -> Exception:
     cls = payload_types.find_imported(failure.error_type)
     if isinstance(cls, type) and issubclass(cls, Exception):
         is_faithful = has_level(FAITHFUL_VALUES)
@@ -483,13 +538,67 @@ def _rebuilt(failure: Failure, file_of: Callable[[Frame], str]) -> Exception:
                 _restore_fields(cls, fields, restore)
             else:
                 _check_rebuild(cls, fields)
+            error = None
             with suppress(Exception):
-                return _instance(cls, failure.message, dict(fields), decode)
-            if is_faithful and not attrs.has(cls):
-                return _bare_instance(cls, failure.message, fields)
+                error = _instance(cls, failure.message, dict(fields), decode)
+            if error is None and is_faithful and not attrs.has(cls):
+                error = _bare_instance(cls, failure.message, fields)
+            if error is not None:
+                if restore and has_level(NESTED_ERRORS):
+                    _restore_parts(error, failure.message, restore, nesting)
+                return error
         except Exception:  # noqa: BLE001, S110  # a changed class: the caller still gets a typed error
             pass
     return StepFailed(failure.message, failure.error_type)
+
+
+def _built_in_slots(error: BaseException) -> dict[str, Any]:
+    """The descriptors of attributes such as ``errno``, which built-in constructors set."""
+    return {
+        name: slot
+        for base in (OSError, SyntaxError, UnicodeDecodeError, UnicodeEncodeError)
+        if isinstance(error, base)
+        for name, slot in vars(base).items()
+        if type(slot) is types.MemberDescriptorType and not name.startswith("_")
+    }
+
+
+def _restore_parts(error: Exception, message: str, restore: dict[str, Any], nesting: int) -> None:
+    """Set the attributes of the built-in base class, and the fields that contain other errors."""
+    built_in, nested = restore.get("built-in", {}), restore.get("nested", {})
+    if CALL.source:
+        payload_guard.check_expansion([built_in, nested])
+        payload_guard.check_attributes(type(error), nested)
+    for name, slot in _built_in_slots(error).items():
+        if name in built_in:
+            slot.__set__(error, built_in[name])
+    if isinstance(error, OSError) and {"errno", "filename"} <= built_in.keys():
+        _set(error, _ARGS, error.args[:2])  # the stored arguments include the file names
+
+    def decode(field: str, marker: list[Any]) -> Exception:
+        if not marker and field != _ARGS:
+            return error
+        error_type, text, details = marker
+        if CALL.source and (reason := excess_in_payload(details)):
+            payload_guard.refuse(reason)
+        cls = payload_types.find_imported(error_type)
+        if isinstance(cls, type) and issubclass(cls, ExceptionGroup):  # it would evade the limit
+            return StepFailed(text, error_type)
+        return _rebuilt(Failure(error_type, text, details), lambda frame: frame.file, nesting + 1)
+
+    def assign(field: str, value: Any) -> None:
+        if field == _ARGS:
+            _set(error, _ARGS, tuple(value)[: len(error.args)])  # without the files of an OSError
+        else:
+            set_attributes(error, {field: value})
+
+    for name, marked in nested.items() if nesting < nested_errors.NESTING_MAX else ():
+        before = error.args if name == _ARGS else _all_fields(error).get(name)
+        had_message = not CALL.source and _message(error) == message
+        with suppress(TypeError, ValueError):  # a marker was too large, and is only a description
+            assign(name, nested_errors.without_markers(marked, partial(decode, name)))
+        if had_message and _message(error) != message:  # an inner error prints differently here
+            assign(name, before)
 
 
 def _decoded_fields(details: bytes, *, is_faithful: bool) -> dict[str, Any]:
