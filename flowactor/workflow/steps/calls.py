@@ -30,6 +30,7 @@ from flowactor.workflow.engine.failures import encode_failure
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.guards.awaits import StepBody
 from flowactor.workflow.steps.hooks import Hook, Invocation, await_in_hooks, call_in_hooks
+from flowactor.workflow.steps.thread_state import own_thread_state
 
 if TYPE_CHECKING:
     from flowactor.workflow.steps.checkpoints import Checkpoints
@@ -312,18 +313,21 @@ def step_context(info: StepInfo) -> contextlib.AbstractContextManager[None]:
 class _InStep:
     """A class costs half as much as a generator."""
 
-    __slots__ = ("_info", "_token")
+    __slots__ = ("_info", "_own", "_token")
 
     def __init__(self, info: StepInfo) -> None:
         self._info = info
 
     def __enter__(self) -> None:
+        self._own = own_thread_state()
         self._token = _STEP_INFO.set(self._info)
         if self._info.reporter is not None:
             self._info.reporter.begin()
 
     def __exit__(self, *_: object) -> None:
         _STEP_INFO.reset(self._token)
+        for token in self._own:
+            token.var.reset(token)
 
 
 @contextlib.contextmanager
