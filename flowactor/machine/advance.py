@@ -37,6 +37,7 @@ from flowactor.machine.commands import (
     EndMessage,
     FailRun,
     MarkPatch,
+    MarkReading,
     MarkUndo,
     RunEndedCancelled,
     ScheduleStep,
@@ -250,7 +251,7 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
             live.promises.create(run.run_id, command, live.clock_ns)
         case MarkPatch(name):
             live.records.tally["patches", run.workflow_type, name] += 1
-        case MarkUndo():
+        case MarkUndo() | MarkReading():
             pass
         case BeginMessage() | EndMessage():
             live.drop_waits(run)  # ``KeyedActors`` does the rest

@@ -247,6 +247,35 @@ class MarkUndo:
         return 8 if self.covered else 6
 
 
+class ReadingKind(enum.Enum):
+    """What a ``MarkReading`` says about its subject."""
+
+    DROPPED_SIGNAL = 0
+    """The subject is the number of the signal in this history."""
+    DEFAULT = 1
+    """The subject is the name of a handler, or empty for the input of the run."""
+    UNKNOWN_ERROR = 2
+    """The subject is the name of an exception class."""
+
+
+@record(2140)
+@frozen
+class MarkReading:
+    """How the code has read an event (``workflow.engine.readings``). Only replays use it."""
+
+    level = 10
+
+    kind: ReadingKind
+    subject: str
+    parameter: str = ""
+    value: Payload = b""
+    site: str = field(default="", eq=False)
+
+
+Marks = MarkPatch | MarkUndo | MarkReading
+"""The commands that have no effect. They are neither counted nor compared."""
+
+
 @record(703)
 @frozen
 class SetAttributes:
@@ -368,6 +397,7 @@ Command = (
     | Send
     | MarkPatch
     | MarkUndo
+    | MarkReading
     | ArmTimer
     | CancelTimer
     | SetVariable

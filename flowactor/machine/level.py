@@ -383,6 +383,12 @@ IDLE_STEPS_LEAVE_QUEUES: Final = 9
 executing.
 """
 
+RECORDED_READINGS: Final = 10
+"""Runs and messages that begin at this level or a later one record the signals that they drop, the
+defaults that their arguments take, and their version of Python. They are parked if they cannot read
+a result, or can no longer handle a signal that they have handled.
+"""
+
 NESTED_ERRORS: Final = 10
 """In runs that start at this level or a later one, an error keeps the errors and lazy strings in
 its fields, and the attributes of its built-in base class, such as ``errno``.

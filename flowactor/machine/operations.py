@@ -50,7 +50,8 @@ class Advance:
     Valid only at exactly this epoch and position. ``now_ns`` is the value of ``fa.now()``.
     ``last_turn`` is the turn in which the code received all remaining events (``Interpreter``).
     ``loop_turns`` is set if the code was in an endless loop: the number of turns after which it was
-    stopped. The last command then fails the run.
+    stopped. The last command then fails the run. ``python`` is the minor version of Python 3 that
+    ran the code, or 0 if it is unknown.
     """
 
     run_id: RunId
@@ -61,6 +62,7 @@ class Advance:
     commands: tuple[Command, ...]
     last_turn: int | None = since(2, default=None)
     loop_turns: int = since(2, default=0)
+    python: int = since(10, default=0)
 
 
 @record(734)

@@ -20,12 +20,25 @@ from flowactor.errors import NotFound, Refused
 from flowactor.identity import RunId, StepKey
 from flowactor.limits import PAGE_BYTES_MAX
 from flowactor.machine.call_identities import STABLE_KEYS, key_prefix_of
-from flowactor.machine.commands import BeginMessage, Command, MarkUndo, ScheduleStep, Send
+from flowactor.machine.commands import (
+    BeginMessage,
+    Command,
+    MarkReading,
+    MarkUndo,
+    ScheduleStep,
+    Send,
+)
 from flowactor.machine.events import CallDecided, Forked, RunStarted
 from flowactor.machine.failures import without_log
 from flowactor.machine.forks.plan import ForkPlan, unchecked, without_earlier
 from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
-from flowactor.machine.level import FAITHFUL_FORKS, REUSED_CALLS, SCHEDULED_TIMES
+from flowactor.machine.level import (
+    CHECKED_RETRIES,
+    FAILING_STEPS,
+    FAITHFUL_FORKS,
+    REUSED_CALLS,
+    SCHEDULED_TIMES,
+)
 from flowactor.machine.messages.kinds import Postpone, StartChild
 from flowactor.machine.operations import Advance
 from flowactor.machine.replies import Rejected
@@ -82,9 +95,12 @@ async def _export(serve: _Serve, request: Request, asked: ExportHistory, level: 
     part = await _whole_rows(serve, request, asked)
     if not isinstance(part, HistoryPart) or not part.pieces:
         return part
-    stored = (without_logs(records.decode(piece)) for piece in part.pieces)
+    stored = [records.decode(piece) for piece in part.pieces]
+    if level < FAILING_STEPS:
+        stored = list(map(without_logs, stored))
     rows = [_at_level(row, max(level, FAITHFUL_FORKS)) for row in stored]
-    if any(isinstance(row, Arrived) and isinstance(row.event, CallDecided) for row in rows):
+    events = (row.event for row in rows if isinstance(row, Arrived))
+    if level < CHECKED_RETRIES and any(isinstance(event, CallDecided) for event in events):
         return Rejected(
             Refused.__name__,
             f"the history of {asked.workflow_id!r} has a decision about a call of a retry, which"
@@ -135,9 +151,12 @@ async def _whole_rows(serve: _Serve, request: Request, asked: ExportHistory) -> 
 
 def _at_level(record: T, level: int) -> T:
     """A row, a command or an event without the fields of later levels."""
-    given = cast("Any", unchecked(record) if level >= REUSED_CALLS else without_earlier(record))
+    given: Any = record
+    if level < CHECKED_RETRIES:
+        given = unchecked(record) if level >= REUSED_CALLS else without_earlier(record)
     if isinstance(given, Advance):
-        given = evolve(given, commands=tuple(_at_level(each, level) for each in given.commands))
+        kept = (x for x in given.commands if not isinstance(x, MarkReading) or level >= x.level)
+        given = evolve(given, commands=tuple(_at_level(each, level) for each in kept))
     elif isinstance(given, Arrived | BeginMessage):
         given = evolve(given, event=_at_level(given.event, level))
     elif isinstance(given, RunStarted) and given.alert:

@@ -50,7 +50,7 @@ from flowactor.machine.actors.refusals import NOT_STARTED
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.imported import ImportedRow, RunDetails
 from flowactor.machine.forks.plan import ForkedFrom, ForkPlan
-from flowactor.machine.level import CONTEXTS, FAITHFUL_FORKS, SEALED_VALUES, UPDATES
+from flowactor.machine.level import CONTEXTS, FAILING_STEPS, FAITHFUL_FORKS, SEALED_VALUES, UPDATES
 from flowactor.machine.replies import Rejected
 from flowactor.machine.requests import SignalRun, StartRun
 from flowactor.machine.retention.attributes import Filing, check_filing
@@ -437,7 +437,8 @@ def readable_by_peer(level: int, serve: Serve) -> Serve:
 
 def _readable_fields(answer: Answer, level: int) -> Answer:
     """The answer without the fields that a client of this level does not know."""
-    answer = without_logs(answer)
+    if level < FAILING_STEPS:
+        answer = without_logs(answer)
     if isinstance(answer, EventPage | FollowedEvents):
         events = tuple(without_later_fields(event, level) for event in answer.events)
         return attrs.evolve(answer, events=events)

@@ -39,6 +39,7 @@ from flowactor.workflow import (
 )
 from flowactor.workflow.engine.earlier_calls import UndecidedCall
 from flowactor.workflow.engine.interpreter import UnhandledSignal, UnreadableValue
+from flowactor.workflow.engine.python_versions import python_advice
 from flowactor.workflow.engine.replay import unread_events
 
 __all__ = [
@@ -88,7 +89,7 @@ class Replayed:
         activations: the number of recorded activations.
         position: the first activation that differs, counted from 0.
         mismatch: the recorded and the issued command, if they differ.
-        problem: the explanation in one line, or in three if it shows both sides.
+        problem: the explanation in one line, or in several if it shows both sides.
     """
 
     source: str
@@ -293,7 +294,8 @@ def _judge(divergence: Divergence) -> tuple[Verdict, str]:
     if escape is not None:
         return Verdict.ESCAPE, str(escape)
     mismatch = divergence.mismatch
-    return Verdict.MISMATCH, f"the code differs from the history:\n{mismatch.sides}"
+    lines = ("the code differs from the history:", mismatch.sides, python_advice(mismatch.python))
+    return Verdict.MISMATCH, "\n".join(filter(None, lines))
 
 
 def _escape(command: Command | None) -> DeterminismViolation | None:

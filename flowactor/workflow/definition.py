@@ -278,7 +278,9 @@ def single_step(name: str, step: Callable[..., Coroutine[Any, Any, Any]], run: S
             return await step(*args, **options)
 
     SingleStep.__qualname__, SingleStep.__module__ = name, step.__module__
-    definition = WorkflowDefinition(name, 1, SingleStep, "warm", run.keeping_names(), {}, {})
+    signature = run.keeping_names()
+    signature.keeps_defaults = False  # the defaults of a step may change, like its body
+    definition = WorkflowDefinition(name, 1, SingleStep, "warm", signature, {}, {})
     setattr(SingleStep, DEFINITION, definition)
     setattr(SingleStep.run, DEFINITION, definition)
     return SingleStep.run

@@ -8,7 +8,13 @@ from typing import NamedTuple
 
 from flowactor.errors import InvalidInput
 from flowactor.identity import StepKey, describe_key
-from flowactor.machine.commands import CancelStep, Command, MarkPatch, MarkUndo, ScheduleStep, Send
+from flowactor.machine.commands import (
+    CancelStep,
+    Command,
+    Marks,
+    ScheduleStep,
+    Send,
+)
 from flowactor.machine.events import StepCompleted, StepEnded
 from flowactor.machine.forks.plan import ForkPlan
 from flowactor.machine.history import HistoryRecord
@@ -59,12 +65,12 @@ class ForkPoint(NamedTuple):
 
 
 def issued_in(history: Sequence[Activated]) -> list[tuple[int, Command]]:
-    """All commands except patch and undo marks, each with the position of its activation."""
+    """All commands except marks, each with the position of its activation."""
     return [
         (position, command)
         for position, activated in enumerate(history)
         for command in activated.commands
-        if not isinstance(command, MarkPatch | MarkUndo)
+        if not isinstance(command, Marks)
     ]
 
 

@@ -196,6 +196,8 @@ def _command(command: commands.Command) -> _Entry:
             return _message(command)
         case commands.MarkPatch():
             return "patched", command.name, b""
+        case commands.MarkReading():
+            return _NO_EVENT
         case commands.MarkUndo():
             return _compensation(command)
         case commands.CancelStep():

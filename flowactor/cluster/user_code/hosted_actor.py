@@ -18,9 +18,11 @@ from flowactor.identity import BUILT_IN_TYPES
 from flowactor.machine.actors.rows import StatePage
 from flowactor.machine.call_identities import digest_of
 from flowactor.machine.commands import ScheduleStep
+from flowactor.machine.level import RECORDED_READINGS
 from flowactor.machine.operations import Advance
 from flowactor.machine.values.record_values import converted_rows
 from flowactor.machine.values.sealed_records import opening
+from flowactor.workflow.engine.python_versions import PYTHON
 from flowactor.workflow.keyed.collections import UnreadableState
 from flowactor.workflow.keyed.definition import ActorDefinition
 from flowactor.workflow.keyed.interpreter import ActorInterpreter
@@ -103,7 +105,9 @@ class _HostedActor(HostedRun):
         consumed, commands = yield from actor.activate_in_slices(
             now_ns, request.consumed, self._events(request), request.level
         )
-        advance = Advance(ticket.run_id, ticket.epoch, ticket.position, now_ns, consumed, commands)
+        place = (ticket.run_id, ticket.epoch, ticket.position)
+        python = PYTHON if request.level >= RECORDED_READINGS else 0
+        advance = Advance(*place, now_ns, consumed, commands, python=python)
         advance = self._searchable(advance, request.level)
         calls = self._calls(each.step for each in commands if isinstance(each, ScheduleStep))
         return Activated(*self.recorded(advance), calls, actor.unfinished, None)

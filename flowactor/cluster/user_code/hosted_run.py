@@ -50,7 +50,7 @@ from flowactor.machine.entries import encode_kept
 from flowactor.machine.events import RunEvent
 from flowactor.machine.failures import Failure
 from flowactor.machine.history import HistoryRecord
-from flowactor.machine.level import SEARCHABLE_CONTEXTS
+from flowactor.machine.level import RECORDED_READINGS, SEARCHABLE_CONTEXTS
 from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.values.record_values import Conversion, converted
@@ -70,6 +70,7 @@ from flowactor.workflow import (
 )
 from flowactor.workflow.engine.earlier_calls import UndecidedCall
 from flowactor.workflow.engine.interpreter import UnhandledSignal, UnreadableValue
+from flowactor.workflow.engine.python_versions import PYTHON
 from flowactor.workflow.guards.set_order import unordered_code
 from flowactor.workflow.keyed.interpreter import ActorInterpreter
 from flowactor.workflow.searchable import context_attributes
@@ -96,7 +97,7 @@ def without_values(problem: object) -> str:
     """Describe why code cannot follow its history, without showing any user's value."""
     if mismatch := Mismatch.behind(problem):
         sides = converted((mismatch.recorded, mismatch.produced), _HIDING)
-        return str(Mismatch(mismatch.index, *sides))
+        return str(Mismatch(mismatch.index, *sides, mismatch.python))
     return (
         f"the code does not match what is stored ({type(problem).__name__}). The details may"
         " contain values, so they are only in the log of the node that parked the run"
@@ -249,7 +250,7 @@ class HostedRun:
         activation = interpreter.activate(
             advance.now_ns, events, advance.last_turn, advance.loop_turns, commands
         )
-        mismatch = compare(commands, activation.commands, interpreter.reread)
+        mismatch = compare(commands, activation.commands, interpreter.reread, advance.python)
         if mismatch is not None:
             return self._diverge(mismatch)
         before, self._continues = self._continues, activation.more
@@ -272,6 +273,7 @@ class HostedRun:
             activation.commands,
             request.last_turn,
             activation.loop_turns,
+            PYTHON if interpreter.level >= RECORDED_READINGS else 0,
         )
         advance = self._searchable(advance, request.level)
         scheduled = [item.step for item in activation.commands if isinstance(item, ScheduleStep)]

@@ -33,6 +33,8 @@ from flowactor.machine.commands import (
     EndMessage,
     FailRun,
     MarkPatch,
+    MarkReading,
+    Marks,
     MarkUndo,
     RunEndedCancelled,
     ScheduleStep,
@@ -46,6 +48,7 @@ from flowactor.machine.messages.kinds import Wanted, payload_of
 from flowactor.machine.retention.attributes import describe_attributes
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.failures import summary
+from flowactor.workflow.engine.python_versions import PYTHON, python_advice
 
 _WITH_PLACES: Final = frozenset(
     f"{error.__module__}.{error.__qualname__}"
@@ -56,6 +59,10 @@ _SET_ORDER: Final = (
     "If the code has not changed, check whether it iterates over a set in a library or in a"
     " function without source code. That order depends on the hash seed of the process: use"
     " sorted(...), or start all nodes with the same PYTHONHASHSEED."
+)
+_UNKNOWN_PYTHON: Final = (
+    f"An upgrade of Python can also change results. This process runs Python 3.{PYTHON}, and the"
+    " history does not say which version recorded it."
 )
 _FIX: Final = (
     'To fix this, revert the change or put it behind `if fa.patched("NAME"):`, and deploy again.'
@@ -72,11 +79,13 @@ class Mismatch:
     """The first command that differs. None means that this side has no further command.
 
     ``str()`` shows both sides with the lines of code that issued them, and says how to fix it.
+    ``python`` is the minor version of Python that recorded the command, or 0 if it is unknown.
     """
 
     index: int
     recorded: Command | None
     produced: Command | None
+    python: int = 0
 
     def __str__(self) -> str:
         problem = "the workflow's code does not match the run's history:"
@@ -84,6 +93,8 @@ class Mismatch:
 
     def _advice(self) -> Iterator[str]:
         recorded, produced = self.recorded, self.produced
+        if advice := python_advice(self.python):
+            yield advice
         yield _FIX
         match recorded, produced:
             case ScheduleStep(name=old), ScheduleStep(name=new) if old != new:
@@ -95,6 +106,8 @@ class Mismatch:
         is_same_line = recorded and produced and recorded.site and recorded.site == produced.site
         if is_same_line and type(recorded) is type(produced):
             yield _SET_ORDER
+            if not self.python:
+                yield _UNKNOWN_PYTHON
 
     def as_error(self, where: str) -> DeterminismViolation:
         """Return the error that reports this mismatch."""
@@ -128,6 +141,7 @@ def compare(
     recorded: Sequence[Command],
     produced: Sequence[Command],
     reread: Callable[[Command], Command] = lambda command: command,
+    python: int = 0,
 ) -> Mismatch | None:
     """The first difference between the commands of two activations, or None.
 
@@ -135,12 +149,12 @@ def compare(
     times and outcomes. The retry policy and timeouts of a step, contexts and line numbers may
     change. So may the classes of values: ``reread`` returns a recorded command as the current
     classes encode it (``Interpreter.reread``). Marks are left out, so that a patch can be deleted.
+    For ``python`` see ``Mismatch``.
     """
     if recorded == produced:
         return None
     recorded, produced = (
-        [each for each in side if not isinstance(each, MarkPatch | MarkUndo)]
-        for side in (recorded, produced)
+        [each for each in side if not isinstance(each, Marks)] for side in (recorded, produced)
     )
     for index in range(max(len(recorded), len(produced))):
         left = recorded[index] if index < len(recorded) else None
@@ -148,7 +162,7 @@ def compare(
         if left == right:
             continue
         if left is None or right is None or not _agree(left, right, reread):
-            return Mismatch(index, left, right)
+            return Mismatch(index, left, right, python)
     return None
 
 
@@ -229,6 +243,8 @@ def _text(command: Command) -> str:
             return f"{describe_key(command.key)} for {command.target!r}{arguments}{waits}"
         case MarkPatch():
             return f"patch {command.name!r}"
+        case MarkReading():
+            return "read an event"
         case MarkUndo():
             return "compensate a saga"
         case CancelStep():

@@ -127,16 +127,23 @@ def matches(error: BaseException, listed: Iterable[type[BaseException] | str]) -
 
 
 def decode_failure(
-    failure: Failure, file_of: Callable[[Frame], str] = lambda frame: frame.file
+    failure: Failure,
+    file_of: Callable[[Frame], str] = lambda frame: frame.file,
+    *,
+    as_unknown: bool = False,
 ) -> Exception:
     """The exception that a failure describes, with the traceback that was recorded. ``file_of`` is
     for ``tracebacks.attach``.
 
     The type is looked up among modules that are already imported, and must be a subclass of
     ``Exception``. Nothing is imported or executed because a failure names it. An unknown type gives
-    ``StepFailed``, with the original name as ``error_type``.
+    ``StepFailed``, with the original name as ``error_type``. So does ``as_unknown``.
     """
-    error = _rebuilt(failure, file_of)
+    error = (
+        StepFailed(failure.message, failure.error_type)
+        if as_unknown
+        else _rebuilt(failure, file_of)
+    )
     if failure.traceback:
         tracebacks.attach(error, failure.traceback, file_of)
     if failure.notes:

@@ -36,9 +36,11 @@ from typing import Any, Final, TypeVar, assert_never
 from attrs import define, evolve
 
 from flowactor._support.fast_frozen import fast_frozen
-from flowactor.codec.changes.classes import ADVICE
+from flowactor.codec.changes.classes import ADVICE, KEEP_OLD_CODE, doubt
+from flowactor.codec.changes.envelope import HEAD
 from flowactor.codec.payloads import api as payloads
-from flowactor.codec.payloads.context_envelope import context_of
+from flowactor.codec.payloads.context import CALL
+from flowactor.codec.payloads.context_envelope import context_of, without_context
 from flowactor.codec.shortcuts import recent_values
 from flowactor.errors import DeterminismViolation, InvalidInput, NotFound, QueryFailed
 from flowactor.identity import StepKey, describe_key
@@ -49,6 +51,8 @@ from flowactor.machine.commands import (
     CompleteRun,
     ContinueAsNew,
     FailRun,
+    MarkReading,
+    ReadingKind,
     RunEndedCancelled,
     ScheduleStep,
     Send,
@@ -72,7 +76,7 @@ from flowactor.machine.events import (
     UpdateReceived,
 )
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import EVENTS_REACH_BUSY_CODE, UPDATES
+from flowactor.machine.level import EVENTS_REACH_BUSY_CODE, RECORDED_READINGS, UPDATES
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
@@ -85,6 +89,12 @@ from flowactor.workflow.engine.earlier_calls import EarlierCalls
 from flowactor.workflow.engine.failures import encode_failure
 from flowactor.workflow.engine.prechecks import PRECHECK, precheck
 from flowactor.workflow.engine.read_only import read_only_view
+from flowactor.workflow.engine.readings import (
+    mark,
+    marked,
+    park,
+    recorded_arguments,
+)
 from flowactor.workflow.engine.run_tasks import RunTasks
 from flowactor.workflow.engine.run_updates import Refusals, RunUpdates, refusals_in
 from flowactor.workflow.engine.scheduler import RunInfo, Scheduler, StopReason
@@ -199,6 +209,7 @@ class Interpreter:
         self._earlier_signals: tuple[str, ...] = ()  # see ``RunStarted``
         self._updates: RunUpdates | None = None  # most runs have none
         self._signal_ids: Counter[str] | None = None
+        self._signals = 0  # how many the code has handled or dropped
         self._decisions: list[CallDecided] = []  # of the current activation
         self._inherited = 0  # how many of the next events the origin of this fork has handled
 
@@ -431,6 +442,11 @@ class Interpreter:
                 return command
 
     @property
+    def level(self) -> int:
+        """The level at which the run started."""
+        return self._scheduler.level
+
+    @property
     def places(self) -> tuple[str, ...]:
         """File and line of the await at which each task of the run waits."""
         return self._scheduler.places
@@ -595,7 +611,9 @@ class Interpreter:
             if origin is None or origin.run_id == origin.seed:  # otherwise it starts as a fork
                 self._scheduler.identity = event.identity
         try:
-            args, kwargs = self.definition.run.decode(event.arguments)
+            args, kwargs = recorded_arguments(
+                self._scheduler, "", self.definition.run, event.arguments
+            )
             self._scheduler.values = context_of(event.arguments)
             if event.alert is not None:
                 args = (failed_run(event.alert),)
@@ -612,19 +630,25 @@ class Interpreter:
         self._root.start(body, call_sites.of_function(self.definition.run.function))
 
     def _signal(self, event: SignalReceived, work: "_Work") -> None:
+        scheduler = self._scheduler
+        self._signals += 1
+        if work.recorded and marked(scheduler, ReadingKind.DROPPED_SIGNAL, str(self._signals)):
+            return
         handler = self.definition.signals.get(event.name)
         if handler is None:
-            self._check_may_drop(event, work, "it has no handler")
+            self._drop(event, work, "it has no handler")
             logger.warning("signal %r is not handled by %s", event.name, self.definition.name)
             return
         try:
-            args, kwargs = handler.signature.decode(event.arguments)
+            args, kwargs = recorded_arguments(
+                scheduler, event.name, handler.signature, event.arguments
+            )
         except InvalidInput as error:
             # Such requests are rejected at the API. A run must not fail because of one that was
             # recorded.
-            if self._scheduler.unreadable:
+            if scheduler.unreadable:
                 return  # the run is parked, and keeps the signal
-            self._check_may_drop(event, work, str(error))
+            self._drop(event, work, str(error))
             logger.warning("signal %r is ignored: %s", event.name, error)
             return
         self._scheduler.cause = self._cause_of(event)
@@ -642,13 +666,31 @@ class Interpreter:
             self._signal_ids[event.id] += 1
         return cause_of(event, len(self._scheduler.root_path) + 1, repeat)
 
-    def _check_may_drop(self, event: SignalReceived, work: "_Work", problem: str) -> None:
+    def _drop(self, event: SignalReceived, work: "_Work", problem: str) -> None:
+        """Drop a signal that this code cannot handle, unless the run depends on it."""
+        scheduler = self._scheduler
         if event.name in self._earlier_signals and work.recorded is None:
             raise UnhandledSignal(
                 f"the run has moved to {self.info.workflow_type} version {self.info.version}, which"
                 f" cannot handle the accepted signal {event.name!r}: {problem}. Deploy a handler"
                 " that takes the same arguments as in the previous version; it may do nothing"
             )
+        if work.recorded is None:
+            mark(scheduler, MarkReading(ReadingKind.DROPPED_SIGNAL, str(self._signals)))
+            if CALL.doubts is not None:  # ``flowactor check`` delivers the waiting signals
+                doubt(f"the waiting signal {event.name!r} would be dropped: {problem}")
+            elif scheduler.is_inherited:
+                _warn_about_retry(scheduler, "the fork drops signal %r: %s", event.name, problem)
+        elif scheduler.level >= RECORDED_READINGS:
+            park(
+                scheduler,
+                f"the run has handled the signal {event.name!r}, and can no longer do so: {problem}."
+                " Keep a handler that takes the earlier arguments",
+            )
+        else:
+            text = f"the run drops the signal {event.name!r}, which it may have handled: {problem}"
+            has_names = without_context(event.arguments).startswith(HEAD)  # it has had a handler
+            doubt(f"{text}. {KEEP_OLD_CODE}" if has_names else text)
 
     def _update(self, event: UpdateReceived, work: "_Work") -> None:
         if self._updates is None:

@@ -17,6 +17,7 @@ from flowactor.workflow.definition import WorkflowDefinition
 from flowactor.workflow.engine.command_matching import Mismatch, compare
 from flowactor.workflow.engine.context import CallUserCode, call_directly
 from flowactor.workflow.engine.interpreter import Interpreter, UnreadableValue
+from flowactor.workflow.engine.python_versions import python_advice
 from flowactor.workflow.engine.scheduler import RunInfo
 
 _ALONE: Final = 256
@@ -27,7 +28,8 @@ _BATCH: Final = 32
 @fast_frozen
 class Activated:
     """A committed activation: its timestamp, the events delivered to the code and the commands
-    issued. For ``last_turn`` and ``loop_turns`` see ``Interpreter.activate``.
+    issued. For ``last_turn`` and ``loop_turns`` see ``Interpreter.activate``, and for ``python``
+    see ``Advance``.
     """
 
     now_ns: int
@@ -35,6 +37,7 @@ class Activated:
     commands: tuple[Command, ...]
     last_turn: int | None = None
     loop_turns: int = 0
+    python: int = 0
 
 
 @frozen
@@ -61,7 +64,12 @@ def activations(history: Iterable[HistoryRecord]) -> Iterator[Activated]:
                 )
             events = _events(record, inbox, first)
             yield Activated(
-                record.now_ns, events, record.commands, record.last_turn, record.loop_turns
+                record.now_ns,
+                events,
+                record.commands,
+                record.last_turn,
+                record.loop_turns,
+                record.python,
             )
             position += 1
         elif isinstance(record, Arrived):  # other records are not delivered to the code
@@ -119,14 +127,21 @@ def _follow(
     interpreter: Interpreter, numbered: Iterable[tuple[int, Activated]]
 ) -> Divergence | None:
     for position, activated in numbered:
-        activation = interpreter.activate(
-            activated.now_ns,
-            activated.events,
-            activated.last_turn,
-            activated.loop_turns,
-            activated.commands,
+        try:
+            activation = interpreter.activate(
+                activated.now_ns,
+                activated.events,
+                activated.last_turn,
+                activated.loop_turns,
+                activated.commands,
+            )
+        except UnreadableValue as error:
+            if advice := python_advice(activated.python):
+                error.args = (f"{error}. {advice.removesuffix('.')}",)
+            raise
+        mismatch = compare(
+            activated.commands, activation.commands, interpreter.reread, activated.python
         )
-        mismatch = compare(activated.commands, activation.commands, interpreter.reread)
         if mismatch is not None:
             return Divergence(position, mismatch)
     return None

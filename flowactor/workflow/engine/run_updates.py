@@ -38,6 +38,10 @@ from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import is_ctrl_c
 from flowactor.workflow.engine.failures import encode_failure, without_traceback
 from flowactor.workflow.engine.read_only import read_only_view
+from flowactor.workflow.engine.readings import (
+    park,
+    recorded_arguments,
+)
 from flowactor.workflow.engine.run_tasks import RunTasks
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.tasks import CancelStatus, Task
@@ -110,8 +114,12 @@ class RunUpdates:
             return
         try:
             handler = self._definition.update_named(event.name)
-            args, kwargs = handler.signature.decode(event.arguments)
+            args, kwargs = recorded_arguments(
+                self._scheduler, event.name, handler.signature, event.arguments
+            )
         except (NotFound, InvalidInput) as error:
+            if recorded is not None:
+                park(self._scheduler, f"the run has accepted the update {event.name!r}: {error}")
             self._refuse(event, encode_failure(error))
             return
         if recorded is None and (

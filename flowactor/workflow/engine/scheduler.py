@@ -36,8 +36,8 @@ from flowactor.machine.commands import (
     CancelTimer,
     Command,
     ContinueAsNew,
-    MarkPatch,
-    MarkUndo,
+    Marks,
+    ReadingKind,
 )
 from flowactor.machine.events import EarlierCall
 from flowactor.machine.level import (
@@ -135,9 +135,10 @@ class Scheduler:
         steps: pending steps by key, in the order they were scheduled.
         variables: replicated variables by name (owned by the module ``variables``).
         patches: the results of ``patched`` so far.
-        marks: the patches and compensations of this activation. They do not count towards its
-            limit, so code without them is split into the same activations.
+        marks: the patches, compensations and readings of this activation. They do not count towards
+            its limit, so code without them is split into the same activations.
         recorded: the commands of this activation, if it is replayed.
+        readings: an index of this activation's marks (owned by the module ``readings``).
         live: this activation happens for the first time, on the owner, so log lines are written.
         is_inherited: the code is handling an event that the origin of this fork has handled.
         disposed: the run is being removed from memory; its code must not act any more.
@@ -185,6 +186,7 @@ class Scheduler:
         "now_ns",
         "patches",
         "promises",
+        "readings",
         "recorded",
         "repeated_handlers",
         "root",
@@ -223,8 +225,9 @@ class Scheduler:
         self._random: Random | None = None
         self._outbox: Outbox | None = None
         self.patches: dict[str, bool] = {}
-        self.marks: tuple[MarkPatch | MarkUndo, ...] = ()
+        self.marks: tuple[Marks, ...] = ()
         self.recorded: Sequence[Command] | None = None
+        self.readings: dict[tuple[ReadingKind, str], dict[str, bytes]] | None = None
         self.root = CancelStatus(None)
         self.task: Task | None = None
         self._turns = 0  # taken by all tasks in this activation
@@ -297,6 +300,7 @@ class Scheduler:
         """Start an activation with an empty list of commands."""
         self.now_ns = now_ns
         self.marks, self.recorded, self.unreadable = (), recorded, ""
+        self.readings = None
         self.issued += len(self.commands)
         self.commands = []
         self._command_bytes = 0

@@ -3,8 +3,9 @@
 import copy
 import inspect
 import typing
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
+from itertools import zip_longest
 from typing import Any, Final, Optional
 from weakref import WeakKeyDictionary
 
@@ -41,6 +42,7 @@ class Signature:
 
     Attributes:
         parameters: set if the arguments are stored with their names; see ``keeping_names``.
+        keeps_defaults: a run records the defaults that a call has taken; see ``readings``.
 
     Raises:
         ConfigurationError: the function takes ``*args`` or ``**kwargs``, which have no stable
@@ -68,6 +70,7 @@ class Signature:
         self._returns: Any = Any
         self._errors: dict[int, ErrorArgument] = {}
         self.parameters: Parameters | None = None
+        self.keeps_defaults = False
         declare_hints_of(function)
 
     def keeping_names(self, *, is_input: bool = True) -> "Signature":
@@ -79,6 +82,7 @@ class Signature:
             named.parameters = Parameters(
                 self.function, self.names, self.defaults, is_input=is_input
             )
+            named.keeps_defaults = bool(self.defaults)
         return named
 
     def resolve(self) -> None:
@@ -161,11 +165,30 @@ class Signature:
         """
         if data == _NO_ARGUMENTS and not self.required:
             return (), {}
+        return self._as_call(self._values(data, strict=strict))
+
+    def decode_with(
+        self, data: bytes, defaults: Callable[[Sequence[str]], Mapping[str, Any]]
+    ) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """Like ``decode``. ``defaults`` gets the names of the parameters that have no argument, and
+        returns the values that replace their defaults.
+        """
+        values = self._values(data, strict=False)
+        given = dict(zip_longest(self.names, values, fillvalue=payloads.LEFT_OUT))
+        missing = [name for name in self.defaults if given[name] is payloads.LEFT_OUT]
+        if missing and (replaced := defaults(missing)):
+            values = tuple(replaced.get(name, given[name]) for name in self.names)
+        return self._as_call(values)
+
+    def _values(self, data: bytes, *, strict: bool) -> tuple[Any, ...]:
         values = payloads.decode_arguments(
             data, self.hints, self.required, self.where, strict=strict, parameters=self.parameters
         )
         if self._errors:
             values = self._convert(values, lambda form: form.check if strict else form.read)
+        return values
+
+    def _as_call(self, values: tuple[Any, ...]) -> tuple[tuple[Any, ...], dict[str, Any]]:
         if id(payloads.LEFT_OUT) in map(id, values):  # ``==`` would call classes of users
             values = tuple(
                 self.defaults[name] if value is payloads.LEFT_OUT else value

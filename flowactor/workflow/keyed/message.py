@@ -15,7 +15,13 @@ from flowactor.identity import BUILT_IN_TYPES, actor_of
 from flowactor.limits import LEVEL
 from flowactor.machine.actors.rows import ENTRY, reminder_key
 from flowactor.machine.call_identities import STABLE_KEYS
-from flowactor.machine.commands import AnswerUpdate, BeginMessage, Command, EndMessage
+from flowactor.machine.commands import (
+    AnswerUpdate,
+    BeginMessage,
+    Command,
+    EndMessage,
+    MarkReading,
+)
 from flowactor.machine.events import (
     Reminder,
     ReplyReceived,
@@ -35,6 +41,9 @@ from flowactor.workflow.engine.context import CallUserCode
 from flowactor.workflow.engine.failures import encode_failure
 from flowactor.workflow.engine.interpreter import ActiveRun, Interpreter
 from flowactor.workflow.engine.outgoing import Sent
+from flowactor.workflow.engine.readings import (
+    recorded_arguments,
+)
 from flowactor.workflow.engine.run_updates import refusal_of
 from flowactor.workflow.engine.scheduler import RunInfo, Scheduler
 from flowactor.workflow.keyed.collections import lose
@@ -133,7 +142,9 @@ class MessageInterpreter(Interpreter):
             returns, *_ = get_args(next(iter(handler.signature.hints.values()), Any)) or (Any,)
             return (RunHandle(end.workflow_id, end.run_id, returns, sent),), {}
         assert isinstance(self._event, SignalReceived | UpdateReceived | Reminder)
-        return handler.signature.decode(self._event.arguments)
+        return recorded_arguments(
+            self._scheduler, self.name, handler.signature, self._event.arguments
+        )
 
     def _adopt_context(self) -> None:
         """Give the handler its caller's context. Built-in actors take none: a schedule would pass
@@ -176,6 +187,8 @@ class MessageInterpreter(Interpreter):
             self._writes |= handling.reminders
 
     def _last_command(self) -> Command:
+        if marks := self._scheduler.marks:  # a message that has ended is never replayed
+            self._scheduler.marks = tuple(x for x in marks if not isinstance(x, MarkReading))
         error, failure, site = self._root.error, self._refusal, self._root.site
         if error is not None:
             failure = encode_failure(error, level=self._level)

@@ -4,7 +4,6 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Generic, TypeVar, TypeVarTuple, overload
 
 from flowactor.codec.old_wording import worded
-from flowactor.codec.payloads import api as payloads
 from flowactor.codec.truncation import shortened
 from flowactor.errors import (
     InvalidInput,
@@ -28,8 +27,12 @@ from flowactor.machine.messages.kinds import (
 from flowactor.machine.replies import Rejected, RunStatus
 from flowactor.workflow.definition import HandlerKind, definition_of
 from flowactor.workflow.engine.context import inside
-from flowactor.workflow.engine.failures import decode_failure, summary
+from flowactor.workflow.engine.failures import summary
 from flowactor.workflow.engine.outgoing import Sent
+from flowactor.workflow.engine.readings import (
+    recorded_error,
+    recorded_result,
+)
 from flowactor.workflow.guards.awaits import must_await, refuse_await
 from flowactor.workflow.messaging import updates
 from flowactor.workflow.messaging.messages import answer_to, encoded_call, reply_to, send, sender
@@ -226,12 +229,12 @@ def result_of(end: ReplyReceived, result_type: Any, keeps_type: bool) -> Any:
     outcome, name = end.outcome, f"run {end.workflow_id!r}"
     if outcome.status is RunStatus.COMPLETED:
         where = f"result of {name}"
-        return payloads.decode_payload(outcome.result, result_type, where, keeps_type=keeps_type)
+        return recorded_result(outcome.result, result_type, where, keeps_type=keeps_type)
     kind, verb = _ENDS[outcome.status]
     why = outcome.reason if outcome.failure is None else summary(outcome.failure)
     error = kind(f"{name} {verb}: {why}" if why else f"{name} {verb}")
     error.workflow_id = end.workflow_id
-    raise error from None if outcome.failure is None else decode_failure(outcome.failure)
+    raise error from None if outcome.failure is None else recorded_error(outcome.failure)
 
 
 @overload

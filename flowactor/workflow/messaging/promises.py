@@ -4,7 +4,6 @@ from collections.abc import Generator
 from hashlib import blake2b
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
-from flowactor.codec.payloads import api as payloads
 from flowactor.errors import WorkflowMisuse
 from flowactor.machine.call_identities import STABLE_KEYS, digest_of
 from flowactor.machine.commands import CreatePromise
@@ -12,7 +11,10 @@ from flowactor.machine.events import PromiseSettled
 from flowactor.machine.interaction.promises import token_of
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import current
-from flowactor.workflow.engine.failures import decode_failure
+from flowactor.workflow.engine.readings import (
+    recorded_error,
+    recorded_result,
+)
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.tasks import Task, Wait, suspend
 from flowactor.workflow.guards.awaits import must_await
@@ -53,9 +55,13 @@ class Promise(Generic[T]):
             await scheduler.count_turn()
         assert self._answer is not None, "only the answer wakes the task"
         if self._answer.failure is not None:
-            raise decode_failure(self._answer.failure)
-        value: T = payloads.decode_payload(
-            self._answer.value, self.type, "value of the promise", keeps_type=True
+            raise recorded_error(self._answer.failure)
+        value: T = recorded_result(
+            self._answer.value,
+            self.type,
+            "value of the promise",
+            keeps_type=True,
+            is_returned=False,
         )
         return value
 

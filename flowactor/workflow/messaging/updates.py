@@ -7,12 +7,16 @@ from typing import Any, Concatenate, Literal, ParamSpec, Protocol, Self, TypeVar
 
 from flowactor._support.lazy_annotations import read_signature
 from flowactor.codec.old_wording import worded
-from flowactor.codec.payloads import api as payloads
 from flowactor.errors import ConfigurationError, UpdateFailed
 from flowactor.machine.commands import AnswerUpdate
 from flowactor.machine.failures import Frame
 from flowactor.workflow.definition import HandlerDefinition, HandlerKind, declare_handler
+from flowactor.workflow.engine.context import inside
 from flowactor.workflow.engine.failures import decode_failure, summary
+from flowactor.workflow.engine.readings import (
+    recorded_error,
+    recorded_result,
+)
 from flowactor.workflow.engine.signatures import looks_async
 
 S = TypeVar("S")
@@ -114,7 +118,9 @@ def result_of(
     """
     if answer.failure is None:
         where = f"result of update {name}"
-        return payloads.decode_payload(answer.result, result_type, where, keeps_type=keeps_type)
+        return recorded_result(answer.result, result_type, where, keeps_type=keeps_type)
     how = "was refused" if answer.refused else "failed"
     error = UpdateFailed(f"update {name} {how}: {summary(answer.failure)}", answer.refused)
+    if inside():
+        raise error from recorded_error(answer.failure)
     raise error from decode_failure(answer.failure, file_of)

@@ -55,7 +55,10 @@ from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.cleanups import handled_error
 from flowactor.workflow.engine.context import ACTIVE, current
 from flowactor.workflow.engine.earlier_calls import as_recorded
-from flowactor.workflow.engine.failures import decode_failure
+from flowactor.workflow.engine.readings import (
+    recorded_error,
+    recorded_result,
+)
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.signatures import Signature, looks_async, signature_of
 from flowactor.workflow.engine.tasks import Task, Wait, suspend
@@ -919,8 +922,8 @@ async def _perform(
             logger.warning("%s may still be running: %s", plan.where, outcome.message)
         raise pending.cancellation
     if isinstance(outcome, Failure):
-        raise decode_failure(outcome)
-    return payloads.decode_payload(
+        raise recorded_error(outcome)
+    return recorded_result(
         outcome,
         signature and signature.returns,
         f"result of {plan.where}",

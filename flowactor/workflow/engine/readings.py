@@ -1,0 +1,186 @@
+"""Makes a replay read its history as the run did. Since level 10.
+
+Comparing commands finds a change only once it affects a call. A signal that is no longer handled,
+or an argument with another default, can change the state of a run without that. So the run records
+a ``MarkReading`` wherever the recorded event alone does not say what its code has received:
+
+- It has dropped a signal. A replay drops that signal too, and must be able to handle all others.
+- A parameter has taken its default. A replay passes the same value.
+- An error has arrived as ``StepFailed``, because its class was unknown. It does so in a replay too.
+
+Whatever a replay cannot read parks the run (``Scheduler.unreadable``), even if the code catches the
+error. Older runs have no marks, so nobody knows what they saw. They are read as before, and the
+doubt is logged and reported by ``flowactor check``.
+
+**Rejected alternative.** Adding the defaults to the stored arguments would change their digest, so
+a start that is repeated after a deploy would count as a different one.
+"""
+
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from importlib.util import find_spec
+from typing import Any, Final
+
+from flowactor.codec.changes.classes import KEEP_OLD_CODE, Names, doubt, match_names
+from flowactor.codec.changes.envelope import HEAD
+from flowactor.codec.payloads import api as payloads
+from flowactor.codec.payloads.context import CALL
+from flowactor.errors import InvalidInput, StepFailed
+from flowactor.machine.commands import MarkReading, ReadingKind
+from flowactor.machine.failures import Failure
+from flowactor.machine.level import RECORDED_READINGS
+from flowactor.workflow.engine.context import ACTIVE
+from flowactor.workflow.engine.failures import decode_failure
+from flowactor.workflow.engine.scheduler import Scheduler
+from flowactor.workflow.engine.signatures import Signature
+
+_ATOMS: Final = frozenset({str, int, float, bool, bytes, type(None)})
+
+
+def marked(scheduler: Scheduler, kind: ReadingKind, subject: str) -> dict[str, bytes]:
+    """The values of this activation's marks about a subject, by parameter."""
+    if scheduler.readings is None:
+        scheduler.readings = {}
+        for each in scheduler.recorded or ():
+            if type(each) is MarkReading:
+                values = scheduler.readings.setdefault((each.kind, each.subject), {})
+                values[each.parameter] = each.value
+    return scheduler.readings.get((kind, subject), {})
+
+
+def mark(scheduler: Scheduler, reading: MarkReading) -> None:
+    """Record a reading, unless this activation already has it."""
+    known = marked(scheduler, reading.kind, reading.subject)
+    if scheduler.level >= RECORDED_READINGS and reading.parameter not in known:
+        assert scheduler.readings is not None, "the lookup has created it"
+        scheduler.readings[reading.kind, reading.subject] = known
+        known[reading.parameter] = reading.value
+        scheduler.marks += (reading,)
+
+
+def park(scheduler: Scheduler, problem: str) -> None:
+    """Discard the current activation, whatever its code does next."""
+    scheduler.unreadable = scheduler.unreadable or problem
+
+
+# -- outcomes -------------------------------------------------------------------------------------
+
+
+def recorded_result(
+    data: bytes, hint: Any, where: str, *, keeps_type: bool, is_returned: bool = True
+) -> Any:
+    """Like ``decode_payload``, for an outcome in the history of the calling run. ``is_returned`` is
+    false for a value that a caller has sent.
+    """
+    scheduler = ACTIVE.scheduler
+    is_exact = scheduler is not None and scheduler.level >= RECORDED_READINGS
+    CALL.is_result = is_exact and is_returned and keeps_type and data.startswith(HEAD)
+    try:
+        return payloads.decode_payload(data, hint, where, keeps_type=keeps_type)
+    except InvalidInput as error:
+        if scheduler is not None and is_exact:
+            park(scheduler, str(error))
+        elif scheduler is not None and scheduler.recorded is not None and not scheduler.unreadable:
+            doubt(f"{error}. {KEEP_OLD_CODE}" if keeps_type else str(error))
+        raise
+    finally:
+        CALL.is_result = False
+
+
+def recorded_error(failure: Failure) -> Exception:
+    """Like ``decode_failure``, for an outcome in the history of the calling run."""
+    scheduler, name = ACTIVE.scheduler, failure.error_type
+    if scheduler is None or scheduler.level < RECORDED_READINGS:
+        return decode_failure(failure)
+    was_unknown = bool(marked(scheduler, ReadingKind.UNKNOWN_ERROR, name))
+    error = decode_failure(failure, as_unknown=was_unknown)
+    if type(error) is StepFailed and error.error_type == name and not was_unknown:
+        if scheduler.recorded is None:
+            mark(scheduler, MarkReading(ReadingKind.UNKNOWN_ERROR, name))
+        elif not _awaits_import(name):
+            park(
+                scheduler,
+                f"the run has received the error {name}, but that class is gone or no longer fits."
+                " If you have renamed or moved it, also keep it available under its earlier name",
+            )
+    return error
+
+
+def _awaits_import(name: str) -> bool:
+    """True if the module of this class exists, but has not been imported. A step may import it in
+    its body, and a mere restart must not park the run.
+    """
+    parts = name.split(".")
+    for count in range(1, len(parts)):
+        if (module := ".".join(parts[:count])) not in sys.modules:
+            with suppress(ImportError, ValueError):  # its parent is not a package
+                return find_spec(module) is not None
+            return False
+    return False
+
+
+# -- defaults -------------------------------------------------------------------------------------
+
+
+def recorded_arguments(
+    scheduler: Scheduler, handler: str, signature: Signature, data: bytes
+) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Like ``Signature.decode``, with the defaults that the call had when it was first handled.
+    ``handler`` is empty for the input of a run.
+    """
+    if not signature.keeps_defaults or scheduler.level < RECORDED_READINGS:
+        return signature.decode(data)
+
+    def defaults(names: Sequence[str]) -> dict[str, Any]:
+        if scheduler.recorded is None:
+            for name in names:
+                if value := _encoded(signature, name, signature.defaults[name]):
+                    mark(scheduler, MarkReading(ReadingKind.DEFAULT, handler, name, value))
+            return {}
+        try:
+            stored = marked(scheduler, ReadingKind.DEFAULT, handler)
+            return _changed_defaults(signature, names, stored)
+        except InvalidInput as error:
+            park(scheduler, str(error))
+            raise
+
+    return signature.decode_with(data, defaults)
+
+
+def _encoded(signature: Signature, name: str, default: Any) -> bytes:
+    """Empty if the default cannot be stored, as for a sentinel. It may contradict its hint."""
+    for hint in (Any,) if type(default) in _ATOMS else (signature.hints[name], Any):
+        with suppress(InvalidInput):
+            return payloads.encode_exact(default, hint, name)
+    return b""
+
+
+def _changed_defaults(
+    signature: Signature, names: Sequence[str], stored: dict[str, bytes]
+) -> dict[str, Any]:
+    """The ``stored`` defaults of these parameters, where they differ from the current ones."""
+    assert signature.parameters is not None, "only such a signature keeps its defaults"
+    match = match_names(Names(stored), signature.parameters.names)
+    earlier = {match.renamed.get(name, name): data for name, data in stored.items()}
+    current = {name: _encoded(signature, name, signature.defaults[name]) for name in names}
+    new = [name for name in names if name not in earlier and current[name]]
+    for old in match.gone:
+        if same := [name for name in new if current[name] == stored[old]]:
+            new.remove(same[0])
+        elif new:
+            raise InvalidInput(
+                f"{signature.where}: the call took the default of {old}, which is gone, and the new"
+                f" parameter {new[0]} has another default. Decorate the function with"
+                f' @fa.changed(renamed={{"{old}": "{new[0]}"}}) or @fa.changed(removed=["{old}"])'
+            )
+    changed = {}
+    for name in names:
+        if (data := earlier.get(name, current[name])) != current[name]:
+            where = f"{signature.where}: the earlier default of {name}"
+            value = recorded_result(data, signature.hints[name], where, keeps_type=True)
+            if type(value) is float:  # Python does not convert the default in ``fee: float = 0``
+                value = payloads.decode_payload(data, Any, where)
+            if _encoded(signature, name, value) != current[name]:
+                changed[name] = value
+    return changed
