@@ -70,6 +70,12 @@ from flowactor.workflow.discovery import collect_app
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.functions import Startable
 from flowactor.workflow.names import ALL_LABELS
+from flowactor.workflow.starting.keywords import (
+    OMITTED_FALSE,
+    OMITTED_NONE,
+    check_keywords,
+    value_of,
+)
 
 R = TypeVar("R")
 Ts = TypeVarTuple("Ts")
@@ -165,12 +171,12 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
     workflow: Any,
     /,
     *args: Any,
-    id: str | None = None,  # noqa: A002 - the name in the public API
-    app: App | None = None,
-    data: str | os.PathLike[str] | None = None,
+    id: str | None = OMITTED_NONE,  # noqa: A002 - the name in the public API
+    app: App | None = OMITTED_NONE,
+    data: str | os.PathLike[str] | None = OMITTED_NONE,
     if_running: Literal["attach", "replace"] = "attach",
-    keys: str | os.PathLike[str] | None = None,
-    compress: bool = False,
+    keys: str | os.PathLike[str] | None = OMITTED_NONE,
+    compress: bool = OMITTED_FALSE,
     **options: Unpack[RunOptions],
 ) -> Any:
     """Run a workflow in this process and return its result: ``fa.run(greet, "Ada")``.
@@ -208,6 +214,8 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
         KeyMissing: the run is encrypted with a key that is not in ``keys``. The run is kept.
         StorageRefused: another call or node is using the data directory.
     """
+    named: dict[str, Any] = {"id": id, "app": app, "data": data, "keys": keys, "compress": compress}
+    id, app, data, keys, compress = map(value_of, named.values())  # noqa: A001
     if _STOPS_AT_RUN.get():
         raise RunCalled(workflow, app)
     _check_caller()
@@ -217,6 +225,9 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
         )
     definition = definition_of(workflow)
     request = call(workflow, *args, **options)
+    if if_running != "attach":
+        named["if_running"] = if_running
+    check_keywords(workflow, args, named, may_refuse=options.keys() <= RunOptions.__optional_keys__)
     if app is None:
         app = collect_app(sys.modules.get(definition.cls.__module__), workflow, schedules=False)
     script = getattr(sys.modules.get("__main__"), "__file__", None)
@@ -234,7 +245,7 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
     )
     script_call = _ScriptCall(app, config, request, if_running)
     journal = journal_in(directory)
-    start = partial(_start, workflow, args, options)
+    start = partial(_start, request)
     try:
         with _noting_interruption(journal):
             if id is None:
@@ -247,10 +258,8 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
     return outcome(ended, request.result_type)
 
 
-def _start(
-    workflow: Any, args: tuple[Any, ...], options: RunOptions, client: sync.Client, **more: Any
-) -> sync.WorkflowHandle[Any]:
-    return client.start(workflow, *args, **options, **more)
+def _start(request: Call, client: sync.Client, **more: Any) -> sync.WorkflowHandle[Any]:
+    return client.start(request, **more)
 
 
 @contextmanager

@@ -132,6 +132,17 @@ was installed as a package, and in the methods of stored values and of module-le
 runs keep the order of the process there.
 """
 
+ONLY_SET_ORDER: Final = 10
+"""In runs that start at this level or a later one, ordering a set changes nothing else, and the
+order of objects survives harmless changes of their classes. Older runs pass a sorted copy to some
+of the program's methods, and order objects by their stored bytes.
+"""
+
+AMBIGUOUS_KEYWORDS: Final = 10
+"""In runs that start at this level or a later one, a start without arguments is refused if one of
+its options could be meant for a parameter. Older runs only log a warning.
+"""
+
 INSTALLED_LINES: Final = 6
 """In runs that start at this level or a later one, errors about foreign awaits and endless loops
 name the right line in a program that was installed as a package. Older runs take it for a library.

@@ -74,6 +74,12 @@ from flowactor.workflow import (
 from flowactor.workflow.functions import Startable, WorkflowType
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.starting.checks import checked_seconds
+from flowactor.workflow.starting.keywords import (
+    OMITTED_NONE,
+    OMITTED_ZERO,
+    check_keywords,
+    value_of,
+)
 from flowactor.workflow.starting.queues import checked_key, queue_name
 
 if TYPE_CHECKING:
@@ -133,14 +139,15 @@ class Client:
         workflow: Any,
         /,
         *args: Any,
-        id: str | None = None,  # noqa: A002 - the name in the public API
-        version: int = 0,
-        timeout: Span | None = None,
+        id: str | None = OMITTED_NONE,  # noqa: A002 - the name in the public API
+        version: int = OMITTED_ZERO,
+        timeout: Span | None = OMITTED_NONE,
         **options: Unpack[StartOptions],
     ) -> WorkflowHandle[Any]:
         """Start a workflow, given as a function, a class, its ``run`` method, or its type name.
         You can also pass the result of ``fa.call``; options given here override its own. Keywords
-        that are not options are passed to the workflow.
+        that are not options are passed to the workflow. If a parameter has the name of an option,
+        pass its argument by position.
 
         Starting again with the same ``id`` and arguments returns the same run. If you omit ``id``,
         a random id is used. ``version=0`` selects the version of the given class, or the newest
@@ -169,7 +176,8 @@ class Client:
         call = typed_calls.call_to_start(
             workflow, args, options, id=id, version=version, timeout=timeout
         )
-        body = self._start_request(call, id, start_fields(call, version, timeout, options))
+        fields = start_fields(call, value_of(version), value_of(timeout), options)
+        body = self._start_request(call, value_of(id), fields)
         started = expect(self._sender.change(body), Started)
         return WorkflowHandle(self._sender, started.workflow_id, started.run_id, call.result_type)
 
@@ -243,9 +251,9 @@ class Client:
         workflow: Any,
         /,
         *args: Any,
-        id: str | None = None,  # noqa: A002 - the name in the public API
-        version: int = 0,
-        timeout: Span | None = None,
+        id: str | None = OMITTED_NONE,  # noqa: A002 - the name in the public API
+        version: int = OMITTED_ZERO,
+        timeout: Span | None = OMITTED_NONE,
         **options: Unpack[StartOptions],
     ) -> Any:
         """Start a workflow and wait for its result. Raises the errors of ``start`` and
@@ -254,7 +262,8 @@ class Client:
         call = typed_calls.call_to_start(
             workflow, args, options, id=id, version=version, timeout=timeout
         )
-        body = self._start_request(call, id, start_fields(call, version, timeout, options))
+        fields = start_fields(call, value_of(version), value_of(timeout), options)
+        body = self._start_request(call, value_of(id), fields)
         if is_tracing():  # the span of the start ends in this thread, before the wait
             started = expect(self._sender.change(body), Started)
             ended = self._sender.run(wait_for_end, started.workflow_id, started.run_id, inf)
@@ -291,7 +300,7 @@ class Client:
         *args: Any,
         id: str,  # noqa: A002 - the name in the public API
         quiet: Span,
-        at_latest: Span | None = None,
+        at_latest: Span | None = OMITTED_NONE,
         **options: Unpack[RunOptions],
     ) -> WorkflowHandle[Any]:
         """Combine a burst of calls with the same workflow type and ``id`` into one run.
@@ -300,6 +309,9 @@ class Client:
         after the first call. It uses the arguments of the last call and the options of the first. A
         call after that creates the next run. Raises the same errors as ``start``.
         """
+        named = {"id": id, "quiet": quiet, "at_latest": at_latest}
+        check_keywords(workflow, args, named, may_refuse=False)  # the caller has to pass an id
+        at_latest = value_of(at_latest)
         is_whole = isinstance(workflow, Call) and not (args or options)
         call: Call = workflow if is_whole else typed_calls.call(workflow, *args, **options)
         if isinstance(workflow, str | Call):  # bad arguments would overwrite earlier valid ones

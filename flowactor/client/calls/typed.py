@@ -27,6 +27,10 @@ from flowactor.workflow import (
 )
 from flowactor.workflow.functions import InlineCall, Startable
 from flowactor.workflow.starting.calls import Call, RunOptions, check_options
+from flowactor.workflow.starting.keywords import (
+    check_keywords,
+    value_of,
+)
 
 P = ParamSpec("P")
 Ts = TypeVarTuple("Ts")
@@ -69,6 +73,7 @@ def call(  # type: ignore[misc]  # mypy compares *Ts with *Any
     others: dict[str, Any] = dict(options)
     kwargs = take_keywords(workflow, args, others, RunOptions.__annotations__)
     check_options("call", others, RunOptions.__annotations__)
+    check_keywords(workflow, args, others)
     return workflow_call(workflow, args, kwargs).with_options(others)
 
 
@@ -125,10 +130,11 @@ def call_to_start(workflow: Any, args: tuple[Any, ...], given: Any, **named: obj
     arguments are removed from the options in ``given``. ``named`` has the other options.
     """
     if not isinstance(workflow, Call):
-        used = {name: value for name, value in named.items() if value} | given
+        used = {name: value for name, value in named.items() if value_of(value)} | given
         kwargs = take_keywords(workflow, args, used, {*named, *StartOptions.__annotations__})
         for name in kwargs:
             del given[name]
+        check_keywords(workflow, args, named | given, may_refuse=not kwargs)
         return workflow_call(workflow, args, kwargs)
     if args:
         raise InvalidInput(

@@ -37,6 +37,9 @@ from flowactor.workflow.reminders import own_handler
 from flowactor.workflow.scopes import Span, span_ns
 from flowactor.workflow.starting.calls import Call, RunOptions
 from flowactor.workflow.starting.checks import checked_seconds
+from flowactor.workflow.starting.keywords import (
+    check_keywords,
+)
 
 R = TypeVar("R")
 Ts = TypeVarTuple("Ts")
@@ -182,6 +185,7 @@ def _start_of(
             encoded(definition.name, definition.run, args),
             version or definition.version,
         )
+    check_keywords(workflow, args, options)
     given = (
         workflow if isinstance(workflow, Call) else Call(call.name, call.arguments, Any, version)
     )
