@@ -157,6 +157,16 @@ def names_of(cls: Any, current: Collection[str]) -> Names:
     return Names(current, {name: sorted(names) for name, names in other.items()}, removed)
 
 
+@functools.lru_cache(1024)
+def first_names(cls: Any) -> dict[str, str]:
+    """The name that each renamed field or member had first, according to its declaration."""
+    declared, found = _declared(cls), dict[str, str]()
+    for old in declared:
+        if old not in declared.values() and (new := _latest(old, declared)) is not None:
+            found.setdefault(new, old)
+    return found
+
+
 def _aliases(info: Any) -> set[str]:
     given = (info.alias, *getattr(info.validation_alias, "choices", [info.validation_alias]))
     paths = (getattr(alias, "path", [alias]) for alias in given)

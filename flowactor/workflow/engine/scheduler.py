@@ -134,6 +134,7 @@ class Scheduler:
         continuation: set once the code has called ``continue_as_new``.
         steps: pending steps by key, in the order they were scheduled.
         variables: replicated variables by name (owned by the module ``variables``).
+        popping: the next elements of the sets that the code pops from (see ``ordered_sets``).
         patches: the results of ``patched`` so far.
         marks: the patches, compensations and readings of this activation. They do not count towards
             its limit, so code without them is split into the same activations.
@@ -185,6 +186,7 @@ class Scheduler:
         "marks",
         "now_ns",
         "patches",
+        "popping",
         "promises",
         "readings",
         "recorded",
@@ -219,6 +221,7 @@ class Scheduler:
         self.events = self.event_bytes = 0
         self.continuation: ContinueAsNew | None = None
         self.steps: dict[StepKey, Any] = {}
+        self.popping: dict[int, tuple[object, list[Any]]] | None = None
         self.promises: dict[str, Any] = {}
         self.variables: dict[str, Any] = {}
         self.attributes: frozenset[str] = frozenset()
@@ -732,7 +735,7 @@ class Scheduler:
         # Without reference cycles, the memory is free at once. Otherwise the garbage collector
         # would stop the node for seconds after many runs have been closed.
         self._timers.clear()
-        self._outbox = self.earlier = None
+        self._outbox = self.earlier = self.popping = None
         self._conditions.clear()
         self.steps.clear()
         self.handling.clear()

@@ -45,11 +45,11 @@ class Program:
     def _visit(self, item: Any) -> Iterator[Any]:
         if _is(item, type):
             for base in item.__mro__:
-                if self._owns(base.__module__):
+                if self.owns(base.__module__):
                     yield from vars(base).values()
         elif _is(item, types.FunctionType):
             yield vars(item).get("__wrapped__")
-            if self._owns(item.__globals__.get("__name__") or item.__module__):
+            if self.owns(item.__globals__.get("__name__") or item.__module__):
                 yield from self._visit_function(item)
         elif _is(item, WorkflowFunction):
             yield item.function
@@ -80,7 +80,8 @@ class Program:
                 if top != "flowactor" and top not in self.packages and _folder(used.__module__):
                     self.libraries.add(top)
 
-    def _owns(self, module: str | None) -> bool:
+    def owns(self, module: str | None) -> bool:
+        """True if the module with this name belongs to the program."""
         top = _top(module)
         if top in _NEVER_PROGRAM or _is_standard(top):
             return False

@@ -1,0 +1,200 @@
+"""Adds the calls of ``ordered_sets`` to a syntax tree.
+
+Every expression of the user is still evaluated once, and in the same order. Only a plain name may
+be read twice, and a path such as ``itertools.chain`` in a call with several starred arguments.
+"""
+
+import ast
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from flowactor.machine.level import SETS_IN_WHOLE_PROGRAM
+from flowactor.workflow.guards import ordered_sets
+from flowactor.workflow.guards.ordered_sets import (
+    Pattern,
+    added,
+    each_unpacked,
+    interpolated,
+    method,
+    ordered,
+    pop_of,
+    shown,
+    unpacked,
+)
+
+_Helper = Callable[..., Any]
+
+
+def _name_of(helper: _Helper, suffix: str = "") -> str:
+    return f"__flowactor_{helper.__name__}{suffix}__"
+
+
+_WITH_LEVEL: Final[tuple[_Helper, ...]] = (ordered, method, added, shown, pop_of)
+_WITHOUT_LEVEL: Final[tuple[_Helper, ...]] = (unpacked, each_unpacked, interpolated)
+HELPERS: Final = {
+    **{_name_of(each): each for each in (*_WITH_LEVEL, *_WITHOUT_LEVEL)},
+    **{_name_of(each, "_6"): partial(each, level=SETS_IN_WHOLE_PROGRAM) for each in _WITH_LEVEL},
+}
+"""Globals of users' modules that the compiled functions refer to."""
+LATER: Final = {_name_of(each): _name_of(each, "_6") for each in _WITH_LEVEL}
+"""Their replacements in functions whose sets are ordered only from ``SETS_IN_WHOLE_PROGRAM`` on."""
+
+_ITERATED: Final = {"reduce": slice(1, 2), "fromkeys": slice(1), "sum": slice(1)}
+"""The arguments that these functions iterate over. They may return the others."""
+_NEVER_SETS: Final = (ast.Constant, ast.JoinedStr, ast.List, ast.Tuple, ast.Dict, ast.ListComp)
+_PATH: Final = (ast.Name, ast.Attribute, ast.Constant, ast.expr_context)
+_OWNER, _INDEX, _VALUE = "__flowactor_owner__", "__flowactor_index__", "__flowactor_value__"
+"""Local variables that exist during one statement."""
+
+
+def _call(helper: _Helper, value: ast.expr, *more: Any) -> ast.expr:
+    arguments = [each if isinstance(each, ast.expr) else ast.Constant(each) for each in more]
+    call = ast.Call(_load(_name_of(helper)), [value, *arguments], [])
+    return ast.copy_location(call, value)
+
+
+def _ordered(value: ast.expr, *more: ast.expr) -> ast.expr:
+    return value if isinstance(value, _NEVER_SETS) else _call(ordered, value, *more)
+
+
+def _load(name: str) -> ast.Name:
+    return ast.Name(name, ast.Load())
+
+
+def _with_variables(node: ast.stmt, values: dict[str, ast.expr], *body: ast.stmt) -> list[ast.stmt]:
+    """The statements that replace ``node``: ``body``, with some temporary variables."""
+    before = [ast.Assign([ast.Name(name, ast.Store())], value) for name, value in values.items()]
+    after = ast.Delete([ast.Name(name, ast.Del()) for name in values])
+    return [ast.copy_location(each, node) for each in (*before, *body, after)]
+
+
+def _pattern(target: ast.expr) -> Pattern | None:
+    """None if the target is not unpacked. Targets after a starred one are left out."""
+    if not isinstance(target, ast.Tuple | ast.List):
+        return None
+    inner = []
+    for each in target.elts:
+        if isinstance(each, ast.Starred):
+            break
+        inner.append(_pattern(each))
+    return tuple(inner) if any(each is not None for each in inner) else ()
+
+
+def _assigned(value: ast.expr, target: ast.expr) -> ast.expr:
+    if (pattern := _pattern(target)) is None:
+        return value
+    return _call(unpacked, _ordered(value), pattern) if pattern else _ordered(value)
+
+
+def _looped(items: ast.expr, target: ast.expr) -> ast.expr:
+    pattern = _pattern(target)
+    return _ordered(items) if pattern is None else _call(each_unpacked, _ordered(items), pattern)
+
+
+def with_ordered_sets(tree: ast.Module) -> ast.Module:
+    """Rewrite a tree in place, and return it."""
+    _Orderer().visit(tree)
+    return ast.fix_missing_locations(tree)
+
+
+class _Orderer(ast.NodeTransformer):
+    def visit_arg(self, node: ast.arg) -> ast.AST:
+        return node  # its annotation may be kept as a string
+
+    def visit_For(self, node: ast.For) -> ast.AST:
+        self.generic_visit(node)
+        node.iter = _looped(node.iter, node.target)
+        return node
+
+    def visit_comprehension(self, node: ast.comprehension) -> ast.AST:
+        self.generic_visit(node)
+        if not node.is_async:
+            node.iter = _looped(node.iter, node.target)
+        return node
+
+    def visit_Starred(self, node: ast.Starred) -> ast.AST:
+        self.generic_visit(node)
+        if isinstance(node.ctx, ast.Load):
+            node.value = _ordered(node.value)
+        return node
+
+    def visit_YieldFrom(self, node: ast.YieldFrom) -> ast.AST:
+        self.generic_visit(node)
+        node.value = _ordered(node.value)
+        return node
+
+    def visit_FormattedValue(self, node: ast.FormattedValue) -> ast.AST:
+        self.generic_visit(node)
+        if node.format_spec is None or node.conversion != -1:  # a set accepts no format
+            node.value = _call(shown, node.value)
+        return node
+
+    def visit_BinOp(self, node: ast.BinOp) -> ast.AST:
+        self.generic_visit(node)
+        match node:
+            case ast.BinOp(ast.Constant(str()), ast.Mod()):
+                node.right = _call(interpolated, node.right)
+        return node
+
+    def visit_Assign(self, node: ast.Assign) -> ast.AST | list[ast.stmt]:
+        self.generic_visit(node)
+        if len(node.targets) == 1 or all(_pattern(each) is None for each in node.targets):
+            node.value = _assigned(node.value, node.targets[0])
+            return node
+        value = ast.copy_location(_load(_VALUE), node.value)
+        single = (ast.Assign([each], _assigned(value, each)) for each in node.targets)
+        return _with_variables(node, {_VALUE: node.value}, *single)
+
+    def visit_AugAssign(self, node: ast.AugAssign) -> ast.AST | list[ast.stmt]:
+        """In ``names += team``, only the type of the target says whether the set is iterated."""
+        self.generic_visit(node)
+        target = node.target
+        if not isinstance(node.op, ast.Add) or isinstance(node.value, _NEVER_SETS):
+            return node
+        if isinstance(target, ast.Name):
+            node.value = _call(added, node.value, _load(target.id))
+            return node
+        values = {_OWNER: target.value}
+        target.value = _load(_OWNER)
+        if isinstance(target, ast.Subscript):
+            values[_INDEX], target.slice = target.slice, _load(_INDEX)
+            values[_VALUE] = ast.Subscript(target.value, target.slice, ast.Load())
+        else:
+            values[_VALUE] = ast.Attribute(target.value, target.attr, ast.Load())
+        ast.copy_location(values[_VALUE], target)
+        node.target = ast.Name(_VALUE, ast.Store())
+        node.value = _call(added, node.value, _load(_VALUE))
+        return _with_variables(node, values, node, ast.Assign([target], _load(_VALUE)))
+
+    def visit_Call(self, node: ast.Call) -> ast.AST:
+        self.generic_visit(node)
+        function = node.func
+        name = getattr(function, "attr", None) or getattr(function, "id", None)
+        if name in ("min", "max") and len(node.args) > 1:
+            return node  # returns one of its arguments
+        if name in ordered_sets.CALLS:
+            _order_arguments(node, name)
+        elif isinstance(function, ast.Attribute) and name == "pop" and not node.args:
+            node.func = _call(pop_of, function.value)
+        return node
+
+
+def _order_arguments(node: ast.Call, name: str) -> None:
+    function, args = node.func, node.args
+    stars = [at for at, each in enumerate(args) if isinstance(each, ast.Starred)]
+    iterated = [at for at in range(len(args))[_ITERATED.get(name, slice(None))] if at not in stars]
+    is_path = all(isinstance(each, _PATH) for each in ast.walk(function))
+    if isinstance(function, ast.Name) and name in ordered_sets.FORMATTING:
+        for at in iterated:
+            args[at] = _call(shown, args[at], function)
+    elif not isinstance(function, ast.Attribute) or isinstance(function.value, ast.Constant):
+        for at in iterated:
+            args[at] = _ordered(args[at], function)
+    elif iterated := [at for at in iterated if not isinstance(args[at], _NEVER_SETS)]:
+        first, last = (stars[0], stars[-1]) if stars else (len(args), len(args))
+        known = [at if at < first else at - len(args) for at in iterated if not first < at < last]
+        for at in iterated:
+            if first < at < last and is_path:  # its position is unknown until the call
+                args[at] = _ordered(args[at], function)
+        node.func = _call(method, function, tuple(known), is_path)

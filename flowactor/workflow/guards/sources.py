@@ -1,0 +1,74 @@
+"""Keeps the source code of the program, because a deploy may replace files under a running node."""
+
+import inspect
+import linecache
+import sys
+from collections.abc import Callable, Iterator
+from types import CodeType, ModuleType
+from typing import Any, Final
+
+_KINDS: Final = inspect.CO_VARARGS | inspect.CO_VARKEYWORDS | inspect.CO_COROUTINE
+"""The flags that change what code does, but not always its instructions."""
+_VERSIONS: Final[dict[str, list[str]]] = {}
+"""The contents that each file has had, newest first."""
+_SPECS: Final[dict[str, object]] = {}
+"""The spec of each module that was read. A reload gives the module a new spec."""
+_EXAMINED: Final[dict[frozenset[str], set[str]]] = {}
+"""The names of the modules that were examined, by the installed packages of the program."""
+
+
+def versions_of(filename: str, namespace: dict[str, Any]) -> Iterator[str]:
+    """Yield the known contents of a module's file, and then its current content if that is new."""
+    known = _VERSIONS.setdefault(filename, [])
+    yield from tuple(known)
+    linecache.checkcache(filename)
+    if (source := "".join(linecache.getlines(filename, namespace))) and source not in known:
+        known.insert(0, source)
+        yield source
+
+
+def read_program(packages: frozenset[str], owns: Callable[[str], bool]) -> None:
+    """Read the new modules of the program. Their classes may be compiled much later."""
+    examined = _EXAMINED.setdefault(packages, set())
+    for name in sys.modules.copy().keys() - examined:
+        examined.add(name)
+        if type(module := sys.modules.get(name)) is ModuleType and owns(name):
+            _read(name, module)
+
+
+def read_reloaded() -> bool:
+    """Read the modules that have been reloaded. Returns False if there are none."""
+    found = False
+    for name, spec in list(_SPECS.items()):
+        module = sys.modules.get(name)
+        if type(module) is ModuleType and vars(module).get("__spec__") is not spec:
+            _read(name, module)
+            found = True
+    return found
+
+
+def _read(name: str, module: ModuleType) -> None:
+    namespace = vars(module)
+    _SPECS[name] = namespace.get("__spec__")
+    if (filename := str(namespace.get("__file__"))).endswith(".py"):
+        list(versions_of(filename, namespace))
+
+
+def does_the_same(first: CodeType, second: CodeType) -> bool:
+    """True if two functions differ at most in their positions, and in flags that depend on how
+    their module was compiled.
+    """
+    return bool(_content(first) == _content(second))
+
+
+def _content(value: Any) -> Any:
+    if type(value) is CodeType:
+        names = (value.co_name, value.co_names, value.co_varnames)
+        cells = (value.co_cellvars, value.co_freevars)
+        counts = (value.co_argcount, value.co_posonlyargcount, value.co_kwonlyargcount)
+        kind = value.co_flags & _KINDS
+        instructions = (value.co_code, value.co_exceptiontable, _content(value.co_consts))
+        return names, cells, counts, kind, instructions
+    if type(value) in (tuple, frozenset):
+        return type(value)(map(_content, value))
+    return value if type(value) is int else repr(value)  # unlike ``==``, this tells 1 from 1.0
