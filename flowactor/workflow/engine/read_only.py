@@ -3,6 +3,9 @@
 Their code only ever gets real copies, so it behaves as in plain Python. To keep the usual reads
 cheap, an expression such as ``len(self.orders)`` or ``self.by_id[key].total`` is evaluated on the
 run's own objects, and only its result is copied (``next_uses``).
+
+The program's ``constants`` are not copied, because code compares them by identity. If a query
+changes one through an attribute, the change is undone and reported.
 """
 
 import copy
@@ -10,18 +13,21 @@ import inspect
 import sys
 import weakref
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache, partial
 from types import FrameType, MemberDescriptorType, SimpleNamespace
 from typing import Any, Final
 
 from flowactor.codec.old_wording import worded
+from flowactor.codec.payloads.kinds import set_attributes
 from flowactor.errors import ReadOnlyViolation
+from flowactor.workflow.engine.constants import ConstantFinder
 from flowactor.workflow.engine.next_uses import CONTAINS, GET, ITEM, SIZE, next_uses
 
 _MAPPINGS: Final = frozenset({dict, defaultdict, OrderedDict, Counter})
 _COLLECTIONS: Final = _MAPPINGS | {list, tuple, deque, set, frozenset}
+_MUTABLE: Final = _COLLECTIONS - {tuple, frozenset}
 _ATOMS: Final = frozenset({str, int, float, bool, bytes, type(None)})
 _COPIES: Final[dict[int, "_Copies"]] = {}
 """The copies of each live view, by its id. The view itself has only the user's attributes."""
@@ -37,26 +43,66 @@ def read_only_view(instance: Any, caller: str) -> Iterator[Any]:
         ReadOnlyViolation: on leaving the block, if an attribute was changed in place.
     """
     view: Any = object.__new__(_view_class(instance.__class__, _kind_of(caller)))
-    copies = _COPIES[id(view)] = _Copies(instance)
+    copies = _COPIES[id(view)] = _Copies(instance, view)
     weakref.finalize(view, _COPIES.pop, id(view))
     try:
         yield view
-        for name, copied, value in copies.comparable:
-            if not _equal(copied, value):
-                raise ReadOnlyViolation(
-                    f"{caller} changed {name!r}; {_kind_of(caller)} {worded('must be read-only')}"
-                )
+        changed = [name for name, copied, value in copies.comparable if not _equal(copied, value)]
     finally:
+        restored = [each.name for each in copies.shared.values() if each.restore()]
         copies.forget()
+    if names := changed + restored:
+        raise ReadOnlyViolation(
+            f"{caller} changed {names[0]!r}; {_kind_of(caller)} {worded('must be read-only')}"
+        )
+
+
+class _Shared:
+    """A constant inside the attribute ``name``, with the content that it had when it was read."""
+
+    def __init__(self, name: str, value: Any) -> None:
+        self.name: Final = name
+        self._value: Final = value
+        is_collection = type(value) in _MUTABLE
+        self._before: Final = value.copy() if is_collection else _public_fields(value)
+
+    @property
+    def parts(self) -> Iterable[Any]:
+        if type(self._value) is tuple:
+            return self._value
+        return self._before.values() if isinstance(self._before, dict) else self._before
+
+    def restore(self) -> bool:
+        """Undo a change. Returns False if there was none."""
+        value, before = self._value, self._before
+        if type(value) not in _MUTABLE:  # a new attribute may be a cache
+            now = _public_fields(value)
+            changed = {name: x for name, x in before.items() if now.get(name, self) is not x}
+            set_attributes(value, changed)
+            return bool(changed)
+        if _equal(value, before):
+            return False
+        value.clear()
+        (value.extend if type(value) in (list, deque) else value.update)(before)
+        return True
+
+
+def _public_fields(value: Any) -> dict[str, Any]:
+    with suppress(Exception):  # users' code
+        if not callable(value):  # classes and functions were never copied
+            return {name: x for name, x in fields_of(value).items() if not name.startswith("_")}
+    return {}
 
 
 class _Copies:
     """Copies attributes into one view on demand."""
 
-    def __init__(self, instance: Any) -> None:
+    def __init__(self, instance: Any, view: Any) -> None:
         self._instance: Final = instance
         self._unread: Final = fields_of(instance)
-        self._memo: Final[dict[int, Any]] = {}
+        self._memo: Final[dict[int, Any]] = {id(instance): view}
+        self._constants: Final = ConstantFinder(type(instance))
+        self.shared: Final[dict[int, _Shared]] = {}
         self._given: Final[set[int]] = set()  # the parts that were copied and compared already
         self.comparable: Final[list[tuple[str, Any, Any]]] = []
 
@@ -95,21 +141,35 @@ class _Copies:
         memo = self._memo
         if id(value) in self._given:
             return memo.get(id(value), value)
+        constants, held = self._constants.inside(value)
+        memo.update(constants)
+        self._guard(name, held, constants)
+        known = len(memo)
         try:
             if id(value) not in memo and _is_flat(value):
                 memo[id(value)] = value.copy()
             copied = copy.deepcopy(value, memo)
         except Exception:  # noqa: BLE001  # scopes, nurseries and the like are shared
+            while len(memo) > known:
+                memo.popitem()  # another attribute must not get a half-built copy
             return value
         self._given.add(id(value))
         if copied is not value and _equal(copied, value):
             self.comparable.append((name, copied, value))
         return copied
 
+    def _guard(self, name: str, waiting: list[Any], constants: dict[int, Any]) -> None:
+        """Remember the content of these constants, and of their public parts."""
+        while waiting:
+            if id(value := waiting.pop()) in constants and id(value) not in self.shared:
+                shared = self.shared[id(value)] = _Shared(name, value)
+                waiting += shared.parts
+
     def forget(self) -> None:
         """Drop the copies, because a copy that refers to the view would keep it alive forever."""
         self._memo.clear()
         self._given.clear()
+        self.shared.clear()
         self.comparable.clear()
 
 

@@ -1,0 +1,108 @@
+"""Finds the program's constants among the attributes of a run, so that queries do not copy them.
+
+Code can tell a copy from its original only if it reaches the original in another way, as in
+``self.state is FROZEN``. A constant is therefore any object that the code of the workflow, or of a
+value in its attributes, can reach by name: directly, or through collections and the program's own
+objects.
+"""
+
+import enum
+import functools
+import gc
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from types import MappingProxyType, SimpleNamespace
+from typing import Any, Final
+
+from flowactor.workflow.guards.program_code import Program, names_in
+
+_ATOMS: Final = frozenset({str, int, float, bool, bytes, type(None)})
+_KEPT: Final = (type, enum.Enum)
+"""``deepcopy`` keeps these anyway."""
+_GROWING: Final = (dict, list, set, deque)
+_CACHE: Final = type(functools.cache(len))
+_HOLDERS: Final = (*_GROWING, tuple, frozenset, MappingProxyType, SimpleNamespace, _CACHE)
+
+
+class _Constants:
+    """The objects that the code of one class can reach by name.
+
+    Attributes:
+        by_id: these objects.
+        is_own: says whether a class belongs to the same program.
+    """
+
+    def __init__(self, cls: type, workflow: type) -> None:
+        program = Program(cls, workflow.__mro__)
+        self.is_own: Final[Callable[[type], bool]] = functools.cache(
+            lambda kind: kind is not workflow and program.owns(kind.__module__)
+        )
+        defaults = [(each.__defaults__, each.__kwdefaults__) for each in program.functions]
+        self.by_id: Final = _reachable([*program.objects, *defaults], self.is_own)
+        self._growing: Final = [x for x in self.by_id.values() if type(x) in _GROWING]
+        self._sizes: Final = list(map(len, self._growing))
+        self._unset: Final = list(self._unset_names(program))
+
+    def _unset_names(self, program: Program) -> Iterator[tuple[Mapping[str, Any], str]]:
+        for function in program.functions:
+            names, space = set(names_in(function.__code__)), function.__globals__
+            yield from ((space, name) for name in names if space.get(name, ...) is None)
+        for cls in program.objects:
+            if issubclass(type(cls), type) and self.is_own(cls):
+                yield from ((vars(cls), name) for name, x in list(vars(cls).items()) if x is None)
+
+    @property
+    def is_outdated(self) -> bool:
+        """True if a registry has grown, or a singleton has been created since the search."""
+        return list(map(len, self._growing)) != self._sizes or any(
+            space.get(name) is not None for space, name in self._unset
+        )
+
+
+_FOUND: Final[dict[tuple[type, type], _Constants]] = {}
+
+
+class ConstantFinder:
+    """Finds the constants for one query or validator of a workflow class."""
+
+    def __init__(self, workflow: type) -> None:
+        self._workflow: Final = workflow
+        self._by_class: Final[dict[type, _Constants]] = {}
+
+    def _of(self, cls: type) -> _Constants:
+        if cls not in self._by_class:
+            found = _FOUND.get((cls, self._workflow))
+            if found is None or found.is_outdated:
+                found = _FOUND[cls, self._workflow] = _Constants(cls, self._workflow)
+            self._by_class[cls] = found
+        return self._by_class[cls]
+
+    def inside(self, value: Any) -> tuple[dict[int, Any], list[Any]]:
+        """The constants that a value is or contains, by id, and the outermost ones. A bare
+        ``object()`` always is a constant.
+        """
+        is_own = self._of(self._workflow).is_own
+        parts = _reachable([value], is_own)
+        for cls in filter(is_own, set(map(type, parts.values()))):
+            self._of(cls)
+        keys = {key for key, part in parts.items() if type(part) is object}
+        keys.update(*(parts.keys() & each.by_id.keys() for each in self._by_class.values()))
+        constants = {key: parts[key] for key in keys if not issubclass(type(parts[key]), _KEPT)}
+        others = [part for key, part in parts.items() if key not in keys] if constants else []
+        return constants, [x for x in (value, *gc.get_referents(*others)) if id(x) in constants]
+
+
+def _reachable(roots: Iterable[Any], is_own: Callable[[type], bool]) -> dict[int, Any]:
+    """The roots and their parts, by id. It does not look into the objects of libraries, because a
+    client or a logger leads to the node and all its runs. It runs no code of users.
+    """
+    found: dict[int, Any] = {}
+    while new := {id(x): x for x in roots if type(x) not in _ATOMS and id(x) not in found}:
+        found |= new
+        kinds = {
+            kind
+            for kind in set(map(type, new.values()))
+            if issubclass(kind, _HOLDERS) or (is_own(kind) and not issubclass(kind, type))
+        }
+        roots = gc.get_referents(*[each for each in new.values() if type(each) in kinds])
+    return found
