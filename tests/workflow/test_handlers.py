@@ -7,6 +7,7 @@ import pytest
 from attrs import frozen
 
 import flowactor as fa
+from flowactor.machine.commands import ReadingKind
 from flowactor.machine.events import CancelRequested, RunStarted, SignalReceived
 from flowactor.workflow import Interpreter
 from tests.workflow.driver import START_NS, Driver
@@ -186,8 +187,8 @@ def test_unknown_and_malformed_signals_are_ignored(
 ):
     """Signals that the API should have rejected are logged and ignored."""
     with caplog.at_level(logging.WARNING):
-        assert driver.activate(SignalReceived("nonsense", b"\x80")) == ()
-        assert driver.activate(SignalReceived("add", b"\x81\x01")) == ()
+        for signal in (SignalReceived("nonsense", b"\x80"), SignalReceived("add", b"\x81\x01")):
+            assert [mark.kind for mark in driver.activate(signal)] == [ReadingKind.DROPPED_SIGNAL]
     assert "'nonsense' is not handled" in caplog.text
     assert "arguments of signal add: $.note: expected" in caplog.text
     assert driver.status == "running"

@@ -684,11 +684,11 @@ class Interpreter:
         elif scheduler.level >= RECORDED_READINGS:
             park(
                 scheduler,
-                f"the run has handled the signal {event.name!r}, and can no longer do so: {problem}."
-                " Keep a handler that takes the earlier arguments",
+                f"the run has handled the signal {event.name!r}, and can no longer do so:"
+                f" {problem}. Keep a handler that takes the earlier arguments",
             )
         else:
-            text = f"the run drops the signal {event.name!r}, which it may have handled: {problem}"
+            text = f"the run drops the signal {event.name!r}, but may have handled it: {problem}"
             has_names = without_context(event.arguments).startswith(HEAD)  # it has had a handler
             doubt(f"{text}. {KEEP_OLD_CODE}" if has_names else text)
 

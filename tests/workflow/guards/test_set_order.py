@@ -1,19 +1,25 @@
 """Workflow code goes through a set in the same order on every node."""
 
+import dataclasses
+import enum
 import inspect
 import os
 import subprocess
 import sys
 import types
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 import trio
 
 import flowactor as fa
 from flowactor.machine.level import SETS_IN_ORDER
+from flowactor.workflow.guards import ordered_sets
+from flowactor.workflow.guards.element_order import in_order
 from flowactor.workflow.guards.program_code import Program
 from tests.workflow.driver import Driver
+from tests.workflow.generated.plain_python import load
 from tests.workflow.guards import set_flows
 
 ROOT = Path(__file__).parents[3]
@@ -113,3 +119,73 @@ def test_a_generator_based_coroutine_can_still_be_awaited():
 def test_trio_is_never_compiled_again():
     """The codec meets its classes in the attributes of errors, and it runs the node itself."""
     assert Program(trio.Event, [trio.Event]).functions == []
+
+
+def sum_by_popping(size):
+    waiting, total = {(x, 0) for x in range(size)}, 0
+    while waiting:
+        number, depth = waiting.pop()
+        total += number
+        if depth < 2:
+            waiting.add((number, depth + 1))
+    return total
+
+
+def test_popping_sorts_each_element_once(monkeypatch):
+    """That holds even if the code adds elements in between, as a graph search does."""
+
+    @fa.workflow
+    async def search() -> int:
+        return sum_by_popping(100)
+
+    sizes = []
+    monkeypatch.setattr(ordered_sets, "in_order", lambda x: sizes.append(len(x)) or in_order(x))
+    fa.App([search])
+    assert Driver(search, replays=False).run() == sum_by_popping(100)
+    assert sum(sizes) == 300
+
+
+def test_harmless_edits_keep_the_order_of_objects():
+    """Fields are renamed, reordered and added, the class changes its kind, and members move."""
+    old = dataclasses.make_dataclass("Item", ["color", "size"], frozen=True)
+    new = NamedTuple("Item", [("added", int), ("size", float), ("tint", object)])  # noqa: UP014
+    fa.changed(renamed={"color": "tint"})(new)
+    before = [old(color, size) for color in enum.Enum("Color", "RED BLUE") for size in (30, -1)]
+    after = [new(0, size, color) for color in enum.Enum("Color", "BLUE RED") for size in (-1.0, 30)]
+    expected = [("BLUE", -1), ("BLUE", 30), ("RED", -1), ("RED", 30)]
+    assert [(each.color.name, each.size) for each in in_order(before)] == expected
+    assert [(each.tint.name, each.size) for each in in_order(after)] == expected
+
+
+def test_runs_of_level_9_keep_their_order():
+    """They order tuples by their stored bytes, and always pop the first element."""
+
+    @fa.workflow
+    async def pops() -> list[object]:
+        numbers = {2, 3}
+        numbers.pop()
+        numbers.add(1)
+        return [numbers.pop(), *{("aa",), ("b",)}]
+
+    fa.App([pops])
+    assert Driver(pops, level=9).run() == [1, ("b",), ("aa",)]
+    assert Driver(pops).run() == [3, ("aa",), ("b",)]
+
+
+def test_a_file_that_changes_under_a_node_keeps_its_code_and_its_order(tmp_path, monkeypatch):
+    """The methods of a value are compiled only when the first such value is stored."""
+    source = (
+        "import dataclasses\n@dataclasses.dataclass\nclass Team:\n"
+        "    def listed(self): return [*set([15, 16]), {}]"
+    )
+    module, file = types.ModuleType("changing_team"), tmp_path / "changing_team.py"
+    monkeypatch.setitem(sys.modules, module.__name__, module)
+    load(module, file, source.format(1))
+
+    @fa.workflow
+    async def lists(team):
+        return team.listed()
+
+    fa.App([lists])
+    file.write_text(source.format(20))
+    assert Driver(lists, module.Team()).run() == [15, 16, 1]
