@@ -232,10 +232,10 @@ def _pop_next(value: set[Any]) -> Any:
     if key not in popping:
         popping[key] = (weakref.ref(value, lambda _: popping.pop(key, None)), [])
     waiting = popping[key][1]
-    while waiting:
-        if set.__contains__(value, candidate := waiting.pop()):
-            element = _stored_element(value, candidate)
-            break
+    while waiting and not set.__contains__(value, waiting[-1]):
+        waiting.pop()
+    if waiting:
+        element = _stored_element(value, waiting.pop())
     else:
         waiting += reversed(in_order(list(set.__iter__(value))))
         element = waiting.pop()

@@ -34,7 +34,7 @@ class Program:
         self.functions: Final[list[types.FunctionType]] = []
         self.libraries: Final[set[str]] = set()
         waiting: list[Any] = [cls]
-        seen: dict[int, object] = {}
+        seen: dict[int, Any] = {}
         while waiting:
             item = waiting.pop()
             if id(item) not in seen:
