@@ -29,10 +29,10 @@ class Line:
     def __init__(self) -> None:
         self.notes: list[str] = []
 
-    async def run(self, names: list[str], seconds: float = 0, delay: float = 0) -> list[str]:
+    async def run(self, names: list[str], seconds: float = 0, pause: float = 0) -> list[str]:
         for name in names:
             self.notes.append(await work(name, seconds))
-            await fa.sleep(delay)
+            await fa.sleep(pause)
         return self.notes
 
     @fa.signal
@@ -51,7 +51,7 @@ class Line:
 
 @fa.workflow(name="Line", version=2)
 class MendedLine:
-    async def run(self, names: list[str], seconds: float = 0, delay: float = 0) -> list[str]:
+    async def run(self, names: list[str], seconds: float = 0, pause: float = 0) -> list[str]:
         return [await work(name.replace("d", "D"), seconds) for name in names]
 
 
