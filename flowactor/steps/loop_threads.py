@@ -68,9 +68,7 @@ class LoopThread(ABC):
         self._watched: WatchedLoop | None = None
         self._must_answer = self._was_open = False
         name = f"flowactor steps {next(_NUMBERS)}"
-        self._thread: Final = threading.Thread(
-            target=copy_context().run, args=(self._run,), name=name, daemon=True
-        )
+        self._thread: Final = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
     def wait_end(self, seconds: float) -> None:
