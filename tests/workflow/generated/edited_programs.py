@@ -273,8 +273,8 @@ async def finish(client: fa.Client, program: Program, call: fa.Call, state: Any)
     run = client.get_handle(str(program.seed))
     await run.signal("end")
     with trio.fail_after(60):
-        while (view := await run.describe()).status is fa.RunStatus.RUNNING:  # noqa: ASYNC110
-            await trio.sleep(0.005)
+        while (view := await run.describe()).status is fa.RunStatus.RUNNING:
+            continue
     if view.status is fa.RunStatus.PARKED:
         assert not program.is_harmless, f"a harmless edit has parked the run: {view.reason}"
         return view.reason
