@@ -23,6 +23,7 @@ from flowactor.protocol import outboxes
 from flowactor.protocol.run_views import RunView
 from flowactor.steps.django_connections import leave_django_connections
 from flowactor.steps.inline_calls import OUTSIDE_BODY
+from flowactor.workflow.definition import as_job
 from flowactor.workflow.engine.failures import encode_failure
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.starting.calls import Call
@@ -38,6 +39,7 @@ __all__ = [
     "OutboxReport",
     "RunView",
     "apply_delta",
+    "as_job",
     "base_number",
     "checkpoint_scope",
     "decide_retry",

@@ -158,9 +158,10 @@ CANCEL_TIMEOUT_SECONDS: Final = 60
 """By default, a run waits this long for a cancelled step with ``on_cancel="wait"``."""
 WORKER_IDLE_SECONDS: Final = 600.0
 """A worker process without a job ends after this time. Starting one takes about a second."""
-TRIAL_SECONDS: Final = 10.0
-"""How long suspected runs wait for the steps of another suspected one, divided by their number. So
-50 of them have all begun within 45 s.
+TRIAL_SECONDS: Final = 600.0
+"""How long a run that is suspected of crashing its process executes alone, before the next suspect
+joins it. Otherwise an endless step would block the others. It doubles with each crash that still
+finds several suspects executing.
 """
 LOOP_BLOCKED_SECONDS: Final = 0.1
 """An event loop that has not begun its step bodies for this long is blocked by one of them."""
@@ -589,7 +590,11 @@ SUSPICION_MAX: Final = 12
 probably killed it, and 2 or 1 if others are as likely. An ``Advance`` resets it.
 """
 SUSPICION_TRIED: Final = 8
-"""From this suspicion on, runs execute their steps one run after another."""
+"""From this suspicion on, runs execute their steps one run after another. A crash with several
+suspects raises it no further.
+"""
+SUSPICION_LEFT: Final = 4
+"""When a culprit is parked, the other suspects keep this much, and execute together again."""
 VARIABLE_VERSIONS_CACHED_MAX: Final = 100_000
 """Versions of stand-alone variables kept in memory, 100 bytes each. Others are read from their
 rows.

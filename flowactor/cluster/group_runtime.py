@@ -94,6 +94,7 @@ class GroupRuntime:
         self._spans: Final = RunSpans(group, node, incarnation, clock, spans)
         runner = StepRunner(group, observer, steps, calls, self._spans, serve, step_client, workers)
         runner.cluster, runner.run_by_size = cluster, LargeSealing(replica, code).run
+        runner.housekeeping = app.housekeeping_types
         shared = (runner, calls, clock, observer, code, receivers)
         make = _actor_factory(group, app, node, incarnation, *shared)
         young = YoungRuns(node, app, clock, warm_seconds)

@@ -7,8 +7,12 @@ own line of runs, sorted by priority and arrival. The eligible keys are sorted b
 their first run, and then by their last turn. A decision therefore reads only a few rows, however
 long the queue is.
 
-Rates count from when a run begins, not from its admission. A run that is parked before it begins
-keeps its share of the rate. Otherwise many runs could begin at once after a failover or a fix.
+Rates count from when a run begins, not from its admission. An admitted run keeps its share of the
+rate until it begins. Otherwise many runs could begin at once after a failover.
+
+A run can *step aside*, as a parked job does. It gives back its slot and any unused share of the
+rate, but still counts for its key. When it joins again, it is ahead of all runs of its key and
+priority that have never been admitted.
 
 An attempt of a step is treated like a run. Its "run id" also has the name of the step.
 
@@ -61,6 +65,8 @@ DEADLOCK_SECONDS: Final = 2
 """How long after a change the queue looks for a deadlock, and so how often at most."""
 CHILDREN_MAX: Final = 32
 """So many of the latest children of a run are checked for a deadlock."""
+_AHEAD: Final = 2**62
+"""Is subtracted from the number of arrival of a run that has stepped aside."""
 
 News = tuple[str, str, str, int, str, int]
 """The event, workflow id and run id. A run that has joined also has a ticket, a key and a priority.
@@ -101,6 +107,7 @@ class QueueActor:
         returns: the tokens of the runs that have begun, by the time when they come back and a
             number. A window of length 0 stands for the end of a hold.
         held: until when a ``RetryAfter`` holds back a key.
+        aside: for each run that has stepped aside, its key and its next number of arrival.
     """
 
     shard: str
@@ -127,6 +134,7 @@ class QueueActor:
     unstarted: Map[str, Window] = field(default_factory=Map)
     returns: Map[tuple[int, int], Window] = field(default_factory=Map)
     held: Map[str, int] = field(default_factory=Map)
+    aside: Map[str, tuple[str, int]] = field(default_factory=Map)
 
     # -- settings ---------------------------------------------------------------------------------
 
@@ -284,18 +292,20 @@ class QueueActor:
 
     @signal
     async def hear(self, news: list[News]) -> None:
-        """Runs have joined, begun or left, or wait for a child."""
+        """Runs have joined, begun, stepped aside or left, or wait for a child."""
         for what, workflow_id, run_id, ticket, key, priority in news:
-            if what == "joined" and self._need_not_wait(key):
+            if what == "aside":
+                self._step_aside(run_id)
+            elif self.aside and what in ("joined", "left") and run_id in self.aside:
+                own_key, number = self.aside.pop(run_id)
+                self._line_up(own_key, -1)
+                if what == "joined":
+                    self._add((key, -priority, number), workflow_id, run_id, ticket)
+            elif what == "joined" and self._need_not_wait(key):
                 await self._let_begin(key, workflow_id, run_id, ticket)
             elif what == "joined":
                 self.number += 1
-                self.places[run_id] = place = (key, -priority, self.number)
-                self.lines[place] = (workflow_id, run_id, ticket)
-                self.arrivals[self.number] = time_ns()
-                _, turn = self.keys.get(key, (0, None))
-                if turn is None or place[1] < turn[0]:
-                    self._line_up(key)
+                self._add((key, -priority, self.number), workflow_id, run_id, ticket)
             elif what == "waits":
                 self._note_child(workflow_id, run_id, key)
             elif what == "throttled":
@@ -400,10 +410,31 @@ class QueueActor:
                 self._return_at(time_ns() + window[1] + 1000, window)
 
     def _withdrew(self, run_id: str, _: str, reports: bool) -> None:
-        """A step did not use its admission, so it does not count against any rate."""
+        """An admission was not used, so it does not count against any rate."""
         self.starting -= reports
         if window := self.unstarted.pop(run_id, None):
             self._return_token(window)
+
+    def _step_aside(self, run_id: str) -> None:
+        if admitted := self.running.pop(run_id, None):
+            self._withdrew(run_id, *admitted)
+            self.parents.pop(run_id, None)
+            self.number += 1
+            self.aside[run_id] = (admitted[0], self.number - _AHEAD)
+            self._line_up(admitted[0])
+        elif waiting := self.places.get(run_id):  # it had joined again, and was paused
+            key, _, number = waiting
+            self._remove(waiting)
+            self.aside[run_id] = (key, number)
+            self._line_up(key, +1)
+
+    def _add(self, place: Place, workflow_id: str, run_id: str, ticket: int) -> None:
+        key, rank, number = self.places[run_id] = place
+        self.lines[place] = (workflow_id, run_id, ticket)
+        self.arrivals[number] = time_ns()
+        _, turn = self.keys.get(key, (0, None))
+        if turn is None or rank < turn[0]:
+            self._line_up(key)
 
     def _remove(self, place: Place) -> tuple[str, str, int]:
         run = self.lines.pop(place)

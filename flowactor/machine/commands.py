@@ -76,7 +76,7 @@ class ScheduleStep:
     run's own code can find its function. A timeout of 0 means none. For ``identity`` see
     ``call_identities``. In a fork, ``earlier`` is the same call of its origin. With a ``place``,
     each attempt waits until that queue admits it. ``cleanup_ns`` is how long the run waits for a
-    body that is cancelled or times out.
+    body that is cancelled or times out. ``is_job`` means that this step is all that its run does.
     """
 
     step: StepKey
@@ -92,10 +92,13 @@ class ScheduleStep:
     place: QueuePlace | None = since(8, default=None)
     cleanup_ns: int = since(8, default=0)
     note: CallNote | None = since(9, default=None, eq=False)
+    is_job: bool = since(10, default=False, eq=False)
 
     @property
     def level(self) -> int:
         """The lowest level of a group that can record this command."""
+        if self.is_job:
+            return 10
         if self.note is not None:
             return 9
         if self.earlier is not None or self.place is not None or self.cleanup_ns:

@@ -13,7 +13,7 @@ from flowactor.machine.advance import perform_command
 from flowactor.machine.events import RunStarted
 from flowactor.machine.forks.plan import ForkStart
 from flowactor.machine.history import Held, Released
-from flowactor.machine.level import CHECKED_RETRIES
+from flowactor.machine.level import CHECKED_RETRIES, PARKED_JOBS_STEP_ASIDE
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Admit, Postpone
 from flowactor.machine.notices import HoldChanged
@@ -91,13 +91,52 @@ def admit(live: LiveState, run: RunState, message: Admit) -> bool:
     hold, queued = live.hold_of(run.run_id) or _NONE, live.queued.of(run)
     if queued is None or not hold.is_in_line or queued.ticket != message.ticket:
         return False
+    if run.status is RunStatus.PARKED and live.level >= PARKED_JOBS_STEP_ASIDE:
+        step_aside(live, run, queued)
+        return False
     if message.reports or queued.fork:
         live.queued.put(run, evolve(queued, reports=message.reports, fork=None))
     timers = begin_fork(live, run, queued.fork) if queued.fork else ()
-    if queued.timeout_ns:
+    if queued.aside_ns and run.position and not queued.fork:
+        live.queued.advanced(run)  # its step continues without an activation
+    if queued.timeout_ns and not (queued.aside_ns and run.deadline_ns):
         run.deadline_ns = min(live.clock_ns + queued.timeout_ns, INTEGER_MAX)
     _change(live, run, evolve(hold, queue=""), Released(by_queue=hold.queue), timers)
     return True
+
+
+def step_aside(live: LiveState, run: RunState, queued: QueuedRun) -> None:
+    """Give the slot of a run back to its queue, and hold the run until ``rejoin`` is called and the
+    queue has admitted it again. None of its steps may be executing.
+
+    The run still counts toward the ``per_key`` limit, so that later runs of its key cannot overtake
+    it. A timeout that has begun keeps running.
+    """
+    hold = live.hold_of(run.run_id) or _NONE
+    live.queued.stepped_aside(run, queued, live.clock_ns)
+    live.set_hold(run, evolve(hold, queue=queued.place.queue, is_aside=True))
+    live.notices.append(HoldChanged(run.run_id, is_held=True))
+
+
+def step_aside_if_parked(live: LiveState, run: RunState) -> None:
+    """Free the slot of a parked run that has not begun, or is a job. Any other workflow keeps its
+    slot, which may protect work that is half done.
+    """
+    if run.status is not RunStatus.PARKED or live.level < PARKED_JOBS_STEP_ASIDE:
+        return
+    queued, hold = live.queued.of(run), live.hold_of(run.run_id) or _NONE
+    if queued is None or hold.queue:
+        return
+    inherits_job = any(step.command.is_job for step in run.steps.values())  # as a fork does
+    if queued.is_job or inherits_job or not run.position:
+        step_aside(live, run, queued)
+
+
+def rejoin(live: LiveState, run: RunState) -> None:
+    """If a run has stepped aside, let it wait for a slot again, first among its priority."""
+    if (hold := live.hold_of(run.run_id)) and hold.is_aside and (queued := live.queued.of(run)):
+        waits = Held("", 0, queued.place, queued.timeout_ns)
+        _change(live, run, evolve(hold, is_aside=False), waits)
 
 
 def begin_fork(live: LiveState, run: RunState, start: ForkStart) -> _Timers:
@@ -115,7 +154,7 @@ def _change(
 ) -> None:
     is_held = hold.paused or bool(hold.until_ns or hold.queue)
     if hold.queue and hold.is_in_line != (live.hold_of(run.run_id) or _NONE).is_in_line:
-        (live.queued.joined if hold.is_in_line else live.queued.left)(run)
+        (live.queued.joined if hold.is_in_line else live.queued.paused)(run)
     live.set_hold(run, hold if is_held else None)
     live.record(run, fact)
     live.notices.append(HoldChanged(run.run_id, is_held, timers, hold.until_ns))

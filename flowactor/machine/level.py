@@ -448,6 +448,14 @@ steps. A move of hash slots first lets the steps in progress finish.
 OUTBOX_SIGNALS: Final = 10
 """From this level on, a signal that an outbox repeats does not reach a later run of its id."""
 
+SOLE_SUSPECTS: Final = 10
+"""From this level on, a crash parks a run only if no other suspect was executing a step."""
+
+PARKED_JOBS_STEP_ASIDE: Final = 10
+"""From this level on, a parked run gives its queue slot back if it has not begun, or is a job. Runs
+that start at this level or a later one record whether they are jobs (``ScheduleStep.is_job``).
+"""
+
 
 def version_in_reply(version: int, level: int) -> str:
     """Like ``describe_version``. Replies are state, so their text depends on the level."""

@@ -152,7 +152,7 @@ class LiveState:
             self.records,
         )
         self.timers = Timers(self.due)
-        self.refused_ends, self.suspicion = RefusedEnds(), Suspicion()
+        self.refused_ends, self.suspicion = RefusedEnds(), Suspicion(self.records)
         self.variables = RunVariables()
 
         # Released versions write the parts in one order and digest them in another.

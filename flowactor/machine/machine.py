@@ -196,6 +196,7 @@ class Machine:
         self.open_by_type: Mapping[str, int] = MappingProxyType(self._live.open_by_type)
         self.parked: Mapping[RunId, RunState] = MappingProxyType(self._live.parked)
         self.failing = self._live.failing
+        self.retrial_of = self._live.suspicion.retrial_of
         self.records = self._live.records
         self.updates = self._live.updates
         self.promises = self._live.promises

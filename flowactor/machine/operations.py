@@ -137,12 +137,15 @@ class Suspect:
 
     ``step`` is the name of the step, or empty for workflow code. ``weight`` says how
     likely this code killed the process: it is added to the run's suspicion
-    (``limits.SUSPICION_MAX``).
+    (``limits.SUSPICION_MAX``). If the blame ``is_shared`` with other suspects, it cannot park the
+    run. ``retrial`` is set for the suspect whose turn began last: see ``Retrial``.
     """
 
     run_id: RunId
     step: str
     weight: int
+    is_shared: bool = since(10, default=False)
+    retrial: int = since(10, default=0)
 
 
 @record(55)

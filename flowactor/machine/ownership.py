@@ -29,14 +29,18 @@ from flowactor.limits import (
     LONG_STEP_NS,
     MOVE_IDLE_NS_PER_ACTIVATION,
     ORIGIN_LOAD_PERCENT,
+    SUSPICION_LEFT,
     SUSPICION_MAX,
+    SUSPICION_TRIED,
 )
 from flowactor.machine.history import OwnerAssigned, Parked, Resumed
+from flowactor.machine.holds import rejoin, step_aside_if_parked
 from flowactor.machine.level import (
     BALANCED_OWNERS,
     LONG_LIVES,
     PARKED_RUNS_RECOVER,
     PARKING_ADVICE,
+    SOLE_SUSPECTS,
     level_awaited,
 )
 from flowactor.machine.live_state import LiveState
@@ -191,8 +195,7 @@ class Ownership:
         self._live.nodes.put(node)
         self._live.notices.append(NodeAnnounced(operation.node, operation.incarnation))
         if known is None or restarted:
-            for suspect in operation.suspects:
-                self._suspect(suspect)
+            self._count_crash(operation.suspects)
         for run in self._owned_by(operation.node):
             if not node.has(run.workflow_type, run.version):
                 self._hand_over(run)
@@ -278,9 +281,10 @@ class Ownership:
 
         A run that an operator has paused, or that keeps killing processes, waits for an operator.
         """
+        hold = self._live.hold_of(run.run_id)
         return (
             run.has_mismatch
-            and self._live.hold_of(run.run_id) is None
+            and (hold is None or (hold.is_aside and not hold.paused))
             and run.suspicion < SUSPICION_MAX
             and self.candidate_process(node) == incarnation
             and self._live.nodes[node].has(run.workflow_type, run.version)
@@ -308,16 +312,29 @@ class Ownership:
         return has_recovered
 
     def level_raised(self) -> None:
-        """Resume the runs that have waited for the new level, and free the slots of idle steps."""
+        """Resume the runs that have waited for the new level, and free the slots of idle runs."""
         for run in self._in_order():
             hold = self._live.hold_of(run.run_id)
             if run.status is RunStatus.PARKED or (hold and hold.has_new_owner):
                 release_slots(self._live, run)
             self._resume_at_its_level(run)
+            step_aside_if_parked(self._live, run)
 
     def _resume_at_its_level(self, run: RunState) -> None:
         if 0 < level_awaited(run.reason) <= self._live.level:
             self.resume(run)
+
+    def _count_crash(self, suspects: tuple[Suspect, ...]) -> None:
+        """A culprit explains the earlier crashes, so the other suspects stop taking turns. If there
+        is a second culprit among them, its next crash makes them take turns again.
+        """
+        live, parked_before = self._live, len(self._live.parked)
+        for suspect in suspects:
+            self._suspect(suspect)
+        if len(live.parked) > parked_before and live.level >= SOLE_SUSPECTS:
+            for run in self._in_order():
+                if run.steps and SUSPICION_LEFT < run.suspicion < SUSPICION_MAX:
+                    live.suspicion.set(run, SUSPICION_LEFT)
 
     def _suspect(self, suspect: Suspect) -> None:
         """Count a dead process that the run may have killed, and park the run if it keeps doing
@@ -325,6 +342,11 @@ class Ownership:
         """
         run = self._live.open.get(suspect.run_id)
         if run is None:
+            return
+        if suspect.is_shared:
+            raised = min(run.suspicion + suspect.weight, SUSPICION_TRIED)
+            self._live.suspicion.set(run, max(run.suspicion, raised))
+            self._live.suspicion.order_retrial(run, suspect.retrial)
             return
         self._live.suspicion.set(run, run.suspicion + suspect.weight)
         if run.suspicion >= SUSPICION_MAX and run.status is RunStatus.RUNNING:
@@ -361,7 +383,13 @@ class Ownership:
         return [open_runs[run_id] for run_id in sorted(open_runs)]
 
     def _continue_parked(self) -> None:
-        for _, run in sorted(self._live.parked.items()):
+        """Runs return to their queues in the order in which they have stepped aside."""
+
+        def order(run: RunState) -> tuple[int, RunId]:
+            queued = self._live.queued.of(run)
+            return (queued.aside_ns if queued else 0), run.run_id
+
+        for run in sorted(self._live.parked.values(), key=order):
             if run.parking is Parking.NO_NODE:
                 self._try_to_continue(run)
 
@@ -398,6 +426,7 @@ class Ownership:
         run.reason = reason
         self._live.record(run, Parked(reason))
         self._live.notices.append(RunParked(run.run_id, run.workflow_id, reason))
+        step_aside_if_parked(self._live, run)
 
     def _try_to_continue(self, run: RunState, first: NodeId = NodeId(0)) -> bool:
         owner = self.choose(run.workflow_type, run.version, first)
@@ -411,6 +440,7 @@ class Ownership:
         self._live.notices.append(RunResumed(run.run_id))
         self._assign(run, owner)
         self._live.steps.schedule_retries(run)
+        rejoin(self._live, run)
         return True
 
     # -- rows and digest --------------------------------------------------------------------------

@@ -10,7 +10,7 @@ from typing import Final
 from attrs import Factory, define, field, frozen
 
 from flowactor._support.fast_frozen import fast_frozen
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 from flowactor.identity import BUILT_IN_TYPES, NodeId, RunId, Slot, StepKey, TimerKey, slot_of
 from flowactor.machine.commands import RetryRule, ScheduleStep
 from flowactor.machine.events import RunEvent
@@ -61,7 +61,7 @@ _OLD_MISMATCH_REASONS: Final = (
 class Hold:
     """The reason why a run waits: it is paused, its start is delayed until ``until_ns``, or its
     ``queue`` has not admitted it. If it ``has_new_owner``, its steps begin again when the hold
-    ends.
+    ends. A run that ``is_aside`` has given its slot back, and does not want another one yet.
     """
 
     paused: bool = False
@@ -69,11 +69,12 @@ class Hold:
     until_ns: int = 0
     has_new_owner: bool = False
     queue: str = ""
+    is_aside: bool = since(10, default=False)
 
     @property
     def is_in_line(self) -> bool:
         """True if nothing but its queue holds the run."""
-        return bool(self.queue) and not (self.paused or self.until_ns)
+        return bool(self.queue) and not (self.paused or self.until_ns or self.is_aside)
 
 
 @define

@@ -83,6 +83,8 @@ def wait_after_ns(step: PendingStep, failure: Failure, now_ns: int) -> int | Non
 
 def schedule_step(live: LiveState, run: RunState, command: ScheduleStep) -> None:
     """Start the first attempt of a step, or let it wait for its queue."""
+    if command.is_job:
+        live.queued.note_job(run)
     if command.place is None:
         live.steps.begin_attempt(run, PendingStep(command, 1, StepState.RUNNING, live.clock_ns))
     else:

@@ -84,6 +84,7 @@ class WorkflowDefinition:
         standby: which nodes interpret a run; see ``workflow``.
         run: the signature of the main method, without ``self``.
         around: the hooks of the app that this copy of the definition belongs to.
+        is_job: it only calls one step; see ``as_job``.
     """
 
     name: str
@@ -95,6 +96,7 @@ class WorkflowDefinition:
     queries: Mapping[str, HandlerDefinition] = field(repr=False)
     updates: Mapping[str, HandlerDefinition] = field(repr=False, factory=dict)
     around: tuple[Hook, ...] = field(repr=False, default=(), init=False)
+    is_job: bool = field(repr=False, default=False, init=False)
 
     def __attrs_post_init__(self) -> None:
         place = (self.version, self.cls.__module__, self.cls.__qualname__)
@@ -283,7 +285,17 @@ def single_step(name: str, step: Callable[..., Coroutine[Any, Any, Any]], run: S
     definition = WorkflowDefinition(name, 1, SingleStep, "warm", signature, {}, {})
     setattr(SingleStep, DEFINITION, definition)
     setattr(SingleStep.run, DEFINITION, definition)
-    return SingleStep.run
+    return as_job(SingleStep.run)
+
+
+def as_job(reference: R) -> R:
+    """Mark a workflow that does nothing but call one step, and return it.
+
+    Such a run gives its queue slot back while it is parked. Other workflows keep their slots,
+    because a slot may serve as a lock across several steps.
+    """
+    object.__setattr__(definition_of(reference), "is_job", True)
+    return reference
 
 
 def definition_of(reference: object) -> WorkflowDefinition:

@@ -5,14 +5,15 @@ from typing import Any, Final
 from attrs import evolve
 
 from flowactor.library import QueueActor
-from flowactor.machine import steps
+from flowactor.machine import holds, steps
 from flowactor.machine.queues.queued_steps import QueuedSteps, name_in_queue
 from flowactor.simulation.faults import Crash
 from flowactor.simulation.scenario import Depth, Pause, Scenario
 from simulations import swarm
 from simulations.metered import with_metered
 from simulations.mutants.mutant import Original, mutant
-from simulations.mutants.workload import Workload
+from simulations.mutants.workload import Workload, scripted
+from simulations.scenarios import a_poison_job_in_a_queue
 
 METERED: Final = Workload(
     lambda seed: with_metered(evolve(swarm.draw(seed), acts=(), old=(), invariants=()), Depth.CORE)
@@ -71,3 +72,18 @@ def parked_run_keeps_its_slots(original: Original, live: Any, run: Any) -> None:
 )
 def paused_attempt_keeps_its_slot(original: Original, live: Any, operation: Any) -> None:
     """An attempt that cannot begin, because its run is paused, blocks its queue."""
+
+
+POISONED: Final = scripted(a_poison_job_in_a_queue.STORY)
+
+
+@mutant(holds.step_aside, rule="parked_job_frees_its_slot", workload=POISONED)
+def parked_job_blocks_its_queue(original: Original, live: Any, run: Any, queued: Any) -> None:
+    """A parked job keeps its slot until an operator comes."""
+
+
+@mutant(QueueActor._step_aside, rule="parked_job_frees_its_slot", workload=POISONED)
+def parked_job_is_overtaken(original: Original, queue: QueueActor, run_id: str) -> None:
+    """A parked job no longer counts for its key, so the next job of that key begins."""
+    original(queue, run_id)
+    queue._line_up(queue.aside.pop(run_id)[0], -1)

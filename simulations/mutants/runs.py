@@ -290,6 +290,16 @@ def all_are_guilty(original: Original, notes: Sequence[Note]) -> list[int]:
     return [flight_recorder.PROBABLY for _ in notes]
 
 
+@mutant(
+    Ownership._suspect,
+    rule="culprit_alone_is_parked",
+    test="tests/cluster/attempts/test_poison_jobs.py::test_a_crash_with_two_suspects_parks_neither",
+)
+def shared_blame_parks(original: Original, ownership: Ownership, suspect: Suspect) -> None:
+    """The latest suspect to begin is parked, although an earlier one is still executing."""
+    original(ownership, Suspect(suspect.run_id, suspect.step, suspect.weight))
+
+
 # -- signals and other deliveries -----------------------------------------------------------------
 
 

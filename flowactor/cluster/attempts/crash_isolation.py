@@ -3,6 +3,13 @@
 A process may die while many runs are executing steps. After the first crash, all of them start
 again together. If the process dies again, these runs take turns, so that the next crash shows which
 run causes it. Such a turn is called a *trial*. Runs that are not suspected never wait here.
+
+A trial lasts for a whole attempt, because surviving for a while proves nothing. The newest run goes
+first, since the older ones were executing before the crashes began. So that an endless step cannot
+block the others, the next suspect joins it after ``TRIAL_SECONDS``. If the process dies then, no
+run is parked. Instead there is a *retrial*: the suspect that joined last goes first, and the wait
+doubles. Once the wait is longer than the culprit needs, the culprit is the last to join, and then
+crashes alone.
 """
 
 from collections.abc import AsyncIterator, Callable, Collection
@@ -17,6 +24,12 @@ from flowactor.identity import RunId
 from flowactor.limits import SUSPICION_TRIED, TRIAL_SECONDS
 from flowactor.machine.state import RunState
 
+REPLAYS_SECONDS: Final = 10.0
+"""How long the steps of suspects wait at most for the replays after a restart."""
+GATHERING_SECONDS: Final = 0.5
+"""How long the first trial waits for further suspects, which may have to go first."""
+RETRIALS_MAX: Final = 30
+"""Keeps the number within its byte of the flight recorder. The wait is then practically endless."""
 _POLL_SECONDS: Final = 0.01
 _IDLE_POLLS: Final = 6
 """This many polls in a row must find no code running, because a replay pauses between pages."""
@@ -27,10 +40,11 @@ class Trial:
     """The turn of one run.
 
     Attributes:
+        rank: the waiting trial with the highest rank is next.
+        retrial: the highest ``Retrial`` among the suspects when it began.
         entries: the flight recorder's entries of its step bodies.
         bodies: how many of them have not ended.
         state: ``IN_PROGRESS``, or ``PASSED`` if the next run did not wait for its end.
-        over: set when the next run may begin.
     """
 
     NONE = 0
@@ -39,10 +53,12 @@ class Trial:
     PASSED = 2
 
     run_id: RunId
+    rank: tuple[int, int, RunId]
+    retrial: int = 0
     entries: set[int] = Factory(set)
     bodies: int = 0
     state: int = IN_PROGRESS
-    over: trio.Event = Factory(trio.Event)
+    has_begun: bool = False
 
 
 class Trials:
@@ -62,17 +78,20 @@ class Trials:
         self._wait_ends_at = inf
         self._one_needs_a_trial = False
         self._current: Trial | None = None
-        self._waiting = 0
+        self._trials: Final[dict[RunId, Trial]] = {}
+        self._retrial = 0
+        self._next_turn_at = inf
+        self._changed = trio.Event()
 
     async def wait_for_replays(self, run: RunState) -> bool:
-        """Wait until no code has run for a moment, once per process and for ``TRIAL_SECONDS`` at
+        """Wait until no code has run for a moment, once per process and for ``REPLAYS_SECONDS`` at
         most. Otherwise the replays after a restart would be blamed for a crash in a step's thread.
 
         Return True if one of the runs that waited needs a trial. Then all of them take turns.
         """
         has_to_wait = trio.current_time() < self._wait_ends_at
         self._one_needs_a_trial |= run.suspicion >= SUSPICION_TRIED
-        self._wait_ends_at = min(self._wait_ends_at, trio.current_time() + TRIAL_SECONDS)
+        self._wait_ends_at = min(self._wait_ends_at, trio.current_time() + REPLAYS_SECONDS)
         async with self._polling:
             idle_polls = 0
             while idle_polls < _IDLE_POLLS and trio.current_time() < self._wait_ends_at:
@@ -87,40 +106,50 @@ class Trials:
         """
         if not run.suspicion:
             return False
-        is_busy = self._current is not None or self._waiting > 0
-        return is_busy or run.suspicion >= SUSPICION_TRIED
+        return bool(self._trials) or run.suspicion >= SUSPICION_TRIED
 
     @asynccontextmanager
-    async def of(self, run_id: RunId) -> AsyncIterator[Trial]:
-        """Wait for the run's turn, and hold it until the block is left. Other runs wait at most for
-        a part of ``TRIAL_SECONDS``, so that long steps do not hold them up forever.
+    async def of(
+        self, run: RunState, retrial: int, seconds_max: float = inf
+    ) -> AsyncIterator[Trial | None]:
+        """Wait for the run's turn, and hold it until the block is left. The steps of a run share
+        its turn. Yields None if the turn has not come after ``seconds_max``.
         """
-        trial = await self._turn(run_id)
+        if not self._trials:
+            self._retrial, self._next_turn_at = 0, trio.current_time() + GATHERING_SECONDS
+        self._retrial = max(self._retrial, min(retrial, RETRIALS_MAX))
+        rank = (retrial, run.started_ns, run.run_id)
+        trial = self._trials.setdefault(run.run_id, Trial(run.run_id, rank))
         trial.bodies += 1
         try:
-            yield trial
+            with trio.move_on_after(seconds_max):
+                await self._wait_for_turn(trial)
+            yield trial if trial.has_begun else None
         finally:
             trial.bodies -= 1
             if not trial.bodies:
-                self._end(trial)
+                del self._trials[run.run_id]
+                if trial is self._current:
+                    self._begin_next()
 
-    async def _turn(self, run_id: RunId) -> Trial:
-        self._waiting += 1
-        try:
-            while (current := self._current) is not None and current.run_id != run_id:
-                with trio.move_on_after(TRIAL_SECONDS / self._waiting):
-                    await current.over.wait()
-                if not current.over.is_set():
-                    current.state = Trial.PASSED
-                    self._passed(current.entries)
-                    self._end(current)
-        finally:
-            self._waiting -= 1
-        if current is None:
-            current = self._current = Trial(run_id)
-        return current
+    async def _wait_for_turn(self, trial: Trial) -> None:
+        await trio.lowlevel.checkpoint()
+        while not trial.has_begun:
+            changed = self._changed
+            with trio.move_on_at(self._next_turn_at):
+                await changed.wait()
+            if not changed.is_set():
+                self._begin_next()
 
-    def _end(self, trial: Trial) -> None:
-        trial.over.set()
-        if self._current is trial:
-            self._current = None
+    def _begin_next(self) -> None:
+        if self._current is not None:  # even after its end, an abandoned thread may be running
+            self._current.state = Trial.PASSED
+            self._passed(self._current.entries)
+        waiting = (trial for trial in self._trials.values() if not trial.has_begun)
+        self._current = max(waiting, key=lambda trial: trial.rank, default=None)
+        self._next_turn_at = trio.current_time()
+        if self._current is not None:
+            self._current.has_begun, self._current.retrial = True, self._retrial
+            self._next_turn_at += TRIAL_SECONDS * 2**self._retrial
+        self._changed.set()
+        self._changed = trio.Event()

@@ -62,8 +62,8 @@ class TrackedCalls:
         # to blame for the crashes that are aimed at it.
         may_kill = call.is_plain and not call.in_process and REAL_STEPS.get() is None
         work = Work.BLOCKING if may_kill else Work.WAITING
-        state = Trial.NONE if trial is None else trial.state
-        entry = recorder.begin(pack(self._group, run_id, call.name, work, state))
+        state, retrial = (Trial.NONE, 0) if trial is None else (trial.state, trial.retrial)
+        entry = recorder.begin(pack(self._group, run_id, call.name, work, state, retrial))
         if trial is not None:
             trial.entries.add(entry)
         if not call.is_plain:

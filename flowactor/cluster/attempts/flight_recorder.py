@@ -15,6 +15,8 @@ in between:
 - Otherwise, async steps that were *waiting* get 1. The process was probably killed from outside.
 
 Threads cannot be told apart, so after two crashes the suspects take turns (``crash_isolation``).
+A crash during the steps of several suspects never parks any of them (``suspects_among``).
+
 Until the report is applied, the node does not replay suspected workflow code. A run that is parked
 this way is never replayed, even for a query.
 
@@ -25,7 +27,8 @@ user code would be too slow.
 
 **Costs.** The notes add a little CPU time to each step, and a 256 KiB file. A step in a thread
 survives only 2 external kills in a row, and a waiting async step 11. More than three processes may
-die if a run fails over before the crashed node has reported.
+die if a run fails over before the crashed node has reported. Unsuspected work continues during a
+trial, so two new runs that each crash the process during the same trial can park an innocent run.
 
 **Reconsider if** Python runs without the GIL.
 """
@@ -45,7 +48,8 @@ from flowactor.machine.operations import Suspect
 from flowactor.ports import Disk
 
 FILE: Final = "at-work"
-_ENTRY: Final = Struct("<BBxxI40s80s")
+_ENTRY: Final = Struct("<BBB?I40s80s")
+"""The work, the state of the trial, the retrial, ``Suspect.is_shared``, group, run and step."""
 _ENTRIES: Final = 2048
 """Twice the number of step bodies that run at once by default. Further ones are not noted."""
 _SCRATCH: Final = 0
@@ -82,7 +86,7 @@ class Note:
     Attributes:
         step: the name of the step, or empty for workflow code.
         work: see ``Work``.
-        trial: see ``Trial``.
+        trial, retrial: see ``Trial``.
     """
 
     group: GroupId
@@ -90,11 +94,14 @@ class Note:
     step: str
     work: int
     trial: int = Trial.NONE
+    retrial: int = 0
 
 
-def pack(group: GroupId, run_id: RunId, step: str, work: int, trial: int = Trial.NONE) -> bytes:
+def pack(
+    group: GroupId, run_id: RunId, step: str, work: int, trial: int = Trial.NONE, retrial: int = 0
+) -> bytes:
     """The entry of a note; see ``Note``."""
-    return _ENTRY.pack(work, trial, group, run_id.encode(), step.encode())
+    return _ENTRY.pack(work, trial, retrial, 0, group, run_id.encode(), step.encode())
 
 
 def blame(notes: Sequence[Note]) -> list[int]:
@@ -125,6 +132,32 @@ def blame(notes: Sequence[Note]) -> list[int]:
         Trial.PASSED: NOT if Trial.IN_PROGRESS in trials else PERHAPS,
     }
     return [weights[note.trial] if note.work == Work.BLOCKING else NOT for note in notes]
+
+
+def suspects_among(notes: Sequence[Note]) -> list[Suspect]:
+    """Return what to report about each note. There is nothing to report if the weight is 0.
+
+    A step on trial shares the blame with the other runs on trial. Any other step shares it with all
+    runs that were executing. Workflow code cannot take turns, so it never shares the blame.
+    """
+    active = [note for note in notes if note.work != Work.WAITING] or notes
+    executing = {note.run_id for note in active}
+    on_trial = {note.run_id for note in active if note.trial != Trial.NONE}
+    retrial = 1 + max((note.retrial for note in active), default=0)
+    suspects = []
+    for note, weight in zip(notes, blame(notes), strict=True):
+        rivals = executing if note.trial == Trial.NONE else on_trial
+        is_shared = bool(note.step) and len(rivals) > 1
+        if is_shared and note.run_id in on_trial and _joined_last(note, active):
+            suspects.append(Suspect(note.run_id, note.step, weight or HARDLY, is_shared, retrial))
+        else:
+            suspects.append(Suspect(note.run_id, note.step, weight, is_shared))
+    return suspects
+
+
+def _joined_last(note: Note, active: Sequence[Note]) -> bool:
+    """If the latest trial has ended, the order of the earlier ones is unknown."""
+    return note.trial == Trial.IN_PROGRESS or all(x.trial != Trial.IN_PROGRESS for x in active)
 
 
 class FlightRecorder:
@@ -199,22 +232,22 @@ class FlightRecorder:
                 self.memory[entry] = _NO_CODE
                 self._free.append(entry)
             elif note.work > _SUSPECT:
-                self._suspect(entry, note, note.work - _SUSPECT)
+                weight, is_shared = note.work - _SUSPECT, bool(self.memory[entry + 3])
+                suspect = Suspect(note.run_id, note.step, weight, is_shared, note.retrial)
+                self._suspects[entry] = note.group, suspect
             else:
                 notes[entry] = note
-        for (entry, note), weight in zip(notes.items(), blame([*notes.values()]), strict=True):
-            if weight:
-                self._suspect(entry, note, weight)
+        for entry, suspect in zip(notes, suspects_among([*notes.values()]), strict=True):
+            if suspect.weight:
+                self.memory[entry + 2 : entry + 4] = bytes((suspect.retrial, suspect.is_shared))
+                self.memory[entry] = _SUSPECT + suspect.weight
+                self._suspects[entry] = notes[entry].group, suspect
             else:
                 self.end(entry)
 
-    def _suspect(self, entry: int, note: Note, weight: int) -> None:
-        self.memory[entry] = _SUSPECT + weight
-        self._suspects[entry] = note.group, Suspect(note.run_id, note.step, weight)
-
     def _note(self, entry: int) -> Note | None:
         """None if the entry was not written completely, or by another version."""
-        work, trial, group, run_id, step = _ENTRY.unpack_from(self.memory, entry)
+        work, trial, retrial, _, group, run_id, step = _ENTRY.unpack_from(self.memory, entry)
         known = work <= Work.RUNNING or work - _SUSPECT in (HARDLY, PERHAPS, PROBABLY)
         if not known or trial > Trial.PASSED:
             return None
@@ -223,7 +256,7 @@ class FlightRecorder:
         except UnicodeDecodeError:
             return None
         name = step.rstrip(b"\0").decode(errors="ignore")  # it may have been cut
-        return Note(GroupId(group), run, name, work, trial)
+        return Note(GroupId(group), run, name, work, trial, retrial)
 
 
 @contextmanager

@@ -110,6 +110,7 @@ class StepRunner:
         large_values: no step starts while too many bytes of results wait here.
         run_by_size: seals and opens the values of steps.
         cluster: returns ``StepInfo.cluster``.
+        housekeeping: workflow types that never wait for a trial, such as the relay of an outbox.
     """
 
     def __init__(
@@ -128,6 +129,7 @@ class StepRunner:
         self.large_values: Final = LargeValues()
         self.run_by_size: RunBySize = run_at_once
         self.cluster: Callable[[], tuple[str, str] | None] = lambda: None
+        self.housekeeping: frozenset[str] = frozenset()
         self._group: Final = group
         self._observer: Final = observer
         self._client: Final = client
@@ -186,10 +188,17 @@ class StepRunner:
         execute: Callable[..., Awaitable[bytes | Failure | None]] = self._execute
         if _is_at_most_once(call, pending):
             execute = partial(self._execute_once, starts(), due)
-        if not takes_turns and not self._calls.trials.concerns(run):
+        takes_turns = takes_turns or self._calls.trials.concerns(run)
+        if not takes_turns or run.workflow_type in self.housekeeping:
             return await execute(call, *begun, None, reports)
         taken.release()  # others may have them until it is this run's turn
-        async with self._calls.trials.of(run.run_id) as trial:
+        left_ns = max(0, pending.deadline_ns - self._group.clock.now_ns())
+        seconds = left_ns / NANOSECONDS if pending.deadline_ns else math.inf
+        async with self._calls.trials.of(
+            run, self._group.machine.retrial_of(run), seconds
+        ) as trial:
+            if trial is None:
+                return due() and self._gave_up_waiting(run, pending, "its turn after a crash")
             begun = await self._take_slots(call, due)
             return None if begun is None else await execute(call, *begun, trial, reports)
 
@@ -466,7 +475,8 @@ class StepRunner:
             self._loans[run.run_id, step] = loan
             try:
                 if not await self._is_granted_in_time(loan, pending):
-                    return due() and self._gave_up_waiting(call, run, pending)
+                    awaited = f"a worker with the label {call.on}"
+                    return due() and self._gave_up_waiting(run, pending, awaited)
                 if (current := due()) is None:
                     return None
                 if loan.is_adoption or self.large_values.has_room_for_results:
@@ -498,11 +508,11 @@ class StepRunner:
                 return True
         return False
 
-    def _gave_up_waiting(self, call: StepCall, run: RunState, pending: PendingStep) -> Failure:
+    def _gave_up_waiting(self, run: RunState, pending: PendingStep, awaited: str) -> Failure:
         seconds = pending.command.schedule_to_close_ns / NANOSECONDS
         text = (
-            f"step {call.name} exceeded schedule_to_close of {seconds:g} s while it waited for a"
-            f" worker with the label {call.on}"
+            f"step {pending.command.name} exceeded schedule_to_close of {seconds:g} s while it"
+            f" waited for {awaited}"
         )
         level = self._group.machine.level
         failure = encode_failure(StepTimedOut(text, "schedule_to_close"), level=level)

@@ -179,6 +179,9 @@ def _why_stalled(
             return Cause.QUEUE_HELD_BY_PARKED, ""
     if rows.get(shard, reminder_key("admit", "keys")):
         return None  # a key may be waiting for its rate limit
+    has_turns = running or _first_entries(rows, shard, _prefix("turns"), 1)
+    if not has_turns and _first_entries(rows, shard, _prefix("aside"), 1):
+        return Cause.QUEUE_HELD_BY_PARKED, ""  # they count toward the limits of their keys
     _, oldest = _first_entries(rows, shard, _prefix("arrivals"), 1)[0]
     waits_since_ns = decode_payload(oldest, int, "queue")
     since_ns = max(waits_since_ns, machine.actors.watch.last_admission_ns(shard))

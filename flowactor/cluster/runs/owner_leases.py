@@ -228,8 +228,9 @@ class OwnerLeases:
             return None
         if self._handler and self._group.machine.level < FAILURE_HANDLERS and self._awaits_level():
             return None  # a run could fail here before the group knows the handler
-        suspects = self._calls.suspects
-        if suspects and self._group.machine.level >= SUSPECTS:
+        level = self._group.machine.level
+        suspects = tuple(without_later_fields(each, level) for each in self._calls.suspects)
+        if suspects and level >= SUSPECTS:
             return evolve(self._announcement, suspects=suspects)
         return None if suspects and self._awaits_level() else self._announcement
 

@@ -54,7 +54,8 @@ def in_queue(queue: str, key: str | None, status: Literal["waiting", "running"])
         in_line = (_blob(encode(Hold(has_new_owner=each, queue=queue))) for each in (False, True))
         run, state = f"{holds} record IN ({', '.join(in_line)}))", StepState.QUEUED
     else:
-        run, state = f"NOT {holds} {_ends_with(name)})", StepState.RUNNING
+        is_aside = _ends_with(name + b"\xf5")
+        run, state = f"NOT {holds} ({_ends_with(name)} OR {is_aside}))", StepState.RUNNING
     # A step's arguments may contain other places. Its own is the last one.
     is_own = f"""(WITH RECURSIVE parts(rest) AS (
         SELECT command UNION ALL

@@ -249,9 +249,8 @@ def with_hold(machine: Machine, view: RunView) -> RunView:
         return view
     if hold.is_in_line and not view.reason:
         view = evolve(view, reason=f"waits in queue {hold.queue}")
-    return evolve(
-        view, repair=RepairView(hold.paused, hold.note, hold.until_ns, queued_in=hold.queue)
-    )
+    queue = "" if hold.is_aside else hold.queue
+    return evolve(view, repair=RepairView(hold.paused, hold.note, hold.until_ns, queued_in=queue))
 
 
 def with_waits(machine: Machine, run: RunState, view: RunView) -> RunView:

@@ -20,7 +20,7 @@ from flowactor.ext.django.framework import (
     normalize_json,
     signals,
 )
-from flowactor.extending import decide_retry, encode_value, is_retryable
+from flowactor.extending import as_job, decide_retry, encode_value, is_retryable
 
 _ON_REQUEST: Final = fa.RetryPolicy(non_retryable_error_types=(Exception, fa.StepTimedOut))
 """For a queue without a policy. The step makes an exception for ``RetryAfter``."""
@@ -143,4 +143,4 @@ def task_workflow(config: conf.Config) -> object:
         seconds = config.start_to_close.of(job.queue)
         return await run_task.options(retry=retry, start_to_close=seconds)(job)
 
-    return django_task
+    return as_job(django_task)

@@ -190,7 +190,8 @@ class TellQueue:
 
     ``waits`` means that the run with the ids ``parent`` holds a queue slot while it waits for the
     run ``child`` in the same queue. The sender is that parent or one of its descendants. For
-    ``turn``, ``announced`` and ``skipped``, see ``queues.turns``.
+    ``turn``, ``announced`` and ``skipped``, see ``queues.turns``. For ``aside``, see
+    ``holds.step_aside``.
 
     With ``step``, the event is about an attempt of that step (``queues.queued_steps``). An attempt
     ``withdrew`` if it left without beginning. If it was ``throttled``, its key must wait for

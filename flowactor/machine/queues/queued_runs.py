@@ -46,6 +46,8 @@ class QueuedRun:
         reports: True if the queue wants to be told about the run's next activation.
         fork: what to start on admission, if the run is a fork.
         turn: its turn among the children of its parent, if it has one (``turns``).
+        is_job: it has called a step with ``ScheduleStep.is_job``.
+        aside_ns: when it last gave its slot back (``holds.step_aside``); 0 if it never has.
     """
 
     actor: str
@@ -55,6 +57,8 @@ class QueuedRun:
     reports: bool = False
     fork: ForkStart | None = None
     turn: str = since(8, default="")
+    is_job: bool = since(10, default=False)
+    aside_ns: int = since(10, default=0)
 
 
 QUEUED_RUNS: Final = ResidentTable[QueuedRun]("queued_runs", order=29)
@@ -88,6 +92,23 @@ class QueuedRuns:
         if self._runs.by_run and (queued := self.of(run)) and queued.reports:
             self.put(run, evolve(queued, reports=False))
             self._tell(run, queued, TellQueue("began"))
+
+    def note_job(self, run: RunState) -> None:
+        """Remember that a run is a job, also for the time after its step has ended."""
+        if self._runs.by_run and (queued := self.of(run)):
+            self.put(run, evolve(queued, is_job=True))
+
+    def stepped_aside(self, run: RunState, queued: QueuedRun, now_ns: int) -> None:
+        """Tell the queue that the run does not need its slot for now."""
+        self.put(run, evolve(queued, reports=False, aside_ns=max(now_ns, 1)))
+        self._tell(run, queued, TellQueue("aside"))
+
+    def paused(self, run: RunState) -> None:
+        """Take a waiting run out of the line. If it has had a slot, it stays ahead of its key."""
+        if (queued := self.of(run)) and queued.aside_ns:
+            self._tell(run, queued, TellQueue("aside"))
+        else:
+            self.left(run)
 
     def left(self, run: RunState) -> None:
         """Tell the queue that the run has ended, or was paused before its admission."""

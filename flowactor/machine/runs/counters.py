@@ -7,7 +7,11 @@ rows and digests as in the first release.
 from collections.abc import Iterator
 from typing import Any, Final
 
+from attrs import frozen
+
+from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
+from flowactor.machine.rows.run_records import ResidentTable, RunRecords
 from flowactor.machine.rows.schema import RUN_ID, declare_table
 from flowactor.machine.runs.part import RunLookup
 from flowactor.machine.state import RunState
@@ -15,6 +19,19 @@ from flowactor.ports import RowWrite
 
 REFUSED_ENDS: Final = declare_table("refused_ends", (RUN_ID,), (("count", "INTEGER"),), order=23)
 SUSPICION: Final = declare_table("suspicion", (RUN_ID,), (("count", "INTEGER"),), order=24)
+
+
+@record(2100)
+@frozen
+class Retrial:
+    """The process died after this suspect had joined others, for the ``number``-th time among
+    them. The suspect with the highest number goes first next time. Since level 10.
+    """
+
+    number: int
+
+
+RETRIALS: Final = ResidentTable[Retrial]("retrials")
 
 
 class RefusedEnds:
@@ -48,13 +65,26 @@ class Suspicion:
 
     table: Final = SUSPICION
 
-    def __init__(self) -> None:
+    def __init__(self, records: RunRecords) -> None:
+        self._retrials: Final = records.table(RETRIALS)
         self._changed: Final[dict[RunId, None]] = {}
 
     def set(self, run: RunState, count: int) -> None:
         if run.suspicion != count:
+            if count < run.suspicion:
+                self._retrials.delete(run.run_id)
             run.suspicion = count
             self._changed[run.run_id] = None
+
+    def retrial_of(self, run: RunState) -> int:
+        """The number of the run's ``Retrial``, or 0."""
+        retrial = self._retrials.get(run.run_id)
+        return 0 if retrial is None else retrial.number
+
+    def order_retrial(self, run: RunState, number: int) -> None:
+        """Store a ``Retrial`` until the run's suspicion falls."""
+        if number > self.retrial_of(run):
+            self._retrials.put(run.run_id, "", Retrial(number))
 
     def load(self, run: RunState, row: tuple[Any, ...]) -> None:
         _, run.suspicion = row

@@ -330,10 +330,8 @@ class RunsChecker:
                 self._idled(self.runs[run_id], epoch, machine)
             case notices.ActorWoke(run_id=run_id, owner=owner):
                 self.runs[run_id].owner = NodeId(owner)
-            case notices.HoldChanged(is_held=is_held):
-                self._marks["run paused or delayed"] += is_held
-                self.runs[notice.run_id].timers.update(notice.timers)
-                self.books.admissions.held(notice.run_id, machine)
+            case notices.HoldChanged():
+                self._hold_changed(notice, machine)
             case notices.RunForked():
                 self._forked(notice)
             case notices.MessageRedelivered() | notices.MessagesDiscarded():
@@ -419,6 +417,13 @@ class RunsChecker:
             self.books.workflows[run.workflow_id] = run.run_id
         book.is_deleted = False
         self._marks["run imported"] += 1
+
+    def _hold_changed(self, notice: notices.HoldChanged, machine: Machine) -> None:
+        hold = machine.hold_of(notice.run_id)
+        self._marks["run paused or delayed"] += notice.is_held
+        self._marks["run stepped aside"] += bool(hold and hold.is_aside)
+        self.runs[notice.run_id].timers.update(notice.timers)
+        self.books.admissions.held(notice.run_id, machine)
 
     def _forked(self, fork: notices.RunForked) -> None:
         """Begin the record of a fork with what it has kept."""

@@ -204,6 +204,7 @@ class Interpreter:
         # interpreter is therefore collected first and can close them in order (see __del__).
         self._scheduler: Final = Scheduler(info)
         self._scheduler.around = definition.around
+        self._scheduler.is_job = definition.is_job
         self._root: Final = RunTasks(self._scheduler)
         self._instance: Any = None
         self._earlier_signals: tuple[str, ...] = ()  # see ``RunStarted``

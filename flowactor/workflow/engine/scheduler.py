@@ -144,6 +144,7 @@ class Scheduler:
         is_inherited: the code is handling an event that the origin of this fork has handled.
         disposed: the run is being removed from memory; its code must not act any more.
         around: the hooks of the app.
+        is_job: as in the definition of the workflow.
         values: the ``fa.context`` of code without a task. New top-level tasks start with it.
         forgotten: the calls without ``await``.
     """
@@ -179,6 +180,7 @@ class Scheduler:
         "identity",
         "info",
         "is_inherited",
+        "is_job",
         "issued",
         "kept",
         "level",
@@ -208,6 +210,7 @@ class Scheduler:
         self.commands: list[Command] = []
         self.issued = 0
         self.around: tuple[Hook, ...] = ()
+        self.is_job = False
         self.values = NO_CONTEXT
         self.scheduled = ""
         self.level = 1

@@ -47,7 +47,7 @@ from flowactor.limits import CANCEL_TIMEOUT_SECONDS, ENDLESS_NS, NANOSECONDS
 from flowactor.machine.call_identities import STABLE_KEYS, key_prefix
 from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
 from flowactor.machine.failures import CLEANUP_LOST, CLEANUP_TIMED_OUT, Failure
-from flowactor.machine.level import ONLY_FAILURES_COUNT
+from flowactor.machine.level import ONLY_FAILURES_COUNT, PARKED_JOBS_STEP_ASIDE
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.definition import single_step
@@ -910,6 +910,7 @@ async def _perform(
             plan.place,
             plan.cleanup_ns,
             note,
+            scheduler.is_job and scheduler.level >= PARKED_JOBS_STEP_ASIDE,
         ),
         size,
     )

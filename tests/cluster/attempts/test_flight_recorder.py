@@ -8,7 +8,12 @@ import trio
 import trio.lowlevel
 import trio.testing
 
-from flowactor.cluster.attempts.crash_isolation import Trial, Trials
+from flowactor.cluster.attempts.crash_isolation import (
+    GATHERING_SECONDS,
+    REPLAYS_SECONDS,
+    Trial,
+    Trials,
+)
 from flowactor.cluster.attempts.crash_tracking import TrackedCalls
 from flowactor.cluster.attempts.flight_recorder import Note, Work, blame, open_recorder
 from flowactor.errors import StorageError
@@ -169,7 +174,7 @@ def test_a_disk_that_cannot_be_mapped():
 
 
 def run(name: str, suspicion: int):
-    return SimpleNamespace(run_id=name, suspicion=suspicion)
+    return SimpleNamespace(run_id=name, suspicion=suspicion, started_ns=-ord(name))
 
 
 async def test_suspected_runs_take_turns(nursery, autojump_clock):
@@ -178,36 +183,44 @@ async def test_suspected_runs_take_turns(nursery, autojump_clock):
     trials = Trials(passed.extend, bool)
 
     async def body(name: str, seconds: float, entry: int) -> None:
-        async with trials.of(name) as trial:
+        async with trials.of(run(name, 8), 0) as trial:
             trial.entries.add(entry)
             order.append((name, entry))
             await trio.sleep(seconds)
             trial.entries.discard(entry)
 
-    for name, seconds, entry in (("a", 1, 1), ("a", 2, 2), ("b", 100, 3)):
+    for name, seconds, entry in (("a", 1, 1), ("a", 2, 2), ("b", 10_000, 3)):
         nursery.start_soon(body, name, seconds, entry)
         await trio.testing.wait_all_tasks_blocked()
-    assert order == [("a", 1), ("a", 2)]
+    await trio.sleep(GATHERING_SECONDS + 0.1)
+    assert sorted(order) == [("a", 1), ("a", 2)]
     await trio.sleep(2.5)
     assert order[2:] == [("b", 3)]
     nursery.start_soon(body, "c", 1, 4)
-    await trio.sleep(9)
+    await trio.sleep(TRIAL_SECONDS - 1)
     assert not passed
     await trio.sleep(2)
     assert order[3:] == [("c", 4)]
     assert passed == [3]
 
 
-async def test_who_needs_a_trial():
+async def test_a_deadline_ends_the_wait_for_a_turn(autojump_clock):
+    """A step's ``schedule_to_close`` also applies while another suspect is executing."""
+    trials = Trials(lambda _: None, bool)
+    async with trials.of(run("a", 8), 0), trials.of(run("b", 8), 0, 5) as trial:
+        assert (trial, trio.current_time()) == (None, GATHERING_SECONDS + 5)
+
+
+async def test_who_needs_a_trial(autojump_clock):
     """Runs that were suspected repeatedly. While they take turns, all other suspects do, too."""
     trials = Trials(lambda _: None, bool)
     assert [trials.concerns(run("r", n)) for n in (0, 4, 8)] == [False, False, True]
-    async with trials.of("r"):
+    async with trials.of(run("r", 8), 0):
         assert [trials.concerns(run("r", n)) for n in (0, 4, 8)] == [False, True, True]
     assert not trials.concerns(run("r", 4))
 
 
-@pytest.mark.parametrize(("busy_seconds", "seconds"), [(0, 0.06), (3, 3.06), (99, TRIAL_SECONDS)])
+@pytest.mark.parametrize(("busy_seconds", "seconds"), [(0, 0.06), (3, 3.06), (99, REPLAYS_SECONDS)])
 async def test_suspects_wait_for_replays_once(autojump_clock, busy_seconds, seconds):
     """Until the replays are over, but not for ever. A waiter that is cancelled harms no other."""
     trials = Trials(lambda _: None, lambda: trio.current_time() < busy_seconds)

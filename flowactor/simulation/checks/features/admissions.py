@@ -14,7 +14,7 @@ from collections import Counter, deque
 from math import ceil
 from typing import Any, Final
 
-from attrs import Factory, define
+from attrs import Factory, define, evolve
 
 from flowactor.codec.payloads.api import payload_to_json
 from flowactor.identity import QUEUE_TYPE, RunId, StepKey, describe_key
@@ -38,13 +38,17 @@ _Ticket = tuple[str, int]
 
 @define
 class _Entry:
-    """A run in a queue. ``number`` rises with each run that the queue hears of."""
+    """A run in a queue. ``number`` rises with each run that the queue hears of. So does
+    ``order``, but it is negative for a run that has stepped aside.
+    """
 
     workflow_id: str
     key: str
     priority: int
     number: int
+    order: int
     has_left: bool = False
+    is_aside: bool = False
 
 
 @define
@@ -175,7 +179,14 @@ class AdmissionsChecker:
                         raise shard.actor.failure("I97", f"hears too late of child {workflow_id}")
                     shard.latest_child[parent] = number
                 shard.heard += 1
-                shard.waiting[run_id, ticket] = _Entry(workflow_id, key, priority, shard.heard)
+                entry = _Entry(workflow_id, key, priority, shard.heard, shard.heard)
+                if (before := shard.admitted.get((run_id, ticket - 1))) and before.is_aside:
+                    before.has_left, entry.order = True, before.order
+                shard.waiting[run_id, ticket] = entry
+            elif what == "began":
+                self._began((run_id, 0))  # a run that is admitted again has no activation
+            elif what == "aside":
+                _step_aside(shard, run_id)
             elif what == "throttled":
                 shard.holds.append((told[0], now_ns + ticket))
             elif what in ("left", "withdrew"):
@@ -183,6 +194,19 @@ class AdmissionsChecker:
                 shard.starting = {at: key for at, key in shard.starting.items() if at[0] != run_id}
                 for (whose, _), run in (*shard.waiting.items(), *shard.admitted.items()):
                     run.has_left |= whose == run_id
+
+
+def _step_aside(shard: _Shard, run_id: str) -> None:
+    """The run still counts as admitted, because it keeps the share of its key."""
+    shard.starting.pop((run_id, 0), None)
+    for (whose, _), run in shard.admitted.items():
+        if whose == run_id and not run.has_left:
+            shard.heard += 1
+            run.is_aside, run.order = True, shard.heard - 2**62
+    for ticket, run in shard.waiting.items():
+        if ticket[0] == run_id and not run.has_left:
+            shard.admitted[ticket] = evolve(run, is_aside=True)
+            run.has_left = True
 
 
 def _admit(shard: _Shard, ticket: _Ticket) -> str:
@@ -196,7 +220,7 @@ def _admit(shard: _Shard, ticket: _Ticket) -> str:
         if other.has_left or other.number > max(shard.known, run.number):
             continue
         if other.key == run.key:
-            is_passed = (-other.priority, other.number) < (-run.priority, run.number)
+            is_passed = (-other.priority, other.order) < (-run.priority, run.order)
         else:
             is_full = other.key and per_key and slots[other.key] >= per_key
             is_passed = other.priority > run.priority and not (is_full or shard.is_reviewed)

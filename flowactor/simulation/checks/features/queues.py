@@ -1,5 +1,6 @@
 """I95: when the cluster is idle, each queue counts exactly the runs and steps that wait in it and
 that hold a slot of it. No step of a parked run, or of a paused run with a new owner, holds a slot.
+Nor does a parked job, or a parked run that has not begun.
 """
 
 from collections import Counter
@@ -7,16 +8,19 @@ from collections.abc import Iterable
 
 from flowactor.identity import RunId
 from flowactor.machine import Machine
-from flowactor.machine.level import IDLE_STEPS_LEAVE_QUEUES
+from flowactor.machine.level import IDLE_STEPS_LEAVE_QUEUES, PARKED_JOBS_STEP_ASIDE
 from flowactor.machine.queues.counts import queue_sizes
 from flowactor.machine.queues.queued_runs import QUEUED_RUNS
 from flowactor.machine.replies import RunStatus
+from flowactor.machine.state import RunState
 from flowactor.simulation.failure import CheckFailed
 
 
 def check_idle_slots(machine: Machine, run_ids: Iterable[RunId]) -> None:
     """An entry has changed these runs."""
     for run in filter(None, map(machine.runs.get, run_ids)):
+        if machine.level >= PARKED_JOBS_STEP_ASIDE and machine.queued.of(run):
+            _check_own_slot(machine, run)
         queued = (key for key, step in run.steps.items() if step.command.place)
         if not any(machine.queued_steps.has_slot(run, key) for key in queued):
             continue
@@ -24,6 +28,15 @@ def check_idle_slots(machine: Machine, run_ids: Iterable[RunId]) -> None:
         is_idle = run.status is RunStatus.PARKED or (hold and hold.has_new_owner)
         if is_idle and machine.level >= IDLE_STEPS_LEAVE_QUEUES:
             raise CheckFailed("I95", f"run {run.run_id} holds a slot, but executes no step")
+
+
+def _check_own_slot(machine: Machine, run: RunState) -> None:
+    hold, is_parked = machine.hold_of(run.run_id), run.status is RunStatus.PARKED
+    is_job = any(step.command.is_job for step in run.steps.values())
+    if is_parked and (is_job or not run.position) and not (hold and hold.queue):
+        raise CheckFailed("I95", f"run {run.run_id} is parked, and blocks a slot of its queue")
+    if hold and hold.is_aside and not is_parked:
+        raise CheckFailed("I95", f"run {run.run_id} could continue, but is not in its queue")
 
 
 def check_queues(machines: Iterable[Machine]) -> None:
