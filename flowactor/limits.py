@@ -366,6 +366,16 @@ LOG_BYTES_MAX: Final = 64 * 1024 * 1024
 """A group's log is compacted beyond either limit. Both are reached after seconds of full load. So
 the file stays small, and a restart that lost the last flush of the state has little to apply again.
 """
+LOG_DISK_PERCENT_MAX: Final = 5
+"""On a small disk, a log is compacted at this share of the disk, because its file never shrinks."""
+DISK_RESERVE_PERCENT: Final = 25
+DISK_RESERVE_BYTES_MAX: Final = 256 * 1024 * 1024
+"""A disk counts as full if its free space is below both. The rest is needed to delete runs."""
+DISK_RESERVE_RESULT_BYTES_MAX: Final = 4096
+"""A step that was in progress may use the reserve for a result of this size."""
+DISK_WARNING_PERCENT: Final = 15
+DISK_WARNING_BYTES_MAX: Final = 5 * 1024 * 1024 * 1024
+"""``status`` warns if the free space beyond the reserve is below both."""
 LOG_TRAILING_ENTRIES: Final = 1000
 """Entries that compaction keeps, but at most half of the log. A follower that was away for a
 moment, or that follows a new leader, then needs no snapshot.
@@ -722,6 +732,20 @@ LOG_LINE_BYTES_MAX: Final = 4096
 """The length of one of them, enough for most tracebacks."""
 LOG_LINES_MAX: Final = 200
 """Log lines in one answer, which then fits a message."""
+WHOLE_FAILURES: Final = 4
+BRIEF_FAILURE_BYTES_MAX: Final = 200
+"""The history has the whole failures of a step's first attempts, and of attempts 8, 16, 32 and so
+on. Of any other repeated failure, it has the start of the message. They are rules of level 10.
+"""
+ALERT_REPEAT_SECONDS: Final = 86_400
+"""After an alert about a failing step, the run starts no other for the same type of error for this
+long. It is a rule of level 10.
+"""
+THROTTLED_SECONDS: Final = 3600
+"""``status`` reports a step that raises ``RetryAfter`` only once it has done so for this long."""
+SKIPS_REPORTED: Final = 10
+SKIPPING_SECONDS: Final = 3600
+"""``status`` reports a schedule that has skipped this many times in a row, or for this long."""
 ATTEMPT_LOG_LINES_MAX: Final = 20
 ATTEMPT_LOG_BYTES_MAX: Final = 4096
 """The log lines that a failed attempt keeps. Each failed attempt adds them to its run's history."""

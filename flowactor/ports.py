@@ -116,6 +116,9 @@ class Disk(Protocol):
             StorageError: it cannot be deleted.
         """
 
+    def space(self) -> tuple[int, int]:
+        """Return the free and the total bytes of the disk, or zeros if they are unknown."""
+
     def exclusive(self) -> bool:
         """Return True if a file can have only one connection, as in the simulator, whose VFS has no
         shared memory.

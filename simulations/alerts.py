@@ -41,7 +41,7 @@ async def always_fails() -> None:
 @fa.workflow
 async def mishap(how: str) -> None:
     if how == "retries":
-        await always_fails()
+        await fa.gather(always_fails(), always_fails())  # they share an alert
     if how == "fails":
         raise ValueError(ERROR)
     if how == "parks":

@@ -37,12 +37,12 @@ groups:
           summary: "Node {{ $labels.peer }} lacks {{ $value }} log entries of group {{ $labels.group }}"
           description: "It may be down, or its disk may be slow."
       - alert: FlowactorDiskAlmostFull
-        expr: flowactor_disk_free_bytes / flowactor_disk_size_bytes < 0.1
+        expr: flowactor_disk_free_bytes / flowactor_disk_size_bytes < 0.1 or flowactor_disk_low > 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is almost full"
-          description: "A node with a full disk accepts no writes until there is space again."
+          description: "Delete finished runs or enlarge the disk. A full disk stops all runs."
       - alert: FlowactorSlowDisk
         expr: >-
           histogram_quantile(0.99, sum by (instance, le)
@@ -81,7 +81,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The schedule {{ $labels.schedule }} cannot start its runs"
-          description: "flowactor status shows the error. Deploy the workflow or fix the schedule."
+          description: "flowactor status shows the reason, and what to do about it."
       - alert: FlowactorQueueStalled
         expr: max by (job, queue) (flowactor_queue_stalled) > 0
         for: 5m

@@ -10,6 +10,7 @@ from flowactor.cluster.attempts.suspect_reports import SuspectReports
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.callbacks import GroupCallbacks
 from flowactor.cluster.group.replicas import Replica
+from flowactor.cluster.runs.disk_reports import DiskReports
 from flowactor.cluster.runs.large_sealing import LargeSealing
 from flowactor.cluster.runs.message_delivery import Courier, RoutedGroups
 from flowactor.cluster.runs.owner_leases import CommonLevel, OwnerLeases
@@ -90,6 +91,7 @@ class GroupRuntime:
         calls, serve = TrackedCalls(group.group, recorder), others.request
         self.incarnation: Final = incarnation
         self._suspects: Final = SuspectReports(calls, app, observer)
+        self.disk_reports: Final = DiskReports(group, node, observer)
         self.variables: Final = _start_variables(replica)
         self._spans: Final = RunSpans(group, node, incarnation, clock, spans)
         runner = StepRunner(group, observer, steps, calls, self._spans, serve, step_client, workers)
@@ -166,7 +168,10 @@ class GroupRuntime:
         callbacks.notices = self._notify
         callbacks.tick = self._tick
         callbacks.is_busy = lambda: (
-            self.leases.is_busy or self.run_actors.is_busy or self._courier.is_busy
+            self.leases.is_busy
+            or self.disk_reports.is_busy
+            or self.run_actors.is_busy
+            or self._courier.is_busy
         )
         callbacks.leader = self._leader_changed
         callbacks.restored = self.run_actors.resync
@@ -183,6 +188,7 @@ class GroupRuntime:
         self._courier.notify(applied)
 
     def _tick(self) -> None:
+        self.disk_reports.tick()
         self.leases.tick()
         self.run_actors.tick()
         self._courier.tick()

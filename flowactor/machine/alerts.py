@@ -30,12 +30,18 @@ from flowactor.codec.record_layouts import record
 from flowactor.codec.sealing import is_sealed, missing_key_of
 from flowactor.errors import InvalidInput
 from flowactor.identity import ALERT_QUEUE, BUILT_IN_TYPES, NodeId, RunId
-from flowactor.limits import ALERT_BATCH_NS, ALERTS_AT_ONCE_MAX, QUEUE_KEY_BYTES_MAX
+from flowactor.limits import (
+    ALERT_BATCH_NS,
+    ALERT_REPEAT_SECONDS,
+    ALERTS_AT_ONCE_MAX,
+    NANOSECONDS,
+    QUEUE_KEY_BYTES_MAX,
+)
 from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.alert_handlers import DeclareHandler, Handler
 from flowactor.machine.commands import Send
 from flowactor.machine.events import Alert
-from flowactor.machine.level import FAILING_STEPS, FAILURE_HANDLERS
+from flowactor.machine.level import FAILING_STEPS, FAILURE_HANDLERS, QUIETER_REPORTS
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import StartAlert, StartChild, Wanted, id_of_message
 from flowactor.machine.messages.operations import Lane
@@ -75,6 +81,15 @@ class Reported:
     position: int | None
 
 
+@record(2102)
+@frozen
+class ReportedError:
+    """When a run last started an alert for a step with this type of error. Since level 10."""
+
+    reported_ns: int
+
+
+REPORTED_ERRORS: Final = StoredTable[ReportedError]("reported_errors")
 HANDLERS: Final = declare_table("failure_handlers", (("node", "INTEGER"),), (("handler", "BLOB"),))
 REPORTED: Final = StoredTable[Reported]("reported_runs")
 _NEVER: Final = Reported(None)
@@ -96,6 +111,7 @@ class Alerts:
         self._ownership: Final = ownership
         self._actors: Final = actors
         self._reported: Final = live.records.table(REPORTED)
+        self._errors: Final = live.records.table(REPORTED_ERRORS)
         self.handlers: Final[dict[NodeId, Handler]] = {
             node: records.decode(data) for node, data in rows.scan(HANDLERS.name)
         }
@@ -143,10 +159,22 @@ class Alerts:
         return handler.failing_ns if handler else 0
 
     def report_failing(self, run: RunState, step: PendingStep) -> None:
-        """Report a step that has been failing for long enough, unless its run is parked or held."""
+        """Report a step that has been failing for long enough, unless its run is parked or held.
+
+        An alert covers all steps of the run that are already failing with the same type of error. A
+        step that begins to fail later is reported only after ``ALERT_REPEAT_SECONDS``.
+        """
         live, handler = self._live, self._handler_of(run)
         is_retried = run.status is RunStatus.RUNNING and not live.hold_of(run.run_id)
-        if handler and handler.failing_ns and is_retried:
+        error = step.last_failure.error_type if step.last_failure else ""
+        earlier = self._errors.get(run.run_id, error)
+        if earlier and live.failing.of(run, step).since_ns <= earlier.reported_ns:
+            live.failing.settle(run, step, is_reported=True)
+            return
+        repeat_ns = earlier.reported_ns + ALERT_REPEAT_SECONDS * NANOSECONDS if earlier else 0
+        if handler and handler.failing_ns and is_retried and live.clock_ns >= repeat_ns:
+            if live.level >= QUIETER_REPORTS:
+                self._errors.put(run.run_id, error, ReportedError(live.clock_ns))
             call = records.encode_plain((step.command.step, step.scheduled_ns))
             suffix = blake2b(call, digest_size=8).hexdigest()
             self._send(run, handler, f"alert-{run.run_id}-step-{suffix}", step)

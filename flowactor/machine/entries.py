@@ -40,6 +40,7 @@ from flowactor.machine.operations import (
     ReassignRuns,
     RecoverRun,
     ReleaseRun,
+    ReportDisk,
     ReturnSlot,
 )
 from flowactor.machine.queues.declarations import Declare, DeclareApp
@@ -68,6 +69,7 @@ OtherOperation = (
     | ReportProgress
     | KeepResult
     | ReturnSlot
+    | ReportDisk
     | ParkRun
     | RecoverRun
     | AnnounceNode

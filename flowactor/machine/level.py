@@ -456,6 +456,20 @@ PARKED_JOBS_STEP_ASIDE: Final = 10
 that start at this level or a later one record whether they are jobs (``ScheduleStep.is_job``).
 """
 
+BRIEF_FAILURES: Final = 10
+"""From this level on, the history has only a summary of most failures that repeat the last one."""
+
+QUIETER_REPORTS: Final = 10
+"""From this level on, the failing steps of a run share one alert for each type of error, and a step
+does not count as failing while its attempt reports progress.
+"""
+
+REPAIRED_ANCESTORS: Final = 10
+"""From this level on, a fork that completes tells all the runs that it descends from."""
+
+FULL_DISKS: Final = 10
+"""From this level on, nodes report when their disks are nearly full (``machine.full_disks``)."""
+
 
 def version_in_reply(version: int, level: int) -> str:
     """Like ``describe_version``. Replies are state, so their text depends on the level."""

@@ -33,6 +33,7 @@ from flowactor.machine.alerts import Alerts
 from flowactor.machine.cluster_variables import Variables
 from flowactor.machine.entries import Batch, ClientOperation, OtherOperation
 from flowactor.machine.forks.imports import Imports
+from flowactor.machine.full_disks import FullDisks
 from flowactor.machine.handover import Handovers
 from flowactor.machine.history import Journal
 from flowactor.machine.holds import end_delay, keep_result
@@ -66,6 +67,7 @@ from flowactor.machine.operations import (
     ReassignRuns,
     RecoverRun,
     ReleaseRun,
+    ReportDisk,
     ReturnSlot,
 )
 from flowactor.machine.ownership import Ownership
@@ -143,6 +145,7 @@ class Machine:
         """Queues and schedules of apps, read-only."""
         self.alerts = Alerts(chained, self._live, self._ownership, self.actors)
         """The failure handlers of apps, read-only."""
+        self.disks = FullDisks(chained, self._live, self._ownership)
         self._imports = Imports(chained, self._live, self._deletion)
         self._state = MachineState(
             self._live,
@@ -371,6 +374,8 @@ class Machine:
                 self.retention.declare(operation)
             case DeclareHandler():
                 self.alerts.declare(operation)
+            case ReportDisk():
+                self.disks.report(operation)
             case RaiseLevel():
                 self._level.apply(operation)
                 self._ownership.level_raised()

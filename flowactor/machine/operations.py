@@ -207,3 +207,12 @@ class ReleaseRun:
 
     run_id: RunId
     epoch: int
+
+
+@record(2103)
+@frozen
+class ReportDisk:
+    """A node's disk has only its reserve left, or has more space again. Since level 10."""
+
+    node: NodeId
+    is_full: bool

@@ -29,19 +29,27 @@ from attrs import evolve
 
 from flowactor.codec import records
 from flowactor.codec.records import encode
+from flowactor.codec.truncation import shortened
 from flowactor.identity import RunId, StepKey, describe_key
 from flowactor.limits import (
+    BRIEF_FAILURE_BYTES_MAX,
     CUT_OFF_RETRY_SECONDS,
     NANOSECONDS,
     QUEUE_DECLARATION_SECONDS,
     RETRY_WAIT_SECONDS_MAX,
+    WHOLE_FAILURES,
 )
 from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
 from flowactor.machine.events import StepEnded
 from flowactor.machine.failures import CLEANED_UP, CLEANUP_LOST, CLEANUP_TIMED_OUT, Failure
 from flowactor.machine.history import AttemptFailed, AttemptStarted, Checkpoint
 from flowactor.machine.interaction.heartbeats import ReportProgress
-from flowactor.machine.level import FAILING_STEPS, IDLE_STEPS_LEAVE_QUEUES
+from flowactor.machine.level import (
+    BRIEF_FAILURES,
+    FAILING_STEPS,
+    IDLE_STEPS_LEAVE_QUEUES,
+    QUIETER_REPORTS,
+)
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Admit
 from flowactor.machine.notices import ProgressRecorded
@@ -50,6 +58,7 @@ from flowactor.machine.queues.queued_steps import QueuedStep, name_in_queue
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import PendingStep, RunState, StepState
 from flowactor.machine.timers import DueKind
+from flowactor.machine.values.sealed_failures import is_sealed_failure
 from flowactor.machine.values.shared_values import joined, shared_checkpoint
 
 if TYPE_CHECKING:
@@ -125,6 +134,7 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> None:
     live.failing.leave(run, step)
     if live.level >= FAILING_STEPS:
         live.failing.failed(run, step, live.clock_ns, due_ns)
+    recorded = _for_history(step, failure) if live.level >= BRIEF_FAILURES else failure
     step.last_failure = failure
     live.failing.enter(run, step)
     if (place := step.command.place) is not None:
@@ -141,7 +151,24 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> None:
         if reported.was_cut_off:
             _leave_uncounted(step)
         live.steps.change(run, step, StepState.BACKING_OFF, due_ns)
-        live.record(run, AttemptFailed(key, step.attempt, failure, due_ns))
+        live.record(run, AttemptFailed(key, step.attempt, recorded, due_ns))
+
+
+def _for_history(step: PendingStep, failure: Failure) -> Failure:
+    """Summarize a failure that repeats the previous one. The pending step has the whole failure.
+
+    Messages often contain times or addresses, so only the type and the traceback are compared. The
+    traceback of an encrypted failure is hidden, which leaves the type.
+    """
+    last = step.last_failure
+    is_sample = step.attempt <= WHOLE_FAILURES or step.attempt.bit_count() == 1
+    if is_sample or last is None:
+        return failure
+    if (last.error_type, last.traceback) != (failure.error_type, failure.traceback):
+        return failure
+    if is_sealed_failure(failure):
+        return Failure(failure.error_type, "(the same type of error again)")
+    return Failure(failure.error_type, shortened(failure.message, BRIEF_FAILURE_BYTES_MAX))
 
 
 def report_progress(live: LiveState, report: ReportProgress) -> None:
@@ -151,6 +178,8 @@ def report_progress(live: LiveState, report: ReportProgress) -> None:
         live.refuse(report.run_id, "ReportProgress", "it is repeated, or its attempt is over")
         return
     live.progress.apply(report, live.clock_ns)
+    if (report.details or report.values or report.checkpoints) and live.level >= QUIETER_REPORTS:
+        live.failing.progressed(run, run.steps[report.step])
     if report.has_begun:
         live.queued_steps.began(run, report.step)
     recorded = []

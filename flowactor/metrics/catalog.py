@@ -84,6 +84,7 @@ _ALL: Final = (
     _histogram("flowactor_log_write_duration_seconds", "Writing and syncing the log."),
     _counter("flowactor_log_written_bytes_total", "Data of the log entries written."),
     _gauge("flowactor_data_bytes", "Size of the data directory."),
+    _gauge("flowactor_disk_low", "1 if the disk is running out of space."),
     _gauge("flowactor_disk_free_bytes", "Space on the disk that the node can use."),
     _gauge("flowactor_disk_size_bytes", "Size of that disk."),
     _gauge("flowactor_peer_connected", "1 if there is a connection to the node.", "peer"),

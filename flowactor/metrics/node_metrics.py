@@ -368,7 +368,7 @@ def _problem_readings(
     for finding in found:
         if finding.cause.is_of_queue:
             yield "flowactor_queue_stalled", (finding.name,), 1
-        elif finding.cause is Cause.REFUSED:
+        elif finding.cause in (Cause.REFUSED, Cause.SKIPPING):
             yield "flowactor_schedule_failing", (finding.name,), 1
 
 

@@ -10,6 +10,8 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from flowactor.protocol.disk_space import DiskSpace
+
 _PROC: Final = Path("/proc/self")
 
 
@@ -40,6 +42,7 @@ def disk_readings(directory: Path) -> Iterator[tuple[str, float]]:
         disk = shutil.disk_usage(directory)
         yield "flowactor_disk_size_bytes", disk.total
         yield "flowactor_disk_free_bytes", disk.free
+        yield "flowactor_disk_low", int(DiskSpace(disk.free, disk.total).is_low)
         with os.scandir(directory) as entries:
             yield "flowactor_data_bytes", sum(map(_size, entries))
 

@@ -443,7 +443,7 @@ class Assembly:
             on_failure=self.membership.on_storage_error,
             observer=self._observe,
             make_probe=world.watch or self.metrics.probe,
-            compaction=world.compaction,
+            compaction=world.compaction.for_disk(self.membership.disk.space()[1]),
             transfer_rate=world.pace,
             raft=world.raft,
             is_alive=detector.is_alive,
@@ -502,6 +502,7 @@ class Assembly:
             connected=links.connected,
             groups=groups,
             housekeeping=self._app.housekeeping_types,
+            disk_space=membership.disk.space,
             is_disk_full=lambda: replicas.writer.statistics().full,
             missing=tuple if self._config.core is None else self._config.core.missing,
         )
@@ -546,7 +547,7 @@ class Assembly:
     def _start_group(self, replica: Replica) -> None:
         """Start the runtime of an execution group that has a replica on this node."""
         replica.group.sealer = self.sealer
-        self.runtimes[replica.group.group] = GroupRuntime(
+        runtime = self.runtimes[replica.group.group] = GroupRuntime(
             replica,
             app=self._app,
             node=self.node_id,
@@ -582,6 +583,7 @@ class Assembly:
                 self._code.in_engine,
             ),
         )
+        runtime.disk_reports.space = self.membership.disk.space
 
     # -- callbacks between the parts --------------------------------------------------------------
 

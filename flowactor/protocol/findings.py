@@ -11,13 +11,21 @@ from flowactor.codec.record_layouts import record
 class Cause(enum.Enum):
     """The cause of a problem. The comments say what ``name``, ``count`` and ``detail`` are."""
 
+    DISKS_FULL = "disks full"  # no name; the groups; the nodes
     PARKED = "parked"  # no name; the runs; one of them with its reason
     REFUSED = "refused"  # a schedule; 1; the error
+    SKIPPING = "skipping"  # a schedule; 1; the reason for the latest skip
+    UNDECLARED = "undeclared"  # a schedule; 1; no detail
     FAILED_MESSAGES = "failed messages"  # an actor type; the messages
     QUEUE_PAUSED = "paused"  # a queue; its waiting runs; the note of the pause
     QUEUE_DEADLOCKED = "deadlocked"  # the same; the workflow id of a parent
     QUEUE_HELD_BY_PARKED = "held by parked runs"  # the same; no detail
     QUEUE_IDLE = "idle"  # the same; how long no run has begun
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a node or client that can decode it."""
+        return 10 if self in (Cause.DISKS_FULL, Cause.SKIPPING, Cause.UNDECLARED) else 6
 
     @property
     def is_of_queue(self) -> bool:

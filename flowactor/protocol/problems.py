@@ -13,6 +13,7 @@ from attrs import evolve, frozen
 from flowactor.identity import NodeId
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.forks.decisions import doubtful_call
+from flowactor.protocol.disk_space import FREE_SPACE, full_disks
 from flowactor.protocol.findings import Cause, FailingRuns, Finding
 from flowactor.protocol.group_health import (
     GroupHealth,
@@ -50,8 +51,8 @@ class Problem:
     Attributes:
         kind: what is wrong.
         name: the number of the group or node, or the name of the schedule, queue, actor type,
-            workflow type, label, key, zone or outbox. It is empty for parked runs, and for problems
-            of whole key files.
+            workflow type, label, key, zone or outbox. It is empty for parked runs, for full disks,
+            and for problems of whole key files.
         count: the number of parked, failing or waiting runs, waiting steps, failed messages or
             refused rows. Otherwise it is 1.
         summary: what is wrong, as a sentence.
@@ -78,6 +79,10 @@ class Problem:
         "node_overloaded",
         "disk_stalled",
         "process_missing",
+        "schedule_skipping",
+        "schedule_undeclared",
+        "disk_low",
+        "disk_full",
     ]
     name: str
     count: int
@@ -287,6 +292,14 @@ def _of_disks(view: ClusterView) -> Iterator[Problem]:
             action = "Free some space" if each.disk_trouble == "full" else "Check the disk"
             advice = f"{action}. The node then continues by itself, and nothing is lost."
             yield Problem("disk_stalled", str(each.node), 1, summary, advice)
+    low = {_machine(each): each.low_space for each in view.nodes if each.low_space}
+    for node, space in sorted(low.items()):
+        summary = (
+            f"the disk of node {node} is running out of space: {space.free_bytes >> 20:,} of"
+            f" {space.total_bytes >> 20:,} MiB are free, and it counts as full below"
+            f" {space.reserve_bytes >> 20:,} MiB"
+        )
+        yield Problem("disk_low", str(node), 1, summary, FREE_SPACE)
 
 
 def _of_processes(view: ClusterView) -> Iterator[Problem]:
@@ -366,13 +379,10 @@ def _problem(found: Finding) -> Problem:
                     " `flowactor rerun`."
                 )
             return Problem("parked_runs", name, count, summary, advice)
-        case Cause.REFUSED:
-            summary = f"schedule {name} cannot start its runs: {detail}"
-            advice = (
-                f"See `flowactor schedules show {word}`. Deploy the workflow or fix the schedule,"
-                " then use `flowactor schedules backfill` for the runs that it has missed."
-            )
-            return Problem("schedule_failing", name, count, summary, advice)
+        case Cause.DISKS_FULL:
+            return Problem("disk_full", name, 1, full_disks(detail), FREE_SPACE)
+        case Cause.REFUSED | Cause.SKIPPING | Cause.UNDECLARED:
+            return _of_schedule(found)
         case Cause.FAILED_MESSAGES:
             noun = "message" if count == 1 else "messages"
             summary = f"actors of type {name} have {count} failed {noun}"
@@ -403,6 +413,30 @@ def _problem(found: Finding) -> Problem:
             assert_never(found.cause)
     summary = f"queue {name} is stalled, and {_runs(count)} waiting: {why}"
     return Problem("queue_stalled", name, count, summary, advice)
+
+
+def _of_schedule(found: Finding) -> Problem:
+    name, word = found.name, shlex.quote(found.name)
+    if found.cause is Cause.SKIPPING:
+        summary = f"schedule {name} keeps skipping its times: {found.detail}"
+        advice = (
+            "See `flowactor show ID`, and terminate the run if it hangs. To prevent this, give the"
+            " schedule's call a timeout, or run it less often."
+        )
+        return Problem("schedule_skipping", name, found.count, summary, advice)
+    if found.cause is Cause.UNDECLARED:
+        summary = f"schedule {name} still starts runs, although no node's app declares it any more"
+        advice = (
+            f"If it was renamed or removed, run `flowactor schedules delete {word}`. Otherwise add"
+            " it to the app again."
+        )
+        return Problem("schedule_undeclared", name, found.count, summary, advice)
+    summary = f"schedule {name} cannot start its runs: {found.detail}"
+    advice = (
+        f"See `flowactor schedules show {word}`. Deploy the workflow or fix the schedule,"
+        " then use `flowactor schedules backfill` for the runs that it has missed."
+    )
+    return Problem("schedule_failing", name, found.count, summary, advice)
 
 
 def _runs(count: int) -> str:

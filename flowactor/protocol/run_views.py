@@ -32,7 +32,8 @@ class StepView:
 
     While an attempt waits for a worker or runs on one, ``label`` is the label of the step, and
     ``worker`` is the name of the worker, if it has one. A step that waits in a queue has ``queue``
-    and ``queue_key``. Only the view of a single run has these four fields.
+    and ``queue_key``. A step ``is_recovering`` if it has reported progress since its last failure.
+    Only the view of a single run has these five fields.
     """
 
     key: str
@@ -45,6 +46,7 @@ class StepView:
     worker: str = since(6, default="")
     queue: str = since(8, default="")
     queue_key: str = since(8, default="")
+    is_recovering: bool = since(10, default=False)
 
 
 @record(233)

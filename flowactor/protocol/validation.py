@@ -83,7 +83,7 @@ from flowactor.protocol.requests import (
 from flowactor.protocol.run_views import RunPage, RunView, SelectedRuns
 from flowactor.protocol.selection import Criteria, ListPlace
 from flowactor.protocol.statistics import RunStatistics
-from flowactor.protocol.views import ClusterView, ReplicasView
+from flowactor.protocol.views import ClusterView, GroupView, ReplicasView
 from flowactor.protocol.worker_views import WorkersView
 from flowactor.workflow import Signature, WorkflowDefinition, encode_failure
 
@@ -429,10 +429,15 @@ def readable_by_peer(level: int, serve: Serve) -> Serve:
             return _readable_fields(answer, level)
         if not isinstance(answer, ReplicasView):
             return answer
-        groups = tuple(without_later_fields(group, level) for group in answer.groups)
+        groups = tuple(_readable_group(group, level) for group in answer.groups)
         return attrs.evolve(without_later_fields(answer, level), groups=groups)
 
     return serve_readable
+
+
+def _readable_group(group: GroupView, level: int) -> GroupView:
+    findings = tuple(each for each in group.findings if each.cause.level <= level)
+    return without_later_fields(attrs.evolve(group, findings=findings), level)
 
 
 def _readable_fields(answer: Answer, level: int) -> Answer:
@@ -457,7 +462,7 @@ def _readable_fields(answer: Answer, level: int) -> Answer:
         answers = tuple(without_later_fields(each, level) for each in answer.answers)
         return attrs.evolve(answer, answers=answers)
     if isinstance(answer, ClusterView):
-        groups = tuple(without_later_fields(group, level) for group in answer.groups)
+        groups = tuple(_readable_group(group, level) for group in answer.groups)
         nodes = tuple(without_later_fields(node, level) for node in answer.nodes)
         return attrs.evolve(without_later_fields(answer, level), groups=groups, nodes=nodes)
     return answer

@@ -7,6 +7,7 @@ from attrs import frozen
 from flowactor.codec.record_layouts import record, since
 from flowactor.identity import GroupId, NodeId
 from flowactor.placement.terms import Tolerance
+from flowactor.protocol.disk_space import DiskSpace
 from flowactor.protocol.findings import FailingRuns, Finding, combined_failing
 from flowactor.protocol.key_views import KeysView
 from flowactor.protocol.outboxes import OutboxView
@@ -35,7 +36,7 @@ class NodeView:
         machine: for a further process of ``--cores``, the node that is its first process. Otherwise
             it is 0.
         zone: the zone of its machine, if it has named one.
-        disk_trouble, missing: as in ``ReplicasView``; empty if the node was not asked.
+        disk_trouble, missing, low_space: as in ``ReplicasView``; empty if the node was not asked.
 
     The fields from ``state`` to ``zone`` come from the management group, and are empty while that
     is unavailable.
@@ -56,6 +57,7 @@ class NodeView:
     zone: str = since(8, default="")
     disk_trouble: str = since(9, default="")
     missing: tuple[tuple[int, str], ...] = since(9, default=())
+    low_space: DiskSpace | None = since(10, default=None)  # noqa: RUF009  # a field
 
 
 @record(239)
@@ -114,6 +116,7 @@ class ReplicasView:
         disk_trouble: ``full`` or ``stalled`` if the node cannot write its log.
         missing: the processes of its machine that do not serve, each with its number and the cause.
         unreached: the nodes that it was asked to probe, and that did not answer.
+        low_space: the space on its disk, if that is running out.
     """
 
     node: NodeId
@@ -122,6 +125,7 @@ class ReplicasView:
     disk_trouble: str = since(9, default="")
     missing: tuple[tuple[int, str], ...] = since(9, default=())
     unreached: tuple[NodeId, ...] = since(9, default=())
+    low_space: DiskSpace | None = since(10, default=None)  # noqa: RUF009  # a field
 
 
 @record(243)

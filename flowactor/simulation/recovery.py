@@ -51,6 +51,7 @@ from flowactor.simulation.checks.features.answers import Observed, check_answers
 from flowactor.simulation.checks.features.bases import check_bases
 from flowactor.simulation.checks.features.idempotency import check_keys
 from flowactor.simulation.checks.features.queues import check_queues
+from flowactor.simulation.checks.features.repairs import check_repaired
 from flowactor.simulation.checks.features.retention import check_retention
 from flowactor.simulation.checks.linearizability import Undecided, check_linearizable
 from flowactor.simulation.checks.runs import RunsChecker
@@ -371,7 +372,9 @@ class Recovery:
         check_acknowledged_everywhere(self._clients.acknowledged, dict.fromkeys(sound, applied))
         self._check_runs(replicas)
         if self.is_promised and all(replicas.values()):
-            check_queues(ours[min(ours)].machine for ours in replicas.values())
+            machines = [ours[min(ours)].machine for ours in replicas.values()]
+            check_queues(machines)
+            check_repaired(machines, self._checkers.runs.runs)
         for workflow_id, run_id in self._clients.started.items():
             if run_id not in self._checkers.runs.runs:
                 raise CheckFailed("I17", f"run {workflow_id} was acknowledged, but does not exist")

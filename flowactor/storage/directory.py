@@ -1,6 +1,7 @@
 """The data directory of a node on a real disk."""
 
 import mmap
+import shutil
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -149,6 +150,14 @@ class DirectoryDisk:
             (self._path / name).unlink(missing_ok=True)
         except OSError as error:
             raise StorageError(f"cannot delete {self._path / name} ({error.strerror})") from error
+
+    def space(self) -> tuple[int, int]:
+        """See ``ports.Disk``."""
+        try:
+            usage = shutil.disk_usage(self._path)
+        except OSError:
+            return 0, 0
+        return usage.free, usage.total
 
     def exclusive(self) -> bool:
         """See ``ports.Disk``."""

@@ -416,7 +416,7 @@ class StateStore:
 
     def _begin_checkpoint(self) -> None:
         index = self._applied_index
-        self._worker.submit(self._checkpoint, lambda result: self._checkpointed(result, index))
+        self._worker.submit(self._reclaim, lambda result: self._checkpointed(result, index))
 
     def _checkpointed(self, outcome: bool | BaseException, index: int) -> None:
         if isinstance(outcome, BaseException):
@@ -463,7 +463,7 @@ class StateStore:
                 has_shrunk = self._shrink()
             written, _ = self._writer.status(apsw.SQLITE_DBSTATUS_CACHE_WRITE)
             if has_shrunk or written >= CHECKPOINT_PAGES:
-                self._checkpoint()
+                self._reclaim()
 
         for table in self._large:
             yield from conversion(self._writer, table, guard).run(checkpoint)
@@ -482,11 +482,13 @@ class StateStore:
     def _shrink(self) -> bool:
         """Give up unused pages, if there are many. The next checkpoint then cuts the file. Files
         that an older version created cannot do that; they use these pages again.
+
+        Pages move through the WAL, so a nearly full disk has space for only some at a time.
         """
         writer = self._writer
         if writer.pragma("freelist_count") <= FREE_PAGES_MAX or not writer.pragma("auto_vacuum"):
             return False
-        writer.execute("PRAGMA incremental_vacuum").fetchall()
+        writer.execute(f"PRAGMA incremental_vacuum({CHECKPOINT_PAGES})").fetchall()
         return True
 
     def _put(self, sql: TableSql, rows: Mapping[_Row, _Row | None]) -> None:
@@ -496,6 +498,14 @@ class StateStore:
         gone = [key for key, values in rows.items() if values is None]
         for some in _chunks(gone):
             execute_with_rows(self._writer, sql.delete(len(some)), some)
+
+    def _reclaim(self) -> bool:
+        """Like ``_checkpoint``, and also give up the remaining unused pages."""
+        is_durable = is_copied = self._checkpoint()
+        with translated(self._where, self._writer):
+            while is_copied and self._shrink():
+                is_copied = self._checkpoint()
+        return is_durable
 
     def _checkpoint(self) -> bool:
         """Sync the WAL and copy it to the main file. Returns whether all of it was copied; a reader

@@ -62,3 +62,12 @@ def each_failure_counts_as_the_first(
 ) -> None:
     """A step that is retried quickly never seems to have been failing for long."""
     original(self, run, evolve(step, last_failure=None), now_ns, retry_ns)
+
+
+@mutant(Alerts.report_failing, rule="one_alert_per_failure", workload=ALERTS)
+def each_step_starts_an_alert(
+    original: Original, self: Alerts, run: RunState, step: PendingStep
+) -> None:
+    """A run forgets which errors it has reported."""
+    original(self, run, step)
+    self._errors.delete(run.run_id, "builtins.ValueError")

@@ -11,6 +11,7 @@ from flowactor.client.connection.request_sender import RequestSender
 from flowactor.limits import BULK_AT_ONCE
 from flowactor.machine import advance, holds, steps, timers
 from flowactor.machine.forks.imports import Imports
+from flowactor.machine.forks.lineage import Lineage
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.migration import rows as slot_rows
 from flowactor.machine.requests import ImportRun, StartRun, fork
@@ -19,8 +20,9 @@ from flowactor.simulation.faults import Crash
 from flowactor.simulation.scenario import Depth, Scenario
 from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
-from simulations.mutants.workload import Workload
+from simulations.mutants.workload import Workload, scripted
 from simulations.repairs import check_repairs, dusting, with_repairs
+from simulations.scenarios import a_retry_of_a_retry
 from simulations.workflows import app
 
 
@@ -127,3 +129,15 @@ def pause_stops_the_delay(original: Original, run: RunState, hold: Any) -> Any:
 def bulk_repeats_its_signals(original: Original, sender: RequestSender, request: Any) -> Any:
     """Each attempt of a step of a bulk operation has a session of its own."""
     return original(sender, evolve(request, session=f"{request.session} {trio.current_time()}"))
+
+
+@mutant(
+    Lineage.report_of_repair,
+    rule="descendant_repairs_its_ancestors",
+    workload=scripted(a_retry_of_a_retry.STORY),
+)
+def only_the_origin_is_repaired(
+    original: Original, lineage: Lineage, run_id: str, fork: Any
+) -> Any:
+    """A run does not pass on the news that its fork has completed."""
+    return original(lineage, run_id, fork) if run_id == fork[1] else None

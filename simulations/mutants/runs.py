@@ -283,7 +283,7 @@ def killer_never_parked(original: Original, ownership: Ownership, suspect: Suspe
 @mutant(
     flight_recorder.blame,
     rule="culprit_alone_is_parked",
-    workload=scripted(a_run_that_kills.STORY),
+    test="tests/cluster/attempts/test_flight_recorder.py::test_who_is_blamed",
 )
 def all_are_guilty(original: Original, notes: Sequence[Note]) -> list[int]:
     """Whatever was at work when a process died is blamed for it."""

@@ -9,8 +9,12 @@ from attrs import evolve
 
 from flowactor.errors import StorageError, StorageFull, StoragePoisoned
 from flowactor.identity import GroupId
+from flowactor.machine.full_disks import FullDisks
+from flowactor.machine.operations import ReportDisk
 from flowactor.ports import Connection, Table
 from flowactor.raft import LogWrite
+from flowactor.simulation.faults import DiskFull
+from flowactor.simulation.scenario import Depth, Scenario
 from flowactor.storage import faults, log_store, table_sql, wal_check
 from flowactor.storage.log_rows import Tail
 from flowactor.storage.log_store import LogStore
@@ -18,7 +22,8 @@ from flowactor.storage.snapshot_import import IncomingSnapshot
 from flowactor.transport import link
 from flowactor.transport.backoff import Backoff
 from simulations.mutants.mutant import Original, mutant
-from simulations.mutants.workload import FAILING_DISKS
+from simulations.mutants.workload import FAILING_DISKS, Workload
+from simulations.scenarios import full_disk
 
 
 @mutant(
@@ -125,3 +130,18 @@ async def broken_link_ends_the_node(
         raise ConnectionError(reason)
 
     await original(dial, run, backoff, on_down=end, **options)
+
+
+def _disks_fill_in_turn(seed: int) -> Scenario:
+    faults = (DiskFull(1, 1.5, 3.5), DiskFull(2, 4.0, 6.0))
+    return evolve(full_disk.STORY.scenario, seed=seed, faults=faults)
+
+
+@mutant(
+    FullDisks.report,
+    rule="space_is_left_for_deleting",
+    workload=Workload(_disks_fill_in_turn, Depth.NODE),
+)
+def disk_stays_full(original: Original, disks: FullDisks, report: ReportDisk) -> None:
+    """A group never learns that a node has space again."""
+    original(disks, evolve(report, is_full=True))

@@ -411,3 +411,16 @@ def test_the_life_of_a_key(operator):
         until(lambda: "key_missing" in [each.kind for each in client.status().problems])
         operator.run("import keys.json node2.json")
         assert run.result(PATIENCE_SECONDS) == "confirmed"
+
+
+@follows("troubleshooting.md#full-disk")
+def test_finished_runs_are_deleted_to_free_space(operator):
+    """The command deletes them. ``tests/processes/test_small_disk.py`` fills a real disk."""
+    operator.environment["FLOWACTOR_CONNECT"] = operator.local("127.0.0.1:7400")
+    operator.type("flowactor node --app orders:app --data data --bootstrap").serving()
+    place_orders(operator, "127.0.0.1:7400", count=1)
+    operator.type("flowactor signal order-1 approve").wait()
+    with operator.connect("127.0.0.1:7400") as client:
+        client.get_handle("order-1").result(PATIENCE_SECONDS)
+        operator.run("delete --where", {"completed": "completed --yes"})
+        assert client.search("id_prefix=order-").count() == 0

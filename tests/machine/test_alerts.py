@@ -5,10 +5,11 @@ from random import Random
 import pytest
 
 from flowactor.identity import ALERT_QUEUE, QUEUE_TYPE
-from flowactor.limits import ALERT_BATCH_NS, ALERTS_AT_ONCE_MAX
+from flowactor.limits import ALERT_BATCH_NS, ALERT_REPEAT_SECONDS, ALERTS_AT_ONCE_MAX, LEVEL
 from flowactor.machine.alert_handlers import DeclareHandler, Handler
 from flowactor.machine.commands import CancelStep, FailRun
 from flowactor.machine.failures import Failure
+from flowactor.machine.interaction.heartbeats import ReportProgress
 from flowactor.machine.level import FAILING_STEPS, FAILURE_HANDLERS, RaiseLevel
 from flowactor.machine.operations import DrainNode, ParkRun
 from flowactor.machine.queues.declarations import Declare
@@ -156,3 +157,44 @@ def test_the_index_has_exactly_the_failing_steps(watching, make_step, seed):
     watching.ask(ResumeRun("w", ""))
     watching.advance(FAIL)
     assert not watching.machine.failing.by_error
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_run_starts_one_alert_for_each_type_of_error(watching, make_step, seed):
+    """It does not matter how many steps fail, or when."""
+    random, errors = Random(seed), set()
+    watching.apply(RaiseLevel(LEVEL, "test"))
+    for number in range(8):
+        watching.advance(call := make_step(f"s{number}", initial=1000))
+        errors.add(error := random.choice(("OSError", "KeyError", "TypeError")))
+        at = watching.machine.clock_ns / 1e9 + random.choice((0, 3, 30))
+        watching.fail(call.step, at=at, failure=Failure(error, f"row {number}"))
+    watching.apply(at=500)
+    assert len(alerts(watching)) == len(errors)
+
+
+def test_a_later_outage_is_reported_after_a_day(watching, make_step):
+    """The steps that the first alert has covered are never reported again."""
+    watching.apply(RaiseLevel(LEVEL, "test"))
+    first, second, later = calls = [make_step(name, initial=100) for name in "abc"]
+    watching.advance(*calls)
+    for call, at in ((first, 1), (second, 2), (later, 50), (second, 2 * ALERT_REPEAT_SECONDS)):
+        watching.apply(at=at - 1)
+        watching.fail(call.step, at=at)
+        watching.apply(at=at + 10 * (call is not first))
+    assert len(alerts(watching)) == 1
+    watching.fail(later.step)
+    assert len(alerts(watching)) == 2
+
+
+def test_progress_does_not_hide_a_step_that_keeps_failing(watching, make_step):
+    """It is not failing while it makes progress, but its alert counts from the first failure."""
+    watching.apply(RaiseLevel(LEVEL, "test"))
+    watching.advance(call := make_step())
+    watching.fail(call.step, at=1)
+    watching.apply(ReportProgress("w", watching.run().epoch, call.step, 2, 1, b"\x01", ()), at=5)
+    watching.apply(at=20)
+    assert not watching.machine.failing.by_error
+    assert not watching.twin.failing.by_error
+    watching.fail(call.step)
+    assert len(watching.machine.failing.by_error) == len(alerts(watching)) == 1

@@ -64,7 +64,7 @@ class Relatives:
             seen.add(origin.run_id)
             if (ancestor := await self.find(origin.workflow_id, origin.run_id)) is None:
                 break
-            if (ids := _fork_of(ancestor)) and ids[1] != run.run_id:
+            if (ids := _fork_of(ancestor)) and ids[1] not in seen:
                 return await self.forks_of(ancestor)
             run = ancestor
         return []

@@ -74,7 +74,7 @@ def groups(view: ClusterView) -> Json:
 
 
 def node(view: NodeView) -> Json:
-    without = ("disk", "disk_trouble", "missing")
+    without = ("disk", "disk_trouble", "missing", "low_space")
     return shape(view, without=without) | {"machine": view.machine or view.node}
 
 

@@ -157,7 +157,8 @@ def failed_message(message: FailedMessage) -> Json:
 
 def step(view: StepView) -> Json:
     """A pending step."""
-    return shape(view, _RENAMED) | {"last_failure": failure(view.last_failure)}
+    shown = shape(view, _RENAMED, ("is_recovering",))
+    return shown | {"last_failure": failure(view.last_failure)}
 
 
 def event(view: EventView) -> Json:

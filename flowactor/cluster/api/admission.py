@@ -19,7 +19,7 @@ from attrs import evolve
 from flowactor.cluster.service.context import ADMITTED
 from flowactor.concurrency.window import Window
 from flowactor.errors import Overloaded, Unavailable
-from flowactor.identity import GroupId
+from flowactor.identity import GroupId, NodeId
 from flowactor.limits import (
     CHANGES_ACTIVE_MAX,
     CHANGES_WAITING_BYTES_MAX,
@@ -30,7 +30,11 @@ from flowactor.limits import (
 )
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Rejected
+from flowactor.machine.requests import CONTROLS, CancelOnce, RunControl, WriteVariable
 from flowactor.observability.events import NodeOverloaded, Observer
+from flowactor.protocol.bulk import StartBulk
+from flowactor.protocol.disk_space import FREE_SPACE, full_disks
+from flowactor.protocol.group_health import named
 from flowactor.protocol.requests import Answer, Mutation, Request
 from flowactor.protocol.sizes import size_of
 
@@ -46,6 +50,20 @@ REASONS: Final = {
     "timeout": "changes arrive faster than it can record them",
 }
 """The reasons for refusing a change, by the label of their metric."""
+
+
+def refusal_for_space(body: object, full: tuple[NodeId, ...]) -> Rejected | None:
+    """The refusal of a request to a group that these nodes' disks have stopped. Deleting and the
+    other controls of runs are allowed, also in bulk. See ``machine.full_disks``.
+    """
+    cleans_up = (
+        isinstance(body, RunControl | CancelOnce)
+        or (isinstance(body, StartBulk) and any(body.action == x.command for x in CONTROLS))
+        or (isinstance(body, WriteVariable) and body.value is None)
+    )
+    if cleans_up or type(body) not in CHANGES:
+        return None
+    return Rejected(Overloaded.__name__, f"{full_disks(named(full))}. {FREE_SPACE}", try_again=True)
 
 
 class Admission:

@@ -22,6 +22,7 @@ from flowactor.placement.level_hold import is_level_held, supported_level
 from flowactor.placement.state import MANAGEMENT_GROUP, GroupRecord, SlotMove, Topology
 from flowactor.placement.terms import Pin
 from flowactor.placement.tolerance import tolerance_of
+from flowactor.protocol.disk_space import DiskSpace
 from flowactor.protocol.views import (
     ClusterView,
     GroupView,
@@ -43,6 +44,7 @@ class ClusterStatus:
         connected: returns whether there is a connection to a node.
         groups: returns the groups with a replica here, by id.
         housekeeping: the workflow types that do not count as open runs, besides the built-in ones.
+        disk_space: like ``ports.Disk.space``.
         is_disk_full: returns whether the last write to the log found no space.
         missing: returns the processes of this machine that do not serve, and why.
     """
@@ -57,10 +59,12 @@ class ClusterStatus:
         connected: Callable[[NodeId], bool],
         groups: Callable[[], Mapping[GroupId, GroupActor[Any]]],
         housekeeping: Collection[str],
+        disk_space: Callable[[], tuple[int, int]],
         is_disk_full: Callable[[], bool],
         missing: Callable[[], Iterable[tuple[int, str]]],
     ) -> None:
         self._is_disk_full: Final = is_disk_full
+        self._disk_space: Final = disk_space
         self._missing: Final = missing
         self._hidden: Final = frozenset({*housekeeping, *BUILT_IN_TYPES})
         self._cluster: Final = cluster
@@ -78,12 +82,14 @@ class ClusterStatus:
             for node, state in _members_of(group):
                 workflows.setdefault(node, set()).update(state.workflows)
         is_stalled = _stalled_seconds(max(group.write_ticks for group in groups))
+        space = DiskSpace(*self._disk_space())
         return ReplicasView(
             self._node,
             tuple(_group_view(group, self._hidden) for group in groups),
             tuple((node, tuple(sorted(known))) for node, known in sorted(workflows.items())),
             ("full" if self._is_disk_full() else "stalled") if is_stalled else "",
             tuple(self._missing()),
+            low_space=space if space.is_low else None,
         )
 
     def cluster(self, others: Iterable[ReplicasView] | None = None) -> ClusterView:
@@ -117,6 +123,7 @@ class ClusterStatus:
                     runs_owned=_runs_owned(topology, node, groups, missing),
                     disk=disks.get(node, ""),
                     disk_trouble=told[node].disk_trouble if node in told else "",
+                    low_space=told[node].low_space if node in told else None,
                     missing=told[node].missing if node in told else (),
                 ),
                 topology,

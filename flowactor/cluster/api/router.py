@@ -21,7 +21,7 @@ from typing import Final, get_args
 import trio
 from attrs import evolve
 
-from flowactor.cluster.api.admission import CHANGES, Admission
+from flowactor.cluster.api.admission import CHANGES, Admission, refusal_for_space
 from flowactor.cluster.api.backups import BackupService
 from flowactor.cluster.api.cluster_status import ClusterStatus
 from flowactor.cluster.api.direct import VariableChange, begin_change
@@ -178,7 +178,7 @@ class Router:
         try:
             validation.check_limits(request)
             service = self._service(self._topology().slots[slot_of(body.name)])
-            if service is None:
+            if service is None or service.group.machine.disks.blocking():
                 return None
             return begin_change(service.context, request, body, done, self._rejection)
         except FlowactorError:
@@ -254,6 +254,9 @@ class Router:
                     return refusal
                 if service is None:
                     return await self._relay(request, group)
+            full = service.group.machine.disks.blocking()
+            if full and (refusal := refusal_for_space(request.body, full)):
+                return refusal
             try:
                 return await service.answer(request)
             except WrongGroup as error:

@@ -7,7 +7,7 @@ follower needs it. A follower that is further behind gets a snapshot.
 
 from collections.abc import Iterable
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 from attrs.validators import ge
 
 from flowactor import limits
@@ -32,6 +32,11 @@ class Compaction:
     trailing_entries: int = field(default=limits.LOG_TRAILING_ENTRIES, validator=ge(0))
     cache_bytes_max: int = field(default=limits.LOG_CACHE_BYTES_MAX, validator=ge(0))
     held_times_max: int = field(default=limits.LOG_HELD_TIMES_MAX, validator=ge(1))
+
+    def for_disk(self, total_bytes: int) -> "Compaction":
+        """The policy for a disk of this size, which is 0 if it is unknown."""
+        share = total_bytes * limits.LOG_DISK_PERCENT_MAX // 100
+        return evolve(self, bytes_max=share) if 0 < share < self.bytes_max else self
 
     def target(
         self, size: LogSize, applied: int, peers: Iterable[PeerStatus], held_index: int | None

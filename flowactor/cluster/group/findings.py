@@ -6,8 +6,9 @@ a leader, and also when the actor itself is stuck.
 """
 
 from collections.abc import Iterator
+from datetime import datetime
 from heapq import nlargest
-from itertools import islice
+from itertools import islice, takewhile
 from operator import itemgetter
 from typing import Any, Final
 
@@ -15,21 +16,32 @@ from flowactor.codec import records
 from flowactor.codec.payloads.api import decode_payload
 from flowactor.codec.sealing import Sealer
 from flowactor.codec.truncation import shortened
-from flowactor.errors import UnsealError
-from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, SCHEDULE_TYPE, RunId
-from flowactor.limits import ACTOR_PAGE_ROWS, FINDINGS_MAX, NANOSECONDS, QUEUE_STALLED_SECONDS
+from flowactor.errors import RetryAfter, UnsealError
+from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, SCHEDULE_TYPE, RunId, actor_of
+from flowactor.limits import (
+    ACTOR_PAGE_ROWS,
+    FINDINGS_MAX,
+    NANOSECONDS,
+    QUEUE_STALLED_SECONDS,
+    SKIPPING_SECONDS,
+    SKIPS_REPORTED,
+    THROTTLED_SECONDS,
+)
 from flowactor.machine import Machine
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, PAST_ALL, ActorRows, reminder_key
 from flowactor.machine.forks.decisions import doubtful_call
+from flowactor.machine.level import APP_ROLLBACKS
 from flowactor.machine.queues.counts import queue_sizes
 from flowactor.machine.queues.scheduled_times import time_in_id
 from flowactor.machine.queues.watch import ADMITTED
 from flowactor.protocol.findings import Cause, FailingRuns, Finding
+from flowactor.protocol.group_health import named
 from flowactor.protocol.outboxes import VARIABLE, OutboxView, outboxes_in
 from flowactor.workflow import Schedule, ScheduleEvent, message_of
 from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
 from flowactor.workflow.starting.declared import schedule_of
 
+_THROTTLED: Final = f"{RetryAfter.__module__}.{RetryAfter.__qualname__}"
 _DETAIL_BYTES_MAX: Final = 400
 _PARKED_RUNS_MAX: Final = 1000
 """How many parked runs are checked for whether they block a schedule."""
@@ -37,10 +49,13 @@ _PARKED_RUNS_MAX: Final = 1000
 
 def findings_of(machine: Machine, now_ns: int, sealer: Sealer | None = None) -> tuple[Finding, ...]:
     """Everything that is wrong with the group's runs, queues, schedules and actors."""
+    sealer = sealer or Sealer()
     kinds = (
+        _full_disks(machine),
         _parked_runs(machine),
-        _failing_schedules(machine),
-        _blocked_schedules(machine, sealer or Sealer()),
+        _failing_schedules(machine, sealer),
+        _blocked_schedules(machine, sealer),
+        _undeclared_schedules(machine, sealer),
         _stalled_queues(machine, now_ns),
         _failed_messages(machine),
     )
@@ -65,6 +80,8 @@ def failing_of(machine: Machine) -> tuple[FailingRuns, ...]:
     errors = (each for each in machine.failing.by_error.items() if each[0][0] not in BUILT_IN_TYPES)
     for error, steps in nlargest(FINDINGS_MAX, errors, key=lambda each: len(each[1])):
         since_ns, (run_id, key) = min(zip(steps.values(), steps, strict=True))
+        if error[1] == _THROTTLED and machine.clock_ns - since_ns < THROTTLED_SECONDS * NANOSECONDS:
+            continue  # the steps have asked to wait, so there is nothing to fix yet
         run = machine.runs[run_id]
         step, queued = run.steps[key], machine.queued.of(run)
         place = step.command.place or (queued and queued.place)
@@ -84,6 +101,11 @@ def failing_of(machine: Machine) -> tuple[FailingRuns, ...]:
     return tuple(found)
 
 
+def _full_disks(machine: Machine) -> Iterator[Finding]:
+    if nodes := machine.disks.blocking():
+        yield Finding(Cause.DISKS_FULL, "", 1, named(nodes))
+
+
 def _parked_runs(machine: Machine) -> Iterator[Finding]:
     for run in islice(machine.parked.values(), 1):
         reason = run.reason.partition("\n")[0] if doubtful_call(run.reason) else run.reason
@@ -99,15 +121,48 @@ def _failed_messages(machine: Machine) -> Iterator[Finding]:
 # -- schedules ------------------------------------------------------------------------------------
 
 
-def _failing_schedules(machine: Machine) -> Iterator[Finding]:
-    """The active schedules whose latest attempt to start a run has failed."""
+def _failing_schedules(machine: Machine, sealer: Sealer) -> Iterator[Finding]:
+    """The active schedules whose latest start has failed, or that keep skipping."""
     rows, watch = machine.actors.rows, machine.actors.watch
     for run_id, name in watch.suspects():
-        attempt = _latest_attempt(rows, run_id)
-        if attempt is None or attempt.what == "started":
+        events = list(takewhile(lambda each: each.what != "started", _recent_events(rows, run_id)))
+        refused = [event for event in events if event.what == "refused"]
+        if not events:
             watch.recovered(run_id)
-        elif not _read(rows, run_id, ATTRIBUTE + b"paused", bool):
-            yield Finding(Cause.REFUSED, name, 1, shortened(attempt.detail, _DETAIL_BYTES_MAX))
+        elif _read(rows, run_id, ATTRIBUTE + b"paused", bool):
+            continue
+        elif refused:
+            yield Finding(Cause.REFUSED, name, 1, shortened(refused[0].detail, _DETAIL_BYTES_MAX))
+        elif _keeps_skipping(events):
+            schedule = _active_schedule(machine, f"{SCHEDULE_TYPE}/{name}", sealer)
+            for open_run, row in _first_entries(rows, run_id, _prefix("running"), 1):
+                # A polling schedule skips by design, and a parked run is reported as such.
+                if schedule and not schedule.is_polling and open_run not in machine.parked:
+                    workflow_id = _opened(sealer, row, str) or open_run
+                    yield Finding(Cause.SKIPPING, name, 1, f"its run {workflow_id} is still open")
+
+
+def _keeps_skipping(events: list[ScheduleEvent]) -> bool:
+    times = [event.time for event in events if event.what == "skipped"]
+    seconds = (max(times) - min(times)).total_seconds() if times else 0
+    return len(times) >= SKIPS_REPORTED or seconds >= SKIPPING_SECONDS
+
+
+def _undeclared_schedules(machine: Machine, sealer: Sealer) -> Iterator[Finding]:
+    """The active schedules that came from an app, and are in no node's app now, whatever its
+    release. A schedule that an operator has replaced belongs to the operator.
+    """
+    if machine.level < APP_ROLLBACKS:
+        return  # the nodes do not report their apps
+    rows, declarations = machine.actors.rows, machine.declarations
+    declared = {each.actor for app in declarations.apps.values() for each in app.declarations}
+    for actor in sorted(declarations.known.keys() - declared):
+        kind, name = actor_of(actor)
+        if kind == SCHEDULE_TYPE and (run := machine.find(actor, "")):
+            next_time = _opened(sealer, rows.get(run.run_id, ATTRIBUTE + b"next"), datetime | None)
+            changed_in = _opened(sealer, rows.get(run.run_id, ATTRIBUTE + b"changed_in"), int)
+            if next_time and changed_in in (None, -1):
+                yield Finding(Cause.UNDECLARED, name, 1)
 
 
 def _blocked_schedules(machine: Machine, sealer: Sealer) -> Iterator[Finding]:
@@ -132,23 +187,18 @@ def _active_schedule(machine: Machine, actor: str, sealer: Sealer) -> Schedule |
     rows, run = machine.actors.rows, machine.find(actor, "")
     if run is None or _read(rows, run.run_id, ATTRIBUTE + b"paused", bool):
         return None
-    try:
-        row = sealer.open(rows.get(run.run_id, ATTRIBUTE + b"schedule"))
-    except UnsealError:
-        return None  # the parked runs are reported anyway
-    schedule: Schedule | None = decode_payload(row, Schedule | None, "schedule") if row else None
+    row = rows.get(run.run_id, ATTRIBUTE + b"schedule")
+    schedule: Schedule | None = _opened(sealer, row, Schedule | None)
     return schedule
 
 
-def _latest_attempt(rows: ActorRows, schedule: RunId) -> ScheduleEvent | None:
+def _recent_events(rows: ActorRows, schedule: RunId) -> Iterator[ScheduleEvent]:
+    """The newest event comes first."""
     head = _read(rows, schedule, HEAD + b"recent", dict[str, int]) or {}
     first = head.get("first", 0)
     for index in reversed(range(first, first + head.get("entries", 0))):
         key = _prefix("recent") + pack_key(index)
-        event: ScheduleEvent = _read(rows, schedule, key, ScheduleEvent)
-        if event.what in ("started", "refused"):
-            return event
-    return None
+        yield _read(rows, schedule, key, ScheduleEvent)
 
 
 # -- queues ---------------------------------------------------------------------------------------
@@ -214,6 +264,14 @@ def _prefix(collection: str) -> bytes:
 def _read(rows: ActorRows, actor: RunId, key: bytes, hint: Any) -> Any:
     row = rows.get(actor, key)
     return decode_payload(row, hint, "the state of a built-in actor") if row else None
+
+
+def _opened(sealer: Sealer, row: bytes, hint: Any) -> Any:
+    """The value of a row that may be encrypted. None without its key, which is reported anyway."""
+    try:
+        return decode_payload(sealer.open(row), hint, "a schedule") if row else None
+    except UnsealError:
+        return None
 
 
 def _first_entries(

@@ -64,6 +64,7 @@ from flowactor.errors import Overloaded, Unavailable, UnsealError
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, describe_key
 from flowactor.limits import (
     CODE_TRIES_MAX,
+    DISK_RESERVE_RESULT_BYTES_MAX,
     INSTANCE_MESSAGES_MAX,
     LARGE_BYTES_MIN,
     RESEND_SECONDS,
@@ -88,6 +89,7 @@ from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import Parking, RunState, StepState
 from flowactor.observability.events import Observer, RunDiverged
 from flowactor.ports import Clock
+from flowactor.protocol.bulk import BULK_TYPE
 from flowactor.steps import Outcome
 from flowactor.workflow import CallUserCode, StepCall, WorkflowDefinition, outcome_at_level
 
@@ -278,6 +280,15 @@ class RunActor:
     def _is_held(self) -> bool:
         return self._group.machine.hold_of(self.run_id) is not None
 
+    def _lacks_space(self, run: RunState) -> bool:
+        """True if the run must wait for disk space. A bulk operation may be deleting runs."""
+        return bool(self._group.machine.disks.blocking()) and run.workflow_type != BULK_TYPE
+
+    def _has_small_results(self, run: RunState) -> bool:
+        """These are recorded even on a full disk, or a restart to enlarge it would repeat steps."""
+        sizes = [len(each.result) for step, each in self._results.items() if step in run.steps]
+        return bool(sizes) and max(sizes) <= DISK_RESERVE_RESULT_BYTES_MAX
+
     def cancel_steps(self) -> None:
         """Cancel all step bodies. Their outcomes no longer count."""
         for _, scope in self._bodies.values():
@@ -454,6 +465,9 @@ class RunActor:
             if run.has_mismatch:
                 self._try_to_recover(run)
             return
+        lacks_space = self._lacks_space(run)
+        if lacks_space and not self._has_small_results(run):
+            return
         if self._steps.unreadable is not None:
             self._lose_steps(self._steps.unreadable)
         self._steps.propose(run, self._group.machine.progress)
@@ -472,7 +486,7 @@ class RunActor:
             return
         if not self._code.is_ready:
             return  # its answer wakes this actor
-        if self._check_steps and self._code.activating is None and not is_leaving:
+        if self._check_steps and self._code.activating is None and not (is_leaving or lacks_space):
             self._start_steps(run, tasks)
         if self._proposals:
             self._steps.settle_failures(run)
@@ -746,6 +760,8 @@ class RunActor:
             return False
         if (run.epoch, self._is_owner(run)) != self._ownership or self._followed != run.position:
             return False
+        if self._lacks_space(run):
+            return False
         self._activate(run)
         return code.activating is not None or self._proposed is not None
 
@@ -763,10 +779,13 @@ class RunActor:
             return None  # the next turn starts what is due in the new epoch
         as_begun = (pending.attempt, pending.state) == (begun[0], StepState.RUNNING)
         as_begun &= not pending.is_cancelled
-        if (self._is_held or self._has_doubt) and self._bodies.get(step) == begun:
-            del self._bodies[step]  # the end of the pause, or the decision, begins it
+        must_wait = self._is_held or self._has_doubt or self._lacks_space(run)
+        if must_wait and self._bodies.get(step) == begun:
+            del self._bodies[step]  # the end of the pause, the decision or free space begins it
             if self._has_doubt:
                 self.wake()
+            elif not self._is_held:
+                self.tell(StepsDue(self.run_id, ()))
         return (run, pending) if as_begun and self._bodies.get(step) == begun else None
 
     # -- planned handovers ------------------------------------------------------------------------

@@ -112,6 +112,7 @@ class RunActors:
         self._given_up: Final[dict[RunId, str]] = {}
         self._woken: list[RunId] = []  # by ticks, and perhaps still being replayed
         self._ticks = 0
+        self._lacks_space = False
         self._candidate = ""  # see ``_check_candidacy``
         self.waiters: Final = CallWaiters()
         self._close_waiters: Final[dict[RunId, list[Promise[None]]]] = {}
@@ -201,6 +202,13 @@ class RunActors:
                 case _:
                     assert_never(notice)
 
+    def _check_space(self) -> None:
+        """Let the runs continue if the state no longer says that the disks are full."""
+        lacked, self._lacks_space = self._lacks_space, bool(self._group.machine.disks.blocking())
+        if lacked and not self._lacks_space:
+            for run_id, actor in self._actors.items():
+                actor.tell(notices.StepsDue(run_id, ()))
+
     def leader_changed(self) -> None:
         """Propose again at once, as proposals to the old leader may be lost."""
         if self._group.leader:
@@ -220,6 +228,7 @@ class RunActors:
         """Wake some sleeping runs. From time to time also repeat lost proposals, as nothing else
         would wake the actors that wait for them.
         """
+        self._check_space()
         self._check_candidacy()
         if self._young:
             self._sleeping.update(dict.fromkeys(self._young.take_expired()))
@@ -249,6 +258,8 @@ class RunActors:
     @property
     def is_busy(self) -> bool:
         """True if this needs ticks: for young or sleeping runs, or proposals that may be lost."""
+        if self._lacks_space:
+            return True
         if self._young or self._sleeping or any(map(self._must_park, self._given_up)):
             return True
         if self._candidate != self._group.machine.candidate_process(self._node):
@@ -477,6 +488,7 @@ class RunActors:
     # -- idle runs --------------------------------------------------------------------------------
 
     def _after_turn(self, actor: RunActor) -> None:
+        self._check_space()  # the disks may be full for less than a tick
         if actor.is_idle:
             self._at_work.pop(actor.run_id, None)
             self._idle.add(actor, self._drop)

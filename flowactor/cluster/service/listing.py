@@ -77,7 +77,10 @@ _DELETED: Final = (
 )
 """In a cell of running runs, only deleted actors have an end time."""
 _FAILING: Final = (
-    "FROM steps AS flagged INDEXED BY steps_with_failure WHERE flagged.failure IS NOT NULL",
+    """FROM steps AS flagged INDEXED BY steps_with_failure WHERE flagged.failure IS NOT NULL
+        AND NOT EXISTS (SELECT 1 FROM recovering_steps AS recovering
+            WHERE recovering.run_id = flagged.run_id
+            AND recovering.name = lower(hex(flagged.step)))""",
     "FROM failed_counts AS flagged WHERE TRUE",
 )
 """Only open runs have rows in ``steps``, and only actors with failed messages have a count."""

@@ -254,7 +254,7 @@ def with_hold(machine: Machine, view: RunView) -> RunView:
 
 
 def with_waits(machine: Machine, run: RunState, view: RunView) -> RunView:
-    """Add an open run's places in queues, and whether an operator has to resume it."""
+    """Add an open run's places in queues, its recovering steps, and whether it must be resumed."""
     queued = machine.records.table(QUEUED_RUNS).get(run.run_id)
     in_line = [("", queued.actor, queued.place.key)] if queued and view.repair.queued_in else []
     for key, step in sorted(run.steps.items()):
@@ -263,7 +263,13 @@ def with_waits(machine: Machine, run: RunState, view: RunView) -> RunView:
             in_line.append((describe_key(key), joined.actor, place.key))
     recovers = run.has_mismatch or level_awaited(run.reason)
     needs_resume = run.parking in (Parking.BY_OWNER, Parking.KILLS) and not recovers
-    return evolve(view, in_line=tuple(in_line), needs_resume=needs_resume)
+    recovering = {
+        describe_key(key)
+        for key, step in run.steps.items()
+        if step.last_failure and machine.failing.is_recovering(run, step)
+    }
+    steps = tuple(evolve(x, is_recovering=True) if x.key in recovering else x for x in view.steps)
+    return evolve(view, steps=steps, in_line=tuple(in_line), needs_resume=needs_resume)
 
 
 def with_lineage(machine: Machine, view: RunView) -> RunView:

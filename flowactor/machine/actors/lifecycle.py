@@ -329,8 +329,8 @@ class KeyedActors:
             _, name = actor_of(run.workflow_id)
             for what, count in new_outcomes(self.rows.get(run.run_id, key), value):
                 self._live.records.tally["schedule_times", name, what] += count
-                if count and what == "refused":
-                    self.watch.refused(run.run_id, name)
+                if count and what in ("refused", "skipped"):
+                    self.watch.started_no_run(run.run_id, name)
         elif run.workflow_type == QUEUE_TYPE and value and key.startswith(ADMITTED):
             self.watch.admitted(run.run_id, self._live.clock_ns)
         self.rows.put(run.run_id, key, value)

@@ -13,6 +13,7 @@ from flowactor.codec.records import decode
 from flowactor.identity import RunId, StepKey, slot_of
 from flowactor.machine.commands import Send
 from flowactor.machine.forks.plan import ForkedFrom
+from flowactor.machine.level import REPAIRED_ANCESTORS
 from flowactor.machine.messages.kinds import (
     Address,
     Rerun,
@@ -86,7 +87,7 @@ class ResumedStep:
 @frozen
 class NotedFork:
     """A fork with another workflow id, as its origin knows it. Since level 7. From level 9 on, also
-    a deleted fork with the same id.
+    a deleted fork with the same id. From level 10 on, also any descendant that has completed.
     """
 
     workflow_id: str
@@ -140,14 +141,23 @@ class Lineage:
         return self._origins.get_as(ForkedFrom, run_id)
 
     def report_of(self, run: RunState, level: int) -> Send | None:
-        """The message that tells a fork's status to its origin, if that has another workflow id."""
+        """The message that tells a fork's status to its origin, if the origin needs one."""
         if not self.is_open_fork(run.run_id) or level < TellOrigin.level:
             return None
+        if run.status is RunStatus.COMPLETED and level >= REPAIRED_ANCESTORS:
+            return self.report_of_repair(run.run_id, (run.workflow_id, run.run_id))
         origin = self.origin_of(run.run_id)
         if origin is None or origin.workflow_id == run.workflow_id:
             return None
         message = TellOrigin(RunStatus.RUNNING if run.status.is_open else run.status)
         key = ((), f"fork {message.status.value}", 0)
+        return Send(key, origin.workflow_id, origin.run_id, message, Wanted.NONE)
+
+    def report_of_repair(self, run_id: RunId, descendant: tuple[str, ...]) -> Send | None:
+        """The message that tells a run's origin, if it has one, that a descendant has completed."""
+        if (origin := self.origin_of(run_id)) is None:
+            return None
+        key, message = ((), "fork completed", 0), TellOrigin(RunStatus.COMPLETED, descendant)
         return Send(key, origin.workflow_id, origin.run_id, message, Wanted.NONE)
 
     def note_fork(self, origin: RunId, fork: NotedFork) -> None:

@@ -242,11 +242,16 @@ class Postpone:
 @record(1760)
 @frozen
 class TellOrigin:
-    """Tell a run the status of its fork, which has another id. Only the machine sends this."""
+    """Tell a run the status of its fork, which has another id. Only the machine sends this.
+
+    Since level 10, the news of a completed fork is passed on from each run to its own origin,
+    whatever their ids. ``descendant`` then has the workflow id and the run id of that fork.
+    """
 
     level = 7
 
     status: RunStatus
+    descendant: tuple[str, ...] = since(10, default=())
 
 
 @record(1989)

@@ -6,11 +6,12 @@ A message does what a client's request of the same kind does.
 from typing import assert_never
 
 from flowactor.codec import records
+from flowactor.identity import RunId
 from flowactor.machine import holds, steps
 from flowactor.machine.commands import Send
 from flowactor.machine.events import ReplyReceived
 from flowactor.machine.forks.lineage import NotedFork
-from flowactor.machine.level import REPEATABLE_SIGNALS
+from flowactor.machine.level import REPAIRED_ANCESTORS, REPEATABLE_SIGNALS
 from flowactor.machine.messages.kinds import (
     Address,
     Admit,
@@ -28,7 +29,7 @@ from flowactor.machine.messages.kinds import (
     id_of_message,
 )
 from flowactor.machine.messages.starts import cause_of_message, start_child, watch
-from flowactor.machine.replies import Done, Ending, Rejected, Reply
+from flowactor.machine.replies import Done, Ending, Rejected, Reply, RunStatus
 from flowactor.machine.requests import CancelRun, SignalRun, TerminateRun, UpdateRun
 from flowactor.machine.requests.state import MachineState
 from flowactor.machine.values.input_digests import input_digest
@@ -111,11 +112,21 @@ def _reply(state: MachineState, sender: Address, send: Send, reply: SendReply) -
 
 
 def _note_fork(state: MachineState, fork: Address, send: Send, message: TellOrigin) -> Reply:
-    if state.live.level < message.level:  # the fork's group was upgraded first
+    live, lineage = state.live, state.live.lineage
+    needed = REPAIRED_ANCESTORS if message.descendant else message.level
+    if live.level < needed:  # the fork's group was upgraded first
         return Rejected("Overloaded", f"the group of {send.target!r} is being upgraded")
-    if origin := state.live.find(send.target, send.run_id):
-        noted = NotedFork(fork.workflow_id, fork.run_id, message.status)
-        state.live.lineage.note_fork(origin.run_id, noted)
+    if origin := live.find(send.target, send.run_id):
+        before = lineage.noted_fork(origin.run_id)
+        workflow_id, run_id = message.descendant or (fork.workflow_id, fork.run_id)
+        lineage.note_fork(origin.run_id, NotedFork(workflow_id, RunId(run_id), message.status))
+        # Each run passes on only the first repair, because imported runs can form a cycle.
+        is_news = message.descendant and RunStatus.COMPLETED not in (
+            origin.status,
+            before and before.status,
+        )
+        if is_news and (report := lineage.report_of_repair(origin.run_id, message.descendant)):
+            live.outbox.send(origin, report)
     return Done()
 
 

@@ -26,14 +26,14 @@ class BuiltInWatch:
         self._slots: Final = slots
         self._actors: Final = actors
         self._schedules: dict[RunId, str] | None = None
-        self._refused: Final[dict[RunId, str]] = {}
+        self._suspects: Final[dict[RunId, str]] = {}
         self._admitted_ns: Final[dict[RunId, int]] = {}
         self._since_ns = 0
 
     def reset(self, now_ns: int) -> None:
         """Start again. Called at startup and whenever the served hash slots change."""
         self._schedules, self._since_ns = None, now_ns
-        self._refused.clear()
+        self._suspects.clear()
         self._admitted_ns.clear()
 
     def created(self, run_id: RunId, workflow_id: str) -> None:
@@ -41,13 +41,13 @@ class BuiltInWatch:
         if self._schedules is not None and workflow_id.startswith(_SCHEDULE):
             self._schedules[run_id] = actor_of(workflow_id)[1]
 
-    def refused(self, run_id: RunId, name: str) -> None:
-        """Note that a schedule could not start a run."""
-        self._refused[run_id] = name
+    def started_no_run(self, run_id: RunId, name: str) -> None:
+        """Note that a schedule could not start a run, or has skipped a time."""
+        self._suspects[run_id] = name
 
     def recovered(self, run_id: RunId) -> None:
         """Leave a schedule out of ``suspects`` until it fails again."""
-        del self._refused[run_id]
+        del self._suspects[run_id]
 
     def admitted(self, shard: RunId, now_ns: int) -> None:
         """Note that a queue has let a run begin."""
@@ -65,14 +65,14 @@ class BuiltInWatch:
             self._schedules = dict(self._stored_schedules())
             for run_id, name in self._schedules.items():
                 counts = dict(new_outcomes(b"", self._actors.get(run_id, SCHEDULE_COUNTS)))
-                if counts.get("refused"):
-                    self._refused[run_id] = name
+                if counts.get("refused") or counts.get("skipped"):
+                    self._suspects[run_id] = name
         return self._schedules
 
     def suspects(self) -> list[tuple[RunId, str]]:
-        """The schedules that have failed to start a run, and may not have recovered since."""
+        """The schedules that have failed or skipped, and may not have recovered since."""
         self.schedules()
-        return sorted(self._refused.items(), key=lambda item: item[1])
+        return sorted(self._suspects.items(), key=lambda item: item[1])
 
     def _stored_schedules(self) -> Iterator[tuple[RunId, str]]:
         slot = -1

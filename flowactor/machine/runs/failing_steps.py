@@ -6,6 +6,9 @@ Since level 9, a step also stores the time of its first failure, and whether it 
 If the app asks for it, a step is reported once when it has been failing for some time. That is
 decided at each failure, and only if the next attempt begins after that time. So a long attempt
 that is going well causes no alert, and a long backoff does not delay one.
+
+Since level 10, a step leaves the index when its attempt reports progress. If it fails again, it has
+still been failing since its first failure.
 """
 
 from collections.abc import Callable
@@ -31,7 +34,14 @@ class Failing:
     is_reported: bool = False
 
 
+@record(2101)
+@frozen
+class Recovering:
+    """A step has reported progress since its last failure. Since level 10."""
+
+
 FAILING: Final = ResidentTable[Failing]("failing_steps")
+RECOVERING: Final = ResidentTable[Recovering]("recovering_steps")
 
 
 class FailingSteps:
@@ -44,6 +54,7 @@ class FailingSteps:
 
     def __init__(self, records: RunRecords, due: DueQueue) -> None:
         self._records: Final = records.table(FAILING)
+        self._recovering: Final = records.table(RECOVERING)
         self._due: Final = due
         self.by_error: Final[dict[tuple[str, str], dict[tuple[RunId, StepKey], int]]] = {}
         self.alert_after_ns: Callable[[RunState], int] = lambda _: 0
@@ -52,9 +63,19 @@ class FailingSteps:
         """For a step that last failed below level 9, the time of its call stands in."""
         return self._records.get(run.run_id, _name(step)) or Failing(step.scheduled_ns)
 
+    def is_recovering(self, run: RunState, step: PendingStep) -> bool:
+        """See ``Recovering``."""
+        return self._recovering.get(run.run_id, _name(step)) is not None
+
+    def progressed(self, run: RunState, step: PendingStep) -> None:
+        """Note that the running attempt of a step has reported progress."""
+        if step.last_failure is not None and not self.is_recovering(run, step):
+            self.leave(run, step)
+            self._recovering.put(run.run_id, _name(step), Recovering())
+
     def enter(self, run: RunState, step: PendingStep) -> None:
         """Index a step if it has failed, and queue its alert."""
-        if step.last_failure is not None:
+        if step.last_failure is not None and not self.is_recovering(run, step):
             key, failing = step.command.step, self.of(run, step)
             steps = self.by_error.setdefault((run.workflow_type, step.last_failure.error_type), {})
             steps[run.run_id, key] = failing.since_ns
@@ -74,6 +95,7 @@ class FailingSteps:
 
     def failed(self, run: RunState, step: PendingStep, now_ns: int, retry_ns: int) -> None:
         """Record a failure of a step that has left the index, and has its previous failure."""
+        self._recovering.delete(run.run_id, _name(step))
         failing = Failing(now_ns) if step.last_failure is None else self.of(run, step)
         if not failing.is_reported:
             after_ns = self.alert_after_ns(run)
@@ -92,6 +114,7 @@ class FailingSteps:
         """Forget a step that has ended."""
         self.leave(run, step)
         self._records.delete(run.run_id, _name(step))
+        self._recovering.delete(run.run_id, _name(step))
 
 
 def _name(step: PendingStep) -> str:

@@ -16,6 +16,8 @@ from flowactor.storage.plain_files import VfsFile
 STATEMENTS_CACHED: Final = 256
 """Same as ``DirectoryDisk``."""
 
+_SIZE_BYTES: Final = 2**40
+
 
 class SimulatedDisk:
     """``ports.Disk`` on a simulated device, for a single process.
@@ -73,6 +75,10 @@ class SimulatedDisk:
         """See ``ports.Disk``."""
         if name in self._device.files:
             self._device.delete(name)
+
+    def space(self) -> tuple[int, int]:
+        """See ``ports.Disk``. A device is either full or has plenty of space."""
+        return (0 if self._device.full else _SIZE_BYTES), _SIZE_BYTES
 
     def exclusive(self) -> bool:
         """Always True: the VFS has no shared memory."""

@@ -142,6 +142,8 @@ def _link(visit: Visit, problem: Problem) -> str:
         "parked_runs": visit.url("/", status="parked"),
         "failed_messages": visit.url("/actors", type=problem.name, status="failing"),
         "schedule_failing": visit.url("/schedules"),
+        "schedule_skipping": visit.url("/schedules"),
+        "schedule_undeclared": visit.url("/schedules"),
         "queue_stalled": visit.url("/queues"),
         "no_worker": visit.url("/workers"),
     }

@@ -48,7 +48,7 @@ async def test_failing_steps_are_shown_and_reported(nodes, autojump_clock):
         assert not ALERTS
         await trio.sleep(45)
         assert sorted((run.step, run.error_type, run.status.value) for run in ALERTS) == [
-            *[("announce", "builtins.TimeoutError", "running")] * 2,
+            ("announce", "builtins.TimeoutError", "running"),  # its two calls share an alert
             ("release", "builtins.PermissionError", "running"),
             *[("store", "builtins.ConnectionError", "running")] * 2,
         ]

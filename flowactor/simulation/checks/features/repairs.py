@@ -6,13 +6,15 @@
 - I94: a delay ends at its time, and earlier only by ``retry-now``.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from flowactor.identity import RunId, StepKey, describe_key
 from flowactor.machine import Applied, Machine, notices
 from flowactor.machine.entries import ClientOperation, decode_batch
 from flowactor.machine.events import StepCompleted, StepEnded
+from flowactor.machine.level import REPAIRED_ANCESTORS
+from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import RetryRun
 from flowactor.raft import Entry, EntryKind
 from flowactor.simulation.failure import CheckFailed
@@ -98,3 +100,26 @@ def check_succession(machine: Machine, workflow_id: str, earlier: RunId, later: 
         raise CheckFailed("I92", f"workflow {workflow_id} has two open runs")
     if machine.lineage.successor_of(workflow_id, earlier) != later:
         raise CheckFailed("I92", f"workflow {workflow_id} has a second run {later}")
+
+
+def check_repaired(machines: Sequence[Machine], run_ids: Iterable[RunId]) -> None:
+    """When the cluster is idle, every ancestor of a completed fork knows that it is repaired.
+    ``machines`` has one of each group.
+    """
+    found = {
+        run_id: (machine, run)
+        for run_id in run_ids
+        for machine in machines
+        if (run := machine.find("", run_id))
+    }
+    for fork_id, (machine, fork) in found.items():
+        origin = fork.status is RunStatus.COMPLETED and machine.lineage.origin_of(fork_id)
+        started = origin and machine.history.started(fork_id)
+        if not started or started.level < REPAIRED_ANCESTORS:
+            continue
+        while origin and origin.run_id in found:
+            lineage = found[origin.run_id][0].lineage
+            noted = lineage.noted_fork(origin.run_id)
+            if noted is None or noted.status is not RunStatus.COMPLETED:
+                raise CheckFailed("I91", f"fork {fork_id} has not repaired run {origin.run_id}")
+            origin = lineage.origin_of(origin.run_id)
