@@ -108,22 +108,18 @@ async def test_no_window_has_more_than_the_rate(autojump_clock, nodes, victim):
 
 @pytest.mark.long
 async def test_runs_that_park_before_they_begin_make_no_burst(autojump_clock, nodes):
-    """They count against the rate while no node has their code. Ending one frees its share."""
+    """They step aside while no node has their code, and then pass the rate limit again."""
     async with nodes(rate=fa.Rate(2, per=1)) as c:
         runs = [await c.client(1).start(Job.run, 0, queue="q", delay=10) for _ in range(7)]
         await c.stop(1)
         await c.start(1, app=fa.App([Echo]))
         await trio.sleep(20)
         client = c.client(1)
-        assert await depth(client) == (5, 2)
-        held = {run.id: (await client.get_handle(run.id).describe()).repair for run in runs}
-        ended = next(name for name, repair in held.items() if not (repair and repair.queued_in))
-        await client.get_handle(ended).terminate()
-        await trio.sleep(2)
-        assert await depth(client) == (4, 2)
+        assert await depth(client) == (0, 0)
+        await client.get_handle(runs[0].id).terminate()
         await c.stop(1)
         await c.start(1, app=app_with())
-        spans = await results(map(c.client(1).get_handle, held.keys() - {ended}))
+        spans = await results(map(c.client(1).get_handle, (run.id for run in runs[1:])))
         began = sorted(at for at, _ in spans)
         assert all(late - early > 1 for early, late in zip(began, began[2:], strict=False))
 

@@ -22,7 +22,7 @@ from tests.features.sealing.vaults import (
 
 @pytest.mark.long
 async def test_queued_runs_wait_for_their_key(nodes, autojump_clock):
-    """A run that gets its turn is parked and keeps its slot, and the queue continues in order."""
+    """A run that gets its turn is parked and gives its slot back, so a readable run can begin."""
     async with nodes(app=APP, ring=K1) as c:
         client = c.client(1)
         await client.queues.pause("slow")
@@ -31,8 +31,7 @@ async def test_queued_runs_wait_for_their_key(nodes, autojump_clock):
         runs.append(await client.start(SealedChild.run, f"{SECRET}2", queue="slow"))
         await client.queues.resume("slow")
         assert "key k1" in await parked(runs[0])
-        view = await client.queues.describe("slow")
-        assert (view.running, view.waiting) == (1, 2)
+        assert await runs[2].result(30) == f"{SECRET}2"
         give(c, K2)
         assert [await run.result(30) for run in runs] == [f"{SECRET}{n}" for n in range(3)]
 
