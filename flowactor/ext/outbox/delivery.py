@@ -247,6 +247,8 @@ class _Sending:
                 return outcome  # the next attempt looks again
             if is_taken and ordering.freeing_cancellation(turn.pending, holder, later):
                 return evolve(outcome, due=system.now())  # the next batch begins with that
+            if is_taken and ordering.is_conflict_over(turn.pending, holder):
+                return outcome
             remedy = ordering.remedy_for(turn.pending, error, holder, later)
         awaits_cleanup = isinstance(error, CleanupError)
         leaves_line = not (remedy or awaits_cleanup)

@@ -172,6 +172,17 @@ def remedy_for(
     return None
 
 
+def is_conflict_over(refused: Pending, holder: RunView | None) -> bool:
+    """True if the run that was in the way of a start has ended or been cancelled since the refusal,
+    so that the start deserves another attempt before it is given up.
+    """
+    start, call = refused.row, refused.call
+    if not (isinstance(start, Start) and call and holder and holder.workflow_type == call.name):
+        return False
+    is_ending = holder.status.is_open and holder.cancel_requested
+    return start.replaces(holder) or (is_ending and start.may_replace)
+
+
 def _may_avoid(error: fa.FlowactorError, refused: fa.Call | None, later: fa.Call | None) -> bool:
     """True if the later call differs in the part that was refused. Otherwise both need a deploy."""
     if refused is None or later is None or isinstance(error, MalformedDataError):

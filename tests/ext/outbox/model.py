@@ -197,7 +197,11 @@ class Cluster:
         def describe():
             run = self.find(target, run_id)
             return SimpleNamespace(
-                **vars(run), status=run.status, cancel_requested=run.cancel_requested, expires_ns=0
+                **vars(run),
+                status=run.status,
+                cancel_requested=run.cancel_requested,
+                expires_ns=0,
+                workflow_type=target.partition("-")[0],
             )
 
         return SimpleNamespace(describe=lambda: self.request(describe, target))
