@@ -11,7 +11,6 @@ from flowactor.limits import THROTTLED_SECONDS
 from tests.cluster.conftest import _fresh_world
 from tests.cluster.harness import cluster
 from tests.features.messages.conftest import add_group
-from tests.features.test_problems import found, restart
 
 __all__ = ["_fresh_world"]
 
@@ -63,6 +62,20 @@ def app(*schedules, release=0):
 
 def schedule(name, seconds=0, **options):
     return fa.Schedule(name, fa.call(take_time, seconds), every=2, **options)
+
+
+async def found(client):
+    """With ``--groups``, the cluster has too few replicas, which does not matter here."""
+    await trio.sleep(1)
+    problems = (await client.status()).problems
+    return [(each.kind, each.name, each.count) for each in problems if each.kind != "group_at_risk"]
+
+
+async def deploy(c, new_app):
+    await c.stop()
+    await c.start(app=new_app)
+    await c.settle()
+    await trio.sleep(2)
 
 
 async def test_a_retry_is_failing_until_it_reports_progress(tmp_path, autojump_clock):
@@ -142,7 +155,7 @@ async def test_a_schedule_that_keeps_skipping(tmp_path, autojump_clock, overlap)
     async with cluster(tmp_path, both, 1, seconds=1000) as c:
         await trio.sleep(30)
         assert await found(c.client(1)) == [("schedule_skipping", "hung", 1)]
-        await restart(c, both)
+        await deploy(c, both)
         assert await found(c.client(1)) == [("schedule_skipping", "hung", 1)]
         await c.client(1).search("schedule=hung").terminate()
         assert await found(c.client(1)) == []
@@ -154,7 +167,7 @@ async def test_a_schedule_that_the_app_has_dropped(tmp_path, autojump_clock, nam
     async with cluster(tmp_path, app(schedule("old")), 1, seconds=1000) as c:
         await c.client(1).schedules.put(schedule("manual"))
         assert await found(c.client(1)) == []
-        await restart(c, app(*map(schedule, names), release=release))
+        await deploy(c, app(*map(schedule, names), release=release))
         assert await found(c.client(1)) == [("schedule_undeclared", "old", 1)]
         await c.client(1).schedules.delete("old")
         assert await found(c.client(1)) == []
