@@ -11,10 +11,13 @@ costs time. A key has 32 hexadecimal digits:
 =========================  ===========================  ========  ======
 start                      lane                         line      random
 =========================  ===========================  ========  ======
-without a queue            ``fff``, 4 decimal digits    none      25
-in a queue                 ``fffe``, 3 digits           4 digits  21
-with a negative priority   ``ffff``, 3 digits           4 digits  21
+without a queue            ``fff``, 4 digits            none      25
+in a queue                 ``fffe``, 3 digits           5 digits  20
+with a negative priority   ``ffff``, 3 digits           5 digits  20
 =========================  ===========================  ========  ======
+
+The digests are decimal, because the database compares keys in its own collation. Danish sorts "aa"
+after "z", for example, so a key could fall outside the range of a prefix that ends in a letter.
 
 Version 0.6.0 gave every start a key of the first kind. Earlier keys are entirely random, and count
 as one lane.
@@ -30,8 +33,8 @@ LANES: Final = "fff"
 _QUEUED_LANES: Final = "fffe"
 LOW_LANES: Final = "ffff"
 LANE_LENGTH: Final = 7
-LINE_LENGTH: Final = 11
-_LINES_WITHOUT_KEY: Final = 0x1000
+LINE_LENGTH: Final = 12
+_LINES_WITHOUT_KEY: Final = 20_000
 """They have digests of their own, because the relay may decide not to keep their order."""
 
 
@@ -46,10 +49,10 @@ def line_of(call: fa.Call) -> str:
     if (place := call.place) is None:
         return ""
     lanes = LOW_LANES if place.priority < 0 else _QUEUED_LANES
-    lane = _digest((place.queue, place.priority > 0)) % 0x1000
-    lines = range(_LINES_WITHOUT_KEY, 0x10000) if place.key else range(_LINES_WITHOUT_KEY)
+    lane = _digest((place.queue, place.priority > 0)) % 1000
+    lines = range(_LINES_WITHOUT_KEY, 100_000) if place.key else range(_LINES_WITHOUT_KEY)
     line = lines[_digest((place.queue, place.key, place.priority)) % len(lines)]
-    return f"{lanes}{lane:03x}{line:04x}"
+    return f"{lanes}{lane:03}{line:05}"
 
 
 def line_in(key: str) -> str:

@@ -7,8 +7,8 @@ import sqlalchemy as sql
 from attrs import asdict, evolve
 
 import flowactor as fa
-from flowactor.ext import outbox
-from flowactor.ext.outbox import ordering, reading
+from flowactor.ext import outbox, system
+from flowactor.ext.outbox import keys, ordering, reading
 from flowactor.ext.sqlalchemy.tables import Tables, define_tables
 from tests.ext.sqlalchemy.conftest import url  # noqa: F401
 
@@ -73,3 +73,23 @@ def test_a_negative_priority_gets_the_room_that_is_left(tables):
         rows = next_batch(tables)
         assert [row.decoded().place.priority for row in rows] == expected
         tables.delete("starts", [row.key for row in rows])
+
+
+@pytest.mark.parametrize("collation", ["da-x-icu", "cy-x-icu"])
+def test_lines_advance_in_a_collation_with_digraphs(postgres, monkeypatch, collation):
+    """Danish sorts "aa" after "z", and Welsh treats "dd" and "ff" as letters."""
+    engine, metadata = sql.create_engine(postgres.url, poolclass=sql.NullPool), sql.MetaData()
+    defined = define_tables(metadata)
+    defined["starts"].c.key.type = sql.String(32, collation=collation)
+    metadata.create_all(engine)
+    calls = (fa.call("Mail", queue="bulk", key=str(number)) for number in range(200))
+    by_last_digit = {keys.line_of(call)[-1]: call for call in calls}
+    with engine.begin() as connection:
+        tables = Tables(connection, defined)
+        for digit, call in by_last_digit.items():
+            monkeypatch.setattr(system, "unique_id", lambda digit=digit: digit * 32)
+            row = outbox.Start.of(call, "mail")
+            tables.insert("starts", [asdict(row)])
+            rows, _ = reading.read_batch(tables, 1e12, 10, has_messages=True)
+            assert [each.key for each in ordering.plan(rows, {}, ()).rows] == [row.key]
+            tables.delete("starts", [row.key])
