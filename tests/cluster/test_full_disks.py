@@ -7,6 +7,7 @@ import pytest
 import trio
 
 import flowactor as fa
+from flowactor.cluster.runs.pending_proposals import PendingProposals
 from tests.cluster.harness import InlineDisk, cluster
 from tests.features.test_problems import found, restart
 
@@ -24,6 +25,19 @@ async def write_line(number: int) -> None:
 async def write_lines(count: int) -> None:
     for number in range(count):
         await write_line(number)
+
+
+@fa.step
+async def write_file() -> None:
+    BEGUN.append(0)
+    if len(BEGUN) == 1:
+        await trio.sleep(5)
+        raise OSError("no space left")
+
+
+@fa.workflow
+async def fail_once() -> None:
+    await write_file()
 
 
 @pytest.fixture
@@ -59,6 +73,23 @@ async def test_a_node_warns_stops_and_continues(tmp_path, autojump_clock, free):
         client, free[1] = c.client(1), 50 * GIB
         await client.get_handle("open").result()
         assert (BEGUN, await found(client)) == ([0, 1, 2], [])
+
+
+async def test_a_recorded_failure_is_not_proposed_again(
+    tmp_path, autojump_clock, free, monkeypatch
+):
+    """Each repetition would be appended to the log, and use up the reserve."""
+    async with cluster(tmp_path, fa.App([fail_once]), 1, seconds=1000) as c:
+        run = await c.client(1).start(fail_once)
+        await c.until(lambda: BEGUN)
+        free[1], repeated = GIB // 10, []
+        await trio.sleep(10)
+        with monkeypatch.context() as patch:
+            patch.setattr(PendingProposals, "_send", repeated.append)
+            await trio.sleep(10)
+        assert (BEGUN, len(repeated)) == ([0], 0)
+        free[1] = 50 * GIB
+        await run.result()
 
 
 @pytest.mark.long

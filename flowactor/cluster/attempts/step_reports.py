@@ -257,6 +257,14 @@ class StepReports:
             elif (key := (step, result.attempt)) not in self._proposals:
                 self.record(key, KeepResult(run.run_id, run.epoch, result))
 
+    def settle_applied(self, run: RunState, progress: StepProgress) -> None:
+        """Stop repeating the reports and failures that are applied, without proposing new ones."""
+        self.settle_failures(run)
+        for reports, sent in self._active.items():
+            last = progress.of(run.run_id, sent.step)
+            if sent.number and (last.attempt, last.number) == (sent.attempt, sent.number):
+                self._proposals.settle(reports)
+
     def settle_failures(self, run: RunState) -> None:
         """Drop proposals of failed attempts that the machine has applied."""
         for key in self._proposals.pending():

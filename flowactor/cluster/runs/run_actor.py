@@ -467,6 +467,7 @@ class RunActor:
             return
         lacks_space = self._lacks_space(run)
         if lacks_space and not self._has_small_results(run):
+            self._steps.settle_applied(run, self._group.machine.progress)
             return
         if self._steps.unreadable is not None:
             self._lose_steps(self._steps.unreadable)
