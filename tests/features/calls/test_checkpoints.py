@@ -5,6 +5,7 @@ import trio
 
 import flowactor as fa
 from flowactor.client.forks import planning as forks
+from flowactor.cluster import slot_migration
 from flowactor.identity import SessionId
 from flowactor.limits import LEVEL
 from flowactor.protocol.old_clients import serve_old_client
@@ -229,7 +230,9 @@ async def test_a_checkpoint_never_overtakes_stream_values(simulated_cluster):
 
 
 @pytest.mark.long
-async def test_checkpoints_wait_for_their_level_and_move_with_their_run(tmp_path, autojump_clock):
+async def test_checkpoints_wait_for_their_level_and_move_with_their_run(
+    tmp_path, autojump_clock, monkeypatch
+):
     """Below level 6 the function is not called. Later, a slot move and a restart lose nothing."""
     async with cluster(tmp_path, app, 1, level=5) as c:
         with pytest.raises(fa.WorkflowFailed, match="needs level 6"):
@@ -241,6 +244,7 @@ async def test_checkpoints_wait_for_their_level_and_move_with_their_run(tmp_path
         await c.settle()
         await trio.sleep(2)
         words = ["abcd", "efgh", "ijkl", "mnop", "qrst", "uvwx"]
+        monkeypatch.setattr(slot_migration, "DRAIN_SECONDS", 0)  # so that the steps are cut off
         runs = [await c.client(1).start(slowly.run, word, id=word) for word in words]
         await trio.sleep(1.5)
         await add_group(c)
