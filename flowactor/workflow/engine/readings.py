@@ -19,6 +19,7 @@ a start that is repeated after a deploy would count as a different one.
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from hashlib import blake2b
 from importlib.util import find_spec
 from typing import Any, Final
 
@@ -93,11 +94,13 @@ def recorded_error(failure: Failure) -> Exception:
     scheduler, name = ACTIVE.scheduler, failure.error_type
     if scheduler is None or scheduler.level < RECORDED_READINGS:
         return decode_failure(failure)
-    was_unknown = bool(marked(scheduler, ReadingKind.UNKNOWN_ERROR, name))
+    unknown = marked(scheduler, ReadingKind.UNKNOWN_ERROR, name)
+    was_unknown = bool(unknown) and _fingerprint(failure) in unknown.values()
     error = decode_failure(failure, as_unknown=was_unknown)
     if type(error) is StepFailed and error.error_type == name and not was_unknown:
         if scheduler.recorded is None:
-            mark(scheduler, MarkReading(ReadingKind.UNKNOWN_ERROR, name))
+            number, value = str(len(unknown)), _fingerprint(failure)
+            mark(scheduler, MarkReading(ReadingKind.UNKNOWN_ERROR, name, number, value))
         elif not _awaits_import(name):
             park(
                 scheduler,
@@ -105,6 +108,12 @@ def recorded_error(failure: Failure) -> Exception:
                 " If you have renamed or moved it, also keep it available under its earlier name",
             )
     return error
+
+
+def _fingerprint(failure: Failure) -> bytes:
+    """Tells errors of one class apart, because only some of them may be impossible to rebuild."""
+    digest = blake2b(ascii(failure.message).encode() + failure.details, digest_size=8)
+    return payloads.encode_bare(digest.hexdigest(), str, "the fingerprint of an error")
 
 
 def _awaits_import(name: str) -> bool:

@@ -9,9 +9,11 @@ import pytest
 import flowactor as fa
 from flowactor.cluster.user_code import hosted_run
 from flowactor.codec.changes.classes import KEEP_OLD_CODE, collecting_doubts
+from flowactor.limits import LEVEL
+from flowactor.machine.events import StepEnded
 from flowactor.machine.failures import Failure
 from flowactor.testing import replay_histories
-from flowactor.workflow import definition_of
+from flowactor.workflow import definition_of, encode_failure
 from tests.workflow.driver import Driver
 
 
@@ -67,6 +69,33 @@ def test_an_unknown_error_stays_unknown(monkeypatch):
     provide_error(monkeypatch, "late_bank")
     driver.fail_over()
     assert driver.query(cart.look) == "StepFailed"
+
+
+def test_only_the_error_that_was_unknown_stays_unknown():
+    """Of two errors of one class in one activation, only the second cannot be rebuilt."""
+    seen = []
+
+    @fa.step
+    def pay() -> None: ...
+
+    async def try_to_pay():
+        try:
+            await pay()
+        except Exception as error:  # noqa: BLE001
+            seen.append(type(error))
+
+    @fa.workflow
+    async def pay_twice() -> None:
+        await fa.gather(try_to_pay(), try_to_pay())
+        await fa.sleep_forever()
+
+    driver = Driver(pay_twice)
+    whole = encode_failure(ExceptionGroup("declined", [KeyError("card")]), level=LEVEL)
+    empty = Failure(whole.error_type, "no members")
+    first, second = driver.steps
+    driver.activate(StepEnded(first, 1, whole), StepEnded(second, 1, empty))
+    driver.fail_over()
+    assert seen[:2] == seen[-2:] == [ExceptionGroup, fa.StepFailed]
 
 
 def test_an_error_parks_the_run_only_if_its_module_is_gone(monkeypatch, tmp_path):
