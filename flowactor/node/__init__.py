@@ -421,6 +421,8 @@ class Node:
         if self.config.leave:
             membership.leaving = trio.CancelScope()
         if self.config.drain:
+            if self._assembly.steps.slots.taken:
+                _LOGGER.info("stopping: waiting up to %g s for running steps", self.config.drain)
             try:
                 await self._drain(self.config.drain)
             except DeadlineExceeded as late:
