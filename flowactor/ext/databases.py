@@ -86,6 +86,15 @@ def _warn(text: str) -> None:
     logging.getLogger("flowactor").warning("%s", text)
 
 
+def can_use_id_index(comparison: str, given: object) -> bool:
+    """For MySQL, where comparing ids as bytes bypasses their index: True if a condition can also be
+    applied in the column's own collation, which matches at least the same rows. The ids must be
+    ASCII, because other characters are an error if an old table's character set lacks them.
+    """
+    ids = given if isinstance(given, list) else [given]
+    return comparison in ("exact", "in") and all(isinstance(x, str) and x.isascii() for x in ids)
+
+
 def with_forced_index(statement: str, index_of_messages: str) -> str:
     """Make an UPDATE for MySQL find its rows by their ``key``."""
     found = _UPDATE.match(statement)

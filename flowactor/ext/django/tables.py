@@ -220,6 +220,12 @@ class _Statement:
 
     def _condition(self, name: str, how: str, given: Any) -> str:
         is_binary = name in ("id", "workflow_id") and self.connection.vendor == "mysql"
+        exact = self._comparison(name, how, given, is_binary=is_binary)
+        if is_binary and databases.can_use_id_index(how, given):
+            return f"{exact} AND {self._comparison(name, how, given, is_binary=False)}"
+        return exact
+
+    def _comparison(self, name: str, how: str, given: Any, *, is_binary: bool) -> str:
         compared = (_BYTES if is_binary else "{}").format
         if isinstance(given, outbox.Subquery):
             rows = self.rows(given.table, given.where)

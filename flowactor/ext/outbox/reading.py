@@ -37,6 +37,8 @@ _VALUES_MAX: Final = 900
 """For one ``IN``. Older versions of SQLite allow 999 parameters in a statement."""
 _LOW_SHARE: Final = 0.1
 """The part of a batch that is left to negative priorities while other starts have a backlog."""
+_SORTED_PAGES_MAX: Final = 5
+"""A line with this many pages of starts is too long to sort for every batch."""
 _OLDEST: Final = ("due", "created")
 _IS_IN_LINE: Final[Condition] = (
     "key",
@@ -275,10 +277,10 @@ class _Predecessors:
         order = ["number"] if table == "messages" else ["created", "key"]
         left = sorted(values)
         while some := left[:_VALUES_MAX]:
-            where: list[Condition] = [(column, "in", some), IS_WAITING]
+            where: list[Condition] = [(column, "in", some)]
             if column == LINE:
-                where += [*_between(some[0], keys.end_of(some[-1])), _IS_IN_LINE]
-            page = _select(self._tables, table, where, order, self._page)
+                where = [*self._in_lines(some), _IS_IN_LINE]
+            page = _select(self._tables, table, [*where, IS_WAITING], order, self._page)
             found = defaultdict[str, list[Pending]](list)
             for each in map(self._unique, page):
                 found[each.line if column == LINE else each.id].append(each)
@@ -296,6 +298,18 @@ class _Predecessors:
             first.update({value: rows for value, rows in found.items() if value in done})
             left = [value for value in left if value not in done]
         return first, have_more
+
+    def _in_lines(self, lines: list[str]) -> list[Condition]:
+        """Select the starts of these sorted lines. Both forms match the same rows. Given a range of
+        keys, the database sorts the whole range. Given a pattern, it can follow the index on
+        ``created`` and stop after one page, which is faster for a long line.
+        """
+        in_range, many = _between(lines[0], keys.end_of(lines[-1])), _SORTED_PAGES_MAX * self._page
+        if len(lines) == 1:
+            found = self._tables.select("starts", ["key"], *in_range, order=["key"], limit=many)
+            if len(found) == many:
+                return [("key", "like", f"{lines[0]}%")]
+        return [(LINE, "in", lines), *in_range]
 
     def _unique(self, found: Pending) -> Pending:
         if found.error:

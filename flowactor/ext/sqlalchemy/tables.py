@@ -89,7 +89,12 @@ class Tables:
             self._connection.exec_driver_sql(databases.COMMIT_DURABLY)
 
     def _where(self, table: outbox.Table, where: Sequence[outbox.Condition]) -> list[Any]:
-        return [
+        indexed = [
+            _COMPARISONS[how](self._tables[table].c[name], value)
+            for name, how, value in where
+            if self._is_binary(name) and databases.can_use_id_index(how, value)
+        ]
+        return indexed + [
             _COMPARISONS[how](self._compared(table, name), self._value(name, value))
             for name, how, value in where
         ]
@@ -131,6 +136,10 @@ def define_tables(metadata: sql.MetaData) -> dict[outbox.Table, sql.Table]:
     def required(kind: Any, *names: str, **options: Any) -> list[sql.Column[Any]]:
         return [sql.Column(name, kind, nullable=False, **options) for name in names]
 
+    def id_index(name: str) -> sql.Index:
+        # MySQL indexes only a prefix of a text column. This length fits every row format.
+        return sql.Index(f"ix_flowactor_{name}_id", "id", mysql_length=191, mariadb_length=191)
+
     number = sql.BigInteger().with_variant(sql.Integer, "sqlite")  # only this type counts there
     return {
         "steps": table(
@@ -149,6 +158,8 @@ def define_tables(metadata: sql.MetaData) -> dict[outbox.Table, sql.Table]:
             *required(sql.Double, "attempted", "due", default=0),
             sql.Column("error", sql.Text),
             sql.Index("ix_flowactor_starts_due", "due", "created"),
+            sql.Index("ix_flowactor_starts_created", "created", "key"),
+            id_index("starts"),
         ),
         "messages": table(
             "messages",
@@ -161,6 +172,7 @@ def define_tables(metadata: sql.MetaData) -> dict[outbox.Table, sql.Table]:
             sql.Column("error", sql.Text),
             sql.Index("ix_flowactor_messages_key", "key", unique=True),
             sql.Index("ix_flowactor_messages_due", "due"),
+            id_index("messages"),
             sqlite_autoincrement=True,  # otherwise the numbers of deleted rows are reused
         ),
         "journal": table(
