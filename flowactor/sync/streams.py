@@ -16,10 +16,12 @@ from flowactor.client.connection.request_sender import expect
 from flowactor.client.event_types import EventTypes
 from flowactor.client.variable_values import Versioned, versioned
 from flowactor.errors import InvalidInput, NotFound
+from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus
 from flowactor.protocol.calls import ReadStream, StreamPage
 from flowactor.protocol.inspection import ReadLogs, RunLogs, newest_lines
 from flowactor.protocol.requests import (
+    DescribeRun,
     EventPage,
     EventPlace,
     EventView,
@@ -29,6 +31,7 @@ from flowactor.protocol.requests import (
     VariableView,
     WatchVariable,
 )
+from flowactor.protocol.run_views import RunView
 from flowactor.sync.request_sender import BlockingSender
 
 T = TypeVar("T")
@@ -106,11 +109,13 @@ def newest_events(
 def read_logs(sender: BlockingSender, workflow_id: str, run_id: str) -> RunLogs:
     """The log lines that nodes have in memory, and the stored lines of recent failed attempts."""
     logs = expect(sender.read(ReadLogs(workflow_id, run_id)), RunLogs)
-    events: tuple[EventView, ...] = ()
+    failures: list[Failure | None] = []
     with suppress(NotFound):  # the lines in memory outlast their run
         body = GetHistory(workflow_id, run_id, 0, _LOGGED_EVENTS_MAX, newest=True)
-        events = expect(sender.read(body), EventPage).events
-    kept = (line for event in events if event.failure for line in event.failure.log)
+        failures += [event.failure for event in expect(sender.read(body), EventPage).events]
+        run = expect(sender.read(DescribeRun(workflow_id, run_id)), RunView)
+        failures += [step.last_failure for step in run.steps]  # the history may have a summary
+    kept = (line for failure in failures if failure for line in failure.log)
     return RunLogs(newest_lines((*kept, *logs.lines)), logs.silent)
 
 
