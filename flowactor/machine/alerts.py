@@ -165,7 +165,9 @@ class Alerts:
         step that begins to fail later is reported only after ``ALERT_REPEAT_SECONDS``.
         """
         live, handler = self._live, self._handler_of(run)
-        is_retried = run.status is RunStatus.RUNNING and not live.hold_of(run.run_id)
+        hold = live.hold_of(run.run_id)
+        is_held = hold is not None and (hold.paused or not run.is_task_in_backoff)
+        is_retried = run.status is RunStatus.RUNNING and not is_held
         error = step.last_failure.error_type if step.last_failure else ""
         earlier = self._errors.get(run.run_id, error)
         if earlier and live.failing.of(run, step).since_ns <= earlier.reported_ns:

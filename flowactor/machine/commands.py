@@ -77,6 +77,7 @@ class ScheduleStep:
     ``call_identities``. In a fork, ``earlier`` is the same call of its origin. With a ``place``,
     each attempt waits until that queue admits it. ``cleanup_ns`` is how long the run waits for a
     body that is cancelled or times out. ``is_job`` means that this step is all that its run does.
+    A job that ``is_task`` gives its queue slot back during each backoff.
     """
 
     step: StepKey
@@ -93,6 +94,7 @@ class ScheduleStep:
     cleanup_ns: int = since(8, default=0)
     note: CallNote | None = since(9, default=None, eq=False)
     is_job: bool = since(10, default=False, eq=False)
+    is_task: bool = since(10, default=False, eq=False)
 
     @property
     def level(self) -> int:

@@ -2,13 +2,19 @@
 
 A run that is held keeps its status, owner and epoch. It has no activation, and no attempt of a step
 begins. Everything else continues, and waits in its inbox: timers, messages, outcomes of attempts.
+
+A task holds no queue slot during a backoff (rule *backoff_frees_the_slot*, since level 10):
+
+1. When an attempt fails, the run *steps aside*: it is held, and its queue gets the slot back.
+2. When the retry is due, the run joins the queue again. Its step is still backing off.
+3. The admission ends the hold, and so the overdue retry begins.
 """
 
 from typing import Final
 
 from attrs import evolve
 
-from flowactor.identity import TimerKey
+from flowactor.identity import StepKey, TimerKey
 from flowactor.machine.advance import perform_command
 from flowactor.machine.events import RunStarted
 from flowactor.machine.forks.plan import ForkStart
@@ -22,7 +28,7 @@ from flowactor.machine.queues.queued_runs import QueuedRun
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.tables import INTEGER_MAX
 from flowactor.machine.state import Hold, RunState, StepState
-from flowactor.machine.steps import restart_steps
+from flowactor.machine.steps import restart_steps, retry
 from flowactor.machine.timers import DueKind
 
 _NONE: Final = Hold()
@@ -132,8 +138,37 @@ def step_aside_if_parked(live: LiveState, run: RunState) -> None:
         step_aside(live, run, queued)
 
 
+def step_aside_for_backoff(live: LiveState, run: RunState) -> None:
+    """Free the slot of a task whose attempt has just failed, and will be retried."""
+    if run.is_task_in_backoff and (queued := live.queued.of(run)):
+        hold = live.hold_of(run.run_id) or _NONE
+        if not hold.queue:
+            step_aside(live, run, queued)
+
+
+def end_backoff(live: LiveState, run: RunState, key: StepKey) -> None:
+    """A retry is due. A run that has stepped aside needs a slot first."""
+    if live.hold_of(run.run_id):
+        rejoin(live, run)
+    else:
+        retry(live, run, key)
+
+
+def skip_backoff(live: LiveState, run: RunState) -> bool:
+    """Let a task that has stepped aside retry as soon as it has a slot. Returns False if it is
+    paused, parked or already in line.
+    """
+    hold = live.hold_of(run.run_id) or _NONE
+    if not hold.is_aside or hold.paused or run.status is not RunStatus.RUNNING:
+        return False
+    for step in run.steps.values():
+        live.steps.change(run, step, StepState.BACKING_OFF, live.clock_ns)
+    rejoin(live, run)
+    return True
+
+
 def rejoin(live: LiveState, run: RunState) -> None:
-    """If a run has stepped aside, let it wait for a slot again, first among its priority."""
+    """If a run has stepped aside, let it wait for a slot again."""
     if (hold := live.hold_of(run.run_id)) and hold.is_aside and (queued := live.queued.of(run)):
         waits = Held("", 0, queued.place, queued.timeout_ns)
         _change(live, run, evolve(hold, is_aside=False), waits)

@@ -456,6 +456,11 @@ PARKED_JOBS_STEP_ASIDE: Final = 10
 that start at this level or a later one record whether they are jobs (``ScheduleStep.is_job``).
 """
 
+TASKS: Final = 10
+"""Tasks that start at this level or a later one record that they are tasks, and hold no queue slot
+during a backoff (``ScheduleStep.is_task``).
+"""
+
 BRIEF_FAILURES: Final = 10
 """From this level on, the history has only a summary of most failures that repeat the last one."""
 

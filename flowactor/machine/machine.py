@@ -36,7 +36,7 @@ from flowactor.machine.forks.imports import Imports
 from flowactor.machine.full_disks import FullDisks
 from flowactor.machine.handover import Handovers
 from flowactor.machine.history import Journal
-from flowactor.machine.holds import end_delay, keep_result
+from flowactor.machine.holds import end_backoff, end_delay, keep_result, step_aside_for_backoff
 from flowactor.machine.interaction.heartbeats import ReportProgress
 from flowactor.machine.level import DUE_IN_PORTIONS, Level, RaiseLevel
 from flowactor.machine.live_state import LiveState
@@ -88,7 +88,7 @@ from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.tables import LEVEL_ROW, META, META_KEY
 from flowactor.machine.sessions import Sessions, SessionState
 from flowactor.machine.state import RegisteredNode, RunState, RunSummary, StepState, VariableState
-from flowactor.machine.steps import fail_attempt, join_queue, report_progress, retry, return_slot
+from flowactor.machine.steps import fail_attempt, join_queue, report_progress, return_slot
 from flowactor.machine.timers import Deadlines, DueItem, DueKind, earliest
 from flowactor.machine.values.shared_values import SharedAdvance
 from flowactor.ports import RowReader, RowWrite
@@ -321,14 +321,18 @@ class Machine:
         elif run.steps[key].state is StepState.QUEUED:
             join_queue(self._live, self.declarations, run, key)
         else:
-            retry(self._live, run, key)
+            end_backoff(self._live, run, key)
+
+    def _fail_attempt(self, operation: FailAttempt) -> None:
+        if run := fail_attempt(self._live, operation):
+            step_aside_for_backoff(self._live, run)
 
     def _perform(self, operation: OtherOperation, term: int) -> None:
         match operation:
             case ClientOperation():
                 self._apply_client_operation(operation)
             case FailAttempt():
-                fail_attempt(self._live, operation)
+                self._fail_attempt(operation)
             case KeepResult():
                 keep_result(self._live, operation)
             case ReturnSlot():

@@ -440,7 +440,8 @@ class Ownership:
         self._live.notices.append(RunResumed(run.run_id))
         self._assign(run, owner)
         self._live.steps.schedule_retries(run)
-        rejoin(self._live, run)
+        if not run.is_task_in_backoff:
+            rejoin(self._live, run)
         return True
 
     # -- rows and digest --------------------------------------------------------------------------

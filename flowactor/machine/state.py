@@ -160,6 +160,14 @@ class RunState:
         return min((each.site for each in commands if each.name == step_name), default="")
 
     @property
+    def is_task_in_backoff(self) -> bool:
+        """True for a task that has nothing to do until its next attempt."""
+        return not self.cancel_requested and any(
+            step.command.is_task and step.state is StepState.BACKING_OFF
+            for step in self.steps.values()
+        )
+
+    @property
     def has_mismatch(self) -> bool:
         """True if the run is parked because its owner's code did not match it."""
         if self.parking is Parking.BY_OWNER:

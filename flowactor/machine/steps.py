@@ -112,20 +112,20 @@ def cancel_step(live: LiveState, run: RunState, command: CancelStep) -> None:
         _give_up(live, run, step, CLEANED_UP)
 
 
-def fail_attempt(live: LiveState, operation: FailAttempt) -> None:
-    """Schedule a retry of the step, or end it."""
+def fail_attempt(live: LiveState, operation: FailAttempt) -> RunState | None:
+    """Schedule a retry of the step, or end it. Returns its run, unless the operation is refused."""
     run = live.open.get(operation.run_id)
     if run is None or run.status is not RunStatus.RUNNING or run.epoch != operation.epoch:
         epoch = "none" if run is None else f"{run.epoch} ({run.status.value})"
         reason = f"of epoch {operation.epoch}, the run's is {epoch}"
         live.refuse(operation.run_id, "FailAttempt", reason)
-        return
+        return None
     key = operation.step
     step = run.steps.get(key)
     if step is None or step.state is not StepState.RUNNING or step.attempt != operation.attempt:
         reason = f"attempt {operation.attempt} of {describe_key(key)} is not running"
         live.refuse(operation.run_id, "FailAttempt", reason)
-        return
+        return None
     failure = reported = operation.failure
     if reported.was_cut_off or reported.retry_after_ns is not None:
         # Older clients could not read these fields in a view or a history.
@@ -152,6 +152,7 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> None:
             _leave_uncounted(step)
         live.steps.change(run, step, StepState.BACKING_OFF, due_ns)
         live.record(run, AttemptFailed(key, step.attempt, recorded, due_ns))
+    return run
 
 
 def _for_history(step: PendingStep, failure: Failure) -> Failure:

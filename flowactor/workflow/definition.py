@@ -84,7 +84,7 @@ class WorkflowDefinition:
         standby: which nodes interpret a run; see ``workflow``.
         run: the signature of the main method, without ``self``.
         around: the hooks of the app that this copy of the definition belongs to.
-        is_job: it only calls one step; see ``as_job``.
+        is_job, is_task: see ``as_job``.
     """
 
     name: str
@@ -97,6 +97,7 @@ class WorkflowDefinition:
     updates: Mapping[str, HandlerDefinition] = field(repr=False, factory=dict)
     around: tuple[Hook, ...] = field(repr=False, default=(), init=False)
     is_job: bool = field(repr=False, default=False, init=False)
+    is_task: bool = field(repr=False, default=False, init=False)
 
     def __attrs_post_init__(self) -> None:
         place = (self.version, self.cls.__module__, self.cls.__qualname__)
@@ -288,13 +289,19 @@ def single_step(name: str, step: Callable[..., Coroutine[Any, Any, Any]], run: S
     return as_job(SingleStep.run)
 
 
-def as_job(reference: R) -> R:
+def as_job(reference: R, *, is_task: bool = False) -> R:
     """Mark a workflow that does nothing but call one step, and return it.
 
     Such a run gives its queue slot back while it is parked. Other workflows keep their slots,
     because a slot may serve as a lock across several steps.
+
+    Args:
+        reference: the workflow.
+        is_task: its runs are independent of each other, as in a task queue. They also give their
+            slots back during a backoff, so that later runs can overtake them.
     """
     object.__setattr__(definition_of(reference), "is_job", True)
+    object.__setattr__(definition_of(reference), "is_task", is_task)
     return reference
 
 

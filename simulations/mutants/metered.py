@@ -13,7 +13,7 @@ from simulations import swarm
 from simulations.metered import with_metered
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload, scripted
-from simulations.scenarios import a_poison_job_in_a_queue
+from simulations.scenarios import a_poison_job_in_a_queue, tasks_in_backoff
 
 METERED: Final = Workload(
     lambda seed: with_metered(evolve(swarm.draw(seed), acts=(), old=(), invariants=()), Depth.CORE)
@@ -87,3 +87,17 @@ def parked_job_is_overtaken(original: Original, queue: QueueActor, run_id: str) 
     """A parked job no longer counts for its key, so the next job of that key begins."""
     original(queue, run_id)
     queue._line_up(queue.aside.pop(run_id)[0], -1)
+
+
+RETRIED: Final = scripted(tasks_in_backoff.STORY)
+
+
+@mutant(holds.step_aside_for_backoff, rule="backoff_frees_the_slot", workload=RETRIED)
+def backoff_blocks_the_queue(original: Original, live: Any, run: Any) -> None:
+    """A task keeps its slot while it waits for a retry."""
+
+
+@mutant(holds.end_backoff, rule="backoff_frees_the_slot", workload=RETRIED)
+def task_is_retried_without_a_slot(original: Original, live: Any, run: Any, key: Any) -> None:
+    """The next attempt of a task is due although its queue has not admitted it."""
+    steps.retry(live, run, key)

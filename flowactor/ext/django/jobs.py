@@ -143,4 +143,4 @@ def task_workflow(config: conf.Config) -> object:
         seconds = config.start_to_close.of(job.queue)
         return await run_task.options(retry=retry, start_to_close=seconds)(job)
 
-    return as_job(django_task)
+    return as_job(django_task, is_task=True)

@@ -99,9 +99,14 @@ class QueuedRuns:
             self.put(run, evolve(queued, is_job=True))
 
     def stepped_aside(self, run: RunState, queued: QueuedRun, now_ns: int) -> None:
-        """Tell the queue that the run does not need its slot for now."""
+        """Tell the queue that the run does not need its slot for now.
+
+        A task without a key leaves the queue for its backoff, and later joins the end of the line.
+        If retries went first, enough failing tasks could starve all new ones.
+        """
         self.put(run, evolve(queued, reports=False, aside_ns=max(now_ns, 1)))
-        self._tell(run, queued, TellQueue("aside"))
+        loses_place = run.is_task_in_backoff and not queued.place.key
+        self._tell(run, queued, TellQueue("left" if loses_place else "aside"))
 
     def paused(self, run: RunState) -> None:
         """Take a waiting run out of the line. If it has had a slot, it stays ahead of its key."""

@@ -82,9 +82,10 @@ class CancelRun(_Control):
         if run.cancel_requested:
             return False
         hold = state.live.hold_of(run.run_id)
-        if (
-            hold and (hold.until_ns or hold.queue) and not run.position
-        ):  # it has nothing to clean up
+        needs_no_cleanup = not run.position or run.is_task_in_backoff
+        if hold and (hold.until_ns or hold.queue) and needs_no_cleanup:
+            if run.position:  # the history of a run that has begun shows the request
+                state.live.enqueue(run, CancelRequested(self.reason))
             state.live.close_run(run, RunStatus.CANCELLED, reason=self.reason)
             return True
         run.cancel_requested = True
@@ -257,7 +258,9 @@ class RetryRun(_Control):
     def change(self, run: RunState, state: MachineState) -> bool:
         """End the backoff of every step. A parked run has no node that could run them."""
         if state.live.hold_of(run.run_id):
-            return rules.holds.end_delay(state.live, run)
+            return rules.holds.end_delay(state.live, run) or rules.holds.skip_backoff(
+                state.live, run
+            )
         waiting = [key for key, step in run.steps.items() if step.state is StepState.BACKING_OFF]
         if run.status is not RunStatus.RUNNING:
             return False

@@ -99,7 +99,7 @@ class PendingSteps:
         self._due.discard((step.due_ns, run.run_id, DueKind.RETRY, key))
         step.state, step.due_ns = state, min(due_ns, INTEGER_MAX)
         self.put(run, step)
-        if _is_timed(step) and run.status is RunStatus.RUNNING and not self._holds.of(run.run_id):
+        if _is_timed(step) and run.status is RunStatus.RUNNING and self._has_timed_retries(run):
             self._due.add((step.due_ns, run.run_id, DueKind.RETRY, key))
 
     def begin_attempt(self, run: RunState, step: PendingStep) -> None:
@@ -170,8 +170,13 @@ class PendingSteps:
         no node could execute them.
         """
         for key, step in run.steps.items():
-            if _is_timed(step) and not self._holds.of(run.run_id):
+            if _is_timed(step) and self._has_timed_retries(run):
                 self._due.add((step.due_ns, run.run_id, DueKind.RETRY, key))
+
+    def _has_timed_retries(self, run: RunState) -> bool:
+        """A hold suspends retries, unless the run has stepped aside in order to wait for one."""
+        hold = self._holds.of(run.run_id)
+        return hold is None or hold.is_aside
 
     def unschedule_retries(self, run: RunState) -> None:
         for key, step in run.steps.items():

@@ -112,6 +112,8 @@ def check_run(
     Raises:
         CheckFailed: I43.
     """
+    if run.status is RunStatus.CANCELLED and not any(activations(history)):
+        return  # it was cancelled before its start, so it never had code that could read anything
     strict = level >= SIGNALS_BEFORE_THE_END
     ends_read = strict and run.status in _BY_ITS_CODE
     inbox = _read(definition, history, _unread_count(definition, run, history) if ends_read else 0)

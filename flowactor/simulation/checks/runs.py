@@ -250,7 +250,9 @@ class RunsChecker:
         self._check_owners(outcome, machine)
         check_balance(entry, outcome, machine)
         touched = {getattr(notice, "run_id", RunId("")) for notice in outcome.notices}
-        check_idle_slots(machine, sorted(touched))
+        # A failed attempt has no notice.
+        failing = {run_id for steps in machine.failing.by_error.values() for run_id, _ in steps}
+        check_idle_slots(machine, sorted(touched | failing))
         for run_id in sorted(touched & self.runs.keys()):
             if (actor := self.runs[run_id].actor) and run_id in machine.runs:
                 check_state(actor, machine, self.books.keys)

@@ -205,6 +205,7 @@ class Interpreter:
         self._scheduler: Final = Scheduler(info)
         self._scheduler.around = definition.around
         self._scheduler.is_job = definition.is_job
+        self._scheduler.is_task = definition.is_task
         self._root: Final = RunTasks(self._scheduler)
         self._instance: Any = None
         self._earlier_signals: tuple[str, ...] = ()  # see ``RunStarted``

@@ -144,7 +144,7 @@ class Scheduler:
         is_inherited: the code is handling an event that the origin of this fork has handled.
         disposed: the run is being removed from memory; its code must not act any more.
         around: the hooks of the app.
-        is_job: as in the definition of the workflow.
+        is_job, is_task: as in the definition of the workflow.
         values: the ``fa.context`` of code without a task. New top-level tasks start with it.
         forgotten: the calls without ``await``.
     """
@@ -181,6 +181,7 @@ class Scheduler:
         "info",
         "is_inherited",
         "is_job",
+        "is_task",
         "issued",
         "kept",
         "level",
@@ -211,6 +212,7 @@ class Scheduler:
         self.issued = 0
         self.around: tuple[Hook, ...] = ()
         self.is_job = False
+        self.is_task = False
         self.values = NO_CONTEXT
         self.scheduled = ""
         self.level = 1

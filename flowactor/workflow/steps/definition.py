@@ -47,7 +47,7 @@ from flowactor.limits import CANCEL_TIMEOUT_SECONDS, ENDLESS_NS, NANOSECONDS
 from flowactor.machine.call_identities import STABLE_KEYS, key_prefix
 from flowactor.machine.commands import CancelStep, RetryRule, ScheduleStep
 from flowactor.machine.failures import CLEANUP_LOST, CLEANUP_TIMED_OUT, Failure
-from flowactor.machine.level import ONLY_FAILURES_COUNT, PARKED_JOBS_STEP_ASIDE
+from flowactor.machine.level import ONLY_FAILURES_COUNT, PARKED_JOBS_STEP_ASIDE, TASKS
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.definition import single_step
@@ -911,6 +911,7 @@ async def _perform(
             plan.cleanup_ns,
             note,
             scheduler.is_job and scheduler.level >= PARKED_JOBS_STEP_ASIDE,
+            scheduler.is_task and scheduler.level >= TASKS,
         ),
         size,
     )

@@ -1,6 +1,6 @@
 """I95: when the cluster is idle, each queue counts exactly the runs and steps that wait in it and
 that hold a slot of it. No step of a parked run, or of a paused run with a new owner, holds a slot.
-Nor does a parked job, or a parked run that has not begun.
+Nor does a parked job, a parked run that has not begun, or a task whose retry is not due yet.
 """
 
 from collections import Counter
@@ -35,7 +35,10 @@ def _check_own_slot(machine: Machine, run: RunState) -> None:
     is_job = any(step.command.is_job for step in run.steps.values())
     if is_parked and (is_job or not run.position) and not (hold and hold.queue):
         raise CheckFailed("I95", f"run {run.run_id} is parked, and blocks a slot of its queue")
-    if hold and hold.is_aside and not is_parked:
+    is_early = any(step.due_ns > machine.clock_ns for step in run.steps.values())
+    if run.is_task_in_backoff and is_early and not (hold and hold.queue):
+        raise CheckFailed("I95", f"task {run.run_id} blocks a slot during its backoff")
+    if hold and hold.is_aside and not (is_parked or run.is_task_in_backoff):
         raise CheckFailed("I95", f"run {run.run_id} could continue, but is not in its queue")
 
 
