@@ -5,11 +5,14 @@ delay lasts from the beginning of a view until its job inserts the row. A backlo
 the workers are stopped with SIGSTOP, and then drained. The CPU time is that of the whole machine,
 so run nothing else. Every contender gets new servers on loopback in each round.
 
+The contender "task" is a Django task with the default settings, which needs Django 6. "direct"
+starts a step for each job instead, and "queued" does so in a queue.
+
     sudo apt-get install postgresql redis-server
     pip install -e '.[django]' 'psycopg[binary,pool]' 'celery[redis]' procrastinate
 
     python benchmarks/bench_jobs.py --rounds 5 --steady 50
-    python benchmarks/bench_jobs.py --contenders direct queued --backlogs 3000 30000
+    python benchmarks/bench_jobs.py --contenders task queued --backlogs 3000 30000
     python benchmarks/bench_jobs.py --contenders direct cores
 """
 
@@ -32,9 +35,10 @@ from programs import POSTGRES, Postgres, family, free_ports, send
 
 HERE = Path(__file__).resolve().parent
 CONTENDERS = {
-    "direct": "flowactor",
-    "queued": "flowactor, in a queue",
-    "cores": "flowactor, `--cores 2`",
+    "task": "flowactor, a Django task",
+    "queued": "flowactor, a step in a queue",
+    "direct": "flowactor, a step",
+    "cores": "flowactor, a step, `--cores 2`",
     "procrastinate": "Procrastinate",
     "celery": "Celery with Redis",
 }
@@ -192,7 +196,7 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    add("--contenders", nargs="+", choices=CONTENDERS, default=["direct", "queued", *PEERS])
+    add("--contenders", nargs="+", choices=CONTENDERS, default=["task", "direct", *PEERS])
     add("--rounds", type=int, default=3, help="the order is reversed from round to round")
     add("--backlogs", nargs="*", type=int, default=[3000], metavar="JOBS")
     add("--steady", type=int, metavar="RATE", help="also measure the delay at this many jobs/s")

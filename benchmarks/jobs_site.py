@@ -20,6 +20,7 @@ if __name__ == "__main__":
 CONTENDER = os.environ["CONTENDER"]
 POSTGRES, BROKER = os.environ["PORTS"].split()
 APPS = {"celery": [], "procrastinate": ["procrastinate.contrib.django"]}
+TASKS = {"default": {"BACKEND": "flowactor.ext.django.Backend"}}
 settings.configure(
     DATABASES={
         "default": {
@@ -35,6 +36,7 @@ settings.configure(
     INSTALLED_APPS=APPS.get(CONTENDER, ["flowactor.ext.django"]),
     FLOWACTOR={"connect": f"127.0.0.1:{BROKER}", "app": "jobs_site:app"},
     USE_TZ=True,
+    **({"TASKS": TASKS} if CONTENDER == "task" else {}),
 )
 django.setup()
 
@@ -83,6 +85,15 @@ elif CONTENDER == "procrastinate":
 
     def enqueue(order):
         task.defer(order=order)
+
+elif CONTENDER == "task":
+    from django.tasks import task
+
+    from flowactor.ext.django import make_app
+
+    receipt = task(receipt)
+    enqueue = receipt.enqueue
+    app = make_app()
 
 else:
     import flowactor as fa
