@@ -19,7 +19,7 @@ import math
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import anyio
 from attrs import evolve, frozen
@@ -120,6 +120,19 @@ async def arrange(client: fa.Client, rows: Sequence[Pending], unordered: set[str
     await for_each(list(queues), look_up)
     holders = dict(zip(ids, await for_each(ids, holder_of), strict=True))
     return ordering.plan(rows, holders, unordered)
+
+
+def is_repeatable_for(batch: Batch, seconds: float) -> bool:
+    """True if the cluster can tell for this long whether each row has arrived. That holds for a
+    start without policies whose run is retained for long enough, such as a Django task.
+    """
+    for turn in batch.turns:
+        call = turn.pending.call
+        if not isinstance(turn.row, Start) or turn.row.policies or call is None:
+            return False
+        if not (call.filing and call.filing.keep) or _shortest_seconds(call.filing.keep) < seconds:
+            return False
+    return True
 
 
 def mark(tables: Tables, batch: Batch, now: float) -> bool:
@@ -239,7 +252,10 @@ class _Sending:
         later = own[own.index(turn.pending) + 1 :]
         if due == NEVER or not outcome.is_refused:
             return outcome
-        remedy, is_taken = None, isinstance(row, Start) and _text_of(error).startswith(CONFLICT)
+        if ordering.must_read_more(turn.pending, later):
+            return evolve(outcome, due=system.now())
+        remedy = None
+        is_taken = isinstance(row, Start) and _text_of(error).startswith(CONFLICT)
         if any(is_taken or each.table == "starts" for each in later):
             try:
                 holder = await _find(self._client, row.id)
@@ -477,8 +493,12 @@ async def _retention_of(client: fa.Client, row: Start) -> float:
     filing = (await probe.describe()).filing
     await probe.terminate("the outbox has only looked up the retention period")
     await probe.delete()
-    keep = filing and filing.keep
-    spans_ns = (keep.completed_ns, keep.failed_ns) if keep else ()
+    return _shortest_seconds(filing.keep) if filing and filing.keep else math.inf
+
+
+def _shortest_seconds(retention: Any) -> float:
+    """The shorter period of an encoded retention, in which 0 means forever."""
+    spans_ns = (retention.completed_ns, retention.failed_ns)
     return min((span_ns / 1e9 for span_ns in spans_ns if span_ns), default=math.inf)
 
 

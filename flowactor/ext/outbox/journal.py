@@ -8,6 +8,12 @@ each row stands, without any clock:
 - ``counter < first``: it does not.
 - Otherwise it was taken during the batch, and the row is like one whose relay has died.
 
+A batch of starts that are safe to repeat reuses the previous counter as its ``first``.
+
+A row that is delivered again after a restore keeps its ``first``, because a backup of the earlier
+cluster may still be restored. So if a backup was taken while a restored cluster had yet to repeat
+a row, the journal cannot tell that it lacks the row. That row, too, counts as interrupted.
+
 While the group with the counter is stopped, entries are *provisional*: they have an origin of their
 own, and ``last`` only numbers their batches. They get their counter once the group is back. That
 must wait while a cluster has yet to recover from a takeover, or new rows could overtake lost ones.
@@ -92,8 +98,9 @@ def record(tables: Tables, rows: Sequence[Row], span: Span) -> None:
         # A number is not used again, because a slow relay may still be about to confirm it.
         number = max(newest(tables, origin) + 1, int(span.ended * 1e6))
         span = evolve(span, origin=origin, last=number)
-    tables.update("journal", is_listed, origin=span.origin, last=span.last, at=span.ended)
-    known = {key for (key,) in tables.select("journal", ["key"], is_listed)}
+    known: set[str] = set()
+    if tables.update("journal", is_listed, origin=span.origin, last=span.last, at=span.ended):
+        known = {key for (key,) in tables.select("journal", ["key"], is_listed)}
     attempts: dict[str, float] = {}  # an overlapping relay may have marked a row, or removed it
     for table in sorted({row.table for row in rows}):
         attempts |= {

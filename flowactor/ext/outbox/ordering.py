@@ -147,6 +147,15 @@ def _needs_new_batch(earlier: list[Pending], later: Pending) -> bool:
     )
 
 
+def must_read_more(refused: Pending, later: Sequence[Pending]) -> bool:
+    """True if it is too early to tell whether a refused row has a remedy, because some rows between
+    it and a later start of its id have not been read. Once the row has an error, ``reading`` reads
+    a whole page of its id. Until then, the later start must keep its place in its line.
+    """
+    starts = (each for each in later if each.table == "starts")
+    return not refused.error and any(each.unread - {"line"} for each in starts)
+
+
 def remedy_for(
     refused: Pending, error: fa.FlowactorError, holder: RunView | None, later: Sequence[Pending]
 ) -> Start | None:
@@ -162,8 +171,6 @@ def remedy_for(
     for each in later:
         if not isinstance(start := each.row, Start):
             continue
-        if each.unread - {"line"} and not refused.error:
-            break  # the next attempt reads more of the rows in between
         if is_taken or refused.table == "messages" or isinstance(error, fa.Refused):
             if holder and start.replaces(holder):
                 return start

@@ -20,6 +20,7 @@ import flowactor as fa
 from flowactor.ext import system
 from flowactor.ext.outbox import delivery, journal, pruning, reading, stopping, waking
 from flowactor.ext.outbox.lease import LEASE_SECONDS, Lease, Watch, claimed
+from flowactor.ext.outbox.ordering import Batch
 from flowactor.ext.outbox.rows import seconds_of
 from flowactor.ext.outbox.tables import (
     IS_WAITING,
@@ -166,6 +167,7 @@ class Round:
         self._overtaken: reading.Busy | None = None  # see reading.read_batch
         self._unreported: State | None = None  # see _report_backlog
         self._unordered: Final[set[str]] = set()
+        self._counter = 0  # the latest value that this round has seen, or 0
 
     async def run(
         self, *, is_told: bool, is_scheduled: bool, wait: waking.Wait = anyio.sleep_forever
@@ -193,7 +195,9 @@ class Round:
             if has_lease and not await self._keeps_lease(Lease(origin, cluster, system.now())):
                 raise
             state, is_pruning = State(), False
-        has_more, self._unreported = False, state
+        self._unreported = state
+        self._counter = state.counter
+        has_more = False
         overtime = 0 if is_scheduled else _OVERTIME_SECONDS
         pause = POLL_SECONDS if wait is anyio.sleep_forever else _LISTENING_POLL_SECONDS
         while anyio.current_time() < until + overtime * has_more:
@@ -225,8 +229,19 @@ class Round:
     async def _advance(self) -> int:
         """Advance the counter and return it, or 0 if its group is stopped."""
         with suppress(fa.Unavailable):
-            return (await self._change(advance=1)).counter
+            self._counter = (await self._change(advance=1)).counter
+            return self._counter
         return 0
+
+    async def _counter_before(self, batch: Batch) -> int:
+        """The ``first`` of a batch in the journal, or 0 if it is unknown.
+
+        Reusing the previous value saves a commit before the delivery. A backup from just before the
+        batch then looks as if it had been taken during the batch, which some rows can afford.
+        """
+        if self._counter and delivery.is_repeatable_for(batch, self._keep):
+            return self._counter
+        return await self._advance()
 
     # -- the lease --------------------------------------------------------------------------------
 
@@ -384,7 +399,9 @@ class Round:
 
         After a full batch, busy ids, busy lines and retries wait until other rows had a batch.
         """
-        began, lease, overtaken = system.now(), self._lease, self._overtaken
+        began = system.now()
+        lease = self._lease
+        overtaken = self._overtaken
         read = partial(
             reading.read_batch,
             now=began,
@@ -416,7 +433,7 @@ class Round:
                 journal.record(tables, delivered, span)
             delivery.settle(tables, outcomes, began, system.now())
 
-        counter = await self._advance() if lease else 0
+        counter = await self._counter_before(batch) if lease else 0
         first, is_current = await self._use(mark)
         if is_current:
             outcomes = await delivery.send(self._impatient, batch)

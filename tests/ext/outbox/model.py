@@ -25,6 +25,7 @@ from tests.ext.outbox.oracle import ACTORS, ATTACH, REPLACE, REUSE, Oracle, Writ
 from tests.ext.outbox.plain_tables import PlainTables
 
 DAY = 86_400
+KEEP = 1000 * DAY
 GROUPS = 3
 CONCURRENCY = {"serial": 1, "wide": 8, "new": 1}
 
@@ -250,7 +251,10 @@ class WatchedTables:
 
 
 class World:
-    """One history. In a calm one, nothing fails, and the newest backup is restored."""
+    """One history. In a calm one, nothing fails, and the newest backup is restored. The relay may
+    then be in doubt only about ``ambiguous`` rows: the restored backup was itself taken after a
+    restore, before these rows had been repeated (see ``journal``).
+    """
 
     def __init__(self, seed, *, is_calm):
         self.random, self.is_calm, self.has_faults = random.Random(seed), is_calm, not is_calm
@@ -262,6 +266,9 @@ class World:
         self.cluster, self.backups = Cluster(self, State()), []
         self.oracle, self.committed, self.doubtful = Oracle(), [], set()
         self.is_stopped, self.stopped_group, self.is_deployed = False, None, False
+        self.ambiguous = set()
+        # Starts with a retention as long as the journal's are delivered with fewer requests.
+        self.retention = fa.Retention(completed=KEEP, failed=KEEP) if seed % 3 == 2 else None
         self.back_up()
 
     def happens(self, probability):
@@ -281,10 +288,19 @@ class World:
             raise ConnectionError("the relay dies")
 
     def back_up(self):
-        self.backups.append((now(), pickle.dumps(self.cluster.state)))
+        repeating = self.rows_to_repeat() if self.is_calm else set()
+        self.backups.append((now(), pickle.dumps(self.cluster.state), repeating))
+
+    def rows_to_repeat(self):
+        """The keys of the rows that an earlier cluster has received, and that are waiting again."""
+        with self.engine.connect() as connection:
+            delivered = {row.key for row in connection.execute(self.tables["journal"].select())}
+        return delivered & self.left().keys()
 
     def restore(self):
-        time, state = self.backups[-1] if self.is_calm else self.random.choice(self.backups)
+        backup = self.backups[-1] if self.is_calm else self.random.choice(self.backups)
+        time, state, repeating = backup
+        self.ambiguous |= repeating
         self.cluster.is_closed, self.cluster = True, Cluster(self, pickle.loads(state))
         self.cluster.state.restores += (time,)
 
@@ -320,7 +336,7 @@ class World:
 
     def insert(self, row, *, is_committed=True):
         if row.kind == "start":
-            call = self.call_of(row)
+            call = self.call_of(row).with_options({"retention": self.retention})
             values = asdict(outbox.Start.of(call, row.target, **row.policies))
             row.line = line_of(call)
             if not row.line and self.random.random() < 0.3:  # a writer of 0.5.0 or 0.6.0
@@ -358,7 +374,7 @@ class World:
 
     async def relay(self):
         try:
-            await Round("outbox", self.cluster, self.use, 1000 * DAY).run(
+            await Round("outbox", self.cluster, self.use, KEEP).run(
                 is_told=False, is_scheduled=self.happens(0.03), wait=self.wait
             )
         except* (ConnectionError, fa.FlowactorError):
@@ -403,7 +419,8 @@ class World:
         """
         left, state, oracle = self.left(), self.cluster.state, self.oracle
         self.engine.dispose()
-        assert not (self.doubtful and self.is_calm)
+        if self.is_calm:
+            assert self.doubtful <= self.ambiguous, "needless doubt"
         doubtful = [row for row in self.committed if row.key in self.doubtful]
         undecided = {row.target for row in doubtful if row.kind != "signal"}
         assert state.runs.keys() <= oracle.runs.keys()

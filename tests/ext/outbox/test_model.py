@@ -20,6 +20,25 @@ def test_every_committed_row_arrives_once_and_in_order(seeds):
         play(seed)
 
 
+@pytest.mark.long
+def test_a_remedy_beyond_the_rows_that_were_read_keeps_its_place_in_its_line():
+    """The first refusal of a start does not release the lines of the later starts of its id."""
+    play(4426)
+
+
+@pytest.mark.long
+def test_a_backup_from_the_middle_of_a_recovery_can_be_restored():
+    """The only rows in doubt are those that the restored cluster had yet to repeat."""
+    play(4416)
+
+
+@pytest.mark.long
+def test_the_model_notices_needless_doubt():
+    """If a batch with a signal reused the counter, a restore could not tell that it is missing."""
+    with pytest.raises(AssertionError, match="needless doubt"):
+        play(408, (delivery, "is_repeatable_for", lambda *_: True))
+
+
 async def start_all_and_hope(cluster, calls):
     await cluster.start_all(calls := list(calls))
     return [repeatable_run_id(target, call.start_key) for call, target in calls]
