@@ -91,13 +91,16 @@ class Litter:
 
 @fa.workflow
 class Typist:
-    """Sends what ``Client.debounce`` sends, with pauses around the quiet time."""
+    """Sends what ``Client.debounce`` sends, with pauses around the quiet time. Its runs share a key
+    with a run that makes them wait in their queue for a while.
+    """
 
     async def run(self, pauses: list[float]) -> list[tuple[str, int]]:
         """Return the run of each call, and the call whose arguments that run had."""
         debounce, names = fa.get_actor(DEBOUNCE_TYPE, "Draft/draft"), []
+        await fa.start_child(Idler.run, queue="booth", key="draft", timeout=3 * QUIET)
         for number, pause in enumerate(pauses):
-            start = fa.call(Draft.run, number).to_bytes()
+            start = fa.call(Draft.run, number, queue="booth", key="draft").to_bytes()
             name, _ = await debounce.update("call", start, QUIET, 3 * QUIET)
             names.append(name)
             await fa.sleep(pause)

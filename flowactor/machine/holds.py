@@ -19,7 +19,7 @@ from flowactor.machine.advance import perform_command
 from flowactor.machine.events import RunStarted
 from flowactor.machine.forks.plan import ForkStart
 from flowactor.machine.history import Held, Released
-from flowactor.machine.level import CHECKED_RETRIES, PARKED_JOBS_STEP_ASIDE
+from flowactor.machine.level import CHECKED_RETRIES, PARKED_JOBS_STEP_ASIDE, UNIQUE_WHILE_QUEUED
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Admit, Postpone
 from flowactor.machine.notices import HoldChanged
@@ -66,16 +66,24 @@ def end_delay(live: LiveState, run: RunState) -> bool:
 
 
 def postpone(live: LiveState, run: RunState, message: Postpone, digest: bytes) -> bool:
-    """Change the input and the delay of a run. Returns False if it has no delay."""
-    hold, first = live.hold_of(run.run_id) or _NONE, run.inbox.get(1)
-    if not (
-        hold.until_ns and isinstance(first, RunStarted) and message.version in (0, run.version)
-    ):
+    """Change the input and the delay of a run. Returns False if it may have begun.
+
+    A run whose delay is over still takes the input while it waits in its queue. It keeps its place
+    there, or else a steady stream of calls could keep it from ever reaching the front.
+    """
+    hold = live.hold_of(run.run_id) or _NONE
+    first = run.inbox.get(1)
+    is_queued = bool(hold.queue) and not run.position and live.level >= UNIQUE_WHILE_QUEUED
+    if not (hold.until_ns or is_queued):
+        return False
+    if not isinstance(first, RunStarted) or message.version not in (0, run.version):
         return False
     changed = evolve(first, arguments=message.arguments)
     if changed != live.inbox.event(run, 1):
         run.input_digest = digest
         live.enqueue(run, changed, instead_of=1)
+    if not hold.until_ns:
+        return True
     until_ns = min(live.clock_ns + message.delay_ns, INTEGER_MAX)
     timeout_ns = max(run.deadline_ns - hold.until_ns, 0)
     if timeout_ns:

@@ -461,6 +461,12 @@ TASKS: Final = 10
 during a backoff (``ScheduleStep.is_task``).
 """
 
+TASK_NAMES: Final = 10
+"""From this level on, alerts and statistics have the names of Django tasks."""
+
+UNIQUE_WHILE_QUEUED: Final = 10
+"""From this level on, a debounce also merges calls into a run that waits in its queue."""
+
 BRIEF_FAILURES: Final = 10
 """From this level on, the history has only a summary of most failures that repeat the last one."""
 

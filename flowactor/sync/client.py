@@ -306,8 +306,9 @@ class Client:
         """Combine a burst of calls with the same workflow type and ``id`` into one run.
 
         The run starts once no call has arrived for ``quiet`` seconds, or ``at_latest`` seconds
-        after the first call. It uses the arguments of the last call and the options of the first. A
-        call after that creates the next run. Raises the same errors as ``start``.
+        after the first call. It uses the arguments of the last call and the options of the first.
+        If it has a ``queue``, it takes further calls until it is admitted. A call after that
+        creates the next run. Raises the same errors as ``start``.
         """
         named = {"id": id, "quiet": quiet, "at_latest": at_latest}
         check_keywords(workflow, args, named, may_refuse=False)  # the caller has to pass an id

@@ -71,6 +71,15 @@ def debounce_keeps_the_first_arguments(
     return original(live, run, message, digest)
 
 
+@mutant(holds.postpone, rule="slot_until_the_end", workload=QUEUED)
+def queued_debounce_drops_the_arguments(
+    original: Original, live: Any, run: Any, message: Any, digest: bytes
+) -> Any:
+    """A run that waits in its queue accepts a call, but keeps its earlier arguments."""
+    hold = live.hold_of(run.run_id)
+    return bool(hold and hold.is_in_line) or original(live, run, message, digest)
+
+
 @mutant(QueueActor._began, rule="queue_keeps_its_rate", workload=CARELESS)
 def begun_run_is_forgotten(
     original: Original, queue: QueueActor, run_id: str, key: str, reports: bool

@@ -20,8 +20,8 @@ async def admit(workflow_id: str, entry: str, ticket: int, *, reports: bool) -> 
 
 
 async def postpone(workflow_id: str, run_id: str, call: Call, delay: Span) -> bool:
-    """Give a delayed run the arguments of ``call``, and a new delay. Returns False if its delay is
-    over, or it has another version.
+    """Give a delayed run the arguments of ``call``, and a new delay. A run that waits in its queue
+    gets only the arguments. Returns False if the run may have begun, or has another version.
     """
     digest = digest_in_advance(call.arguments, current("postpone").level)
     message = Postpone(call.version, call.arguments, span_ns(delay), digest)
