@@ -71,6 +71,10 @@ BUILT_IN_TYPES: Final = {
 """The types that every node of level 4 has without announcing them, with their versions."""
 ALERT_QUEUE: Final = "flowactor.alerts"
 """The queue that ``App(on_failure=...)`` adds."""
+TASK_TYPE: Final = "django_task"
+"""The workflow type of all Django tasks, and the name of their step. The attribute ``task`` of such
+a run has the import path of its task.
+"""
 BACKUP_TYPE: Final = "flowactor.Backup"
 BACKUP_SCHEDULE: Final = "flowactor.backups"
 """The workflow type and the schedule that ``App(backups=...)`` adds."""

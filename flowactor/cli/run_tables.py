@@ -63,7 +63,7 @@ def failing_rows(view: RunView) -> Iterator[Sequence[object]]:
         why = "-" if step.last_failure is None else one_line(failure_line(step.last_failure))
         yield (
             view.workflow_id,
-            view.workflow_type,
+            view.task or view.workflow_type,
             step.key,
             step.attempt,
             day_and_time(step.due_ns),
@@ -72,7 +72,7 @@ def failing_rows(view: RunView) -> Iterator[Sequence[object]]:
 
 
 def _type_of(view: RunView) -> str:
-    return f"{view.workflow_type} {describe_version(view.version)}"
+    return view.task or f"{view.workflow_type} {describe_version(view.version)}"
 
 
 def owner(view: RunView) -> str:

@@ -41,7 +41,7 @@ from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.alert_handlers import DeclareHandler, Handler
 from flowactor.machine.commands import Send
 from flowactor.machine.events import Alert
-from flowactor.machine.level import FAILING_STEPS, FAILURE_HANDLERS, QUIETER_REPORTS
+from flowactor.machine.level import FAILING_STEPS, FAILURE_HANDLERS, QUIETER_REPORTS, TASK_NAMES
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import StartAlert, StartChild, Wanted, id_of_message
 from flowactor.machine.messages.operations import Lane
@@ -256,6 +256,7 @@ class Alerts:
             step.last_failure if step else run.failure,
             b"" if missing_key_of(run.reason) else self._context_of(run),
             step.command.name if step else "",
+            live.retention.task_of(run) if live.level >= TASK_NAMES else "",
         )
         filing = live.retention.filing_of(run.run_id) or Filing()
         inherited = tuple(each for each in filing.attributes if each[0] in handler.searchable)
@@ -289,12 +290,14 @@ class Alerts:
     def start(self, state: "MachineState", send: Send, alert: Alert) -> Reply:
         """Start the handler. Its stored input has only what needs no encryption."""
         level, handler = self._live.level, self._handler()
-        place = QueuePlace(ALERT_QUEUE, alert.workflow_type[: QUEUE_KEY_BYTES_MAX // 4], 0)
+        key = alert.task or alert.workflow_type
+        place = QueuePlace(ALERT_QUEUE, key[: QUEUE_KEY_BYTES_MAX // 4], 0)
         needed = FAILING_STEPS if alert.step else FAILURE_HANDLERS
         if level < needed or handler is None or state.declarations.refusal(place):
             return Rejected("Overloaded", "no node has declared a failure handler yet")
         names: tuple[str, ...] = ("workflow_id", "run_id", "workflow_type", "version", "parent_id")
         names += ("step",) if alert.step else ()
+        names += ("task",) if alert.task else ()
         shown = {name: getattr(alert, name) for name in names} | {"status": alert.status.value}
         arguments = payloads.encode_payload([shown], Any, "alert", level=level, described=False)
         run_id, code = RunId(send.run_id), (handler.workflow_type, handler.version)

@@ -149,6 +149,7 @@ class Alert:
     failure: Failure | None
     context: Payload
     step: str = since(9, default="")
+    task: str = since(10, default="")
 
 
 @record(10)

@@ -47,6 +47,7 @@ class GroupTotals:
 
     started: Counter = field(factory=Counter)
     closed: Counter = field(factory=Counter)
+    tasks_closed: Counter = field(factory=Counter)
     messages: Counter = field(factory=Counter)
     actor_messages: Counter = field(factory=Counter)
     tallies: dict[str, Counter] = field(factory=lambda: {name: Counter() for name in _TALLIES})
@@ -167,8 +168,16 @@ class GroupMetrics:
                 self._totals.started.add(workflow_type)
         else:
             workflow_type = self._types.pop(run_id, "")
-            if is_new and kind is notices.RunClosed and self._counts(self._find(run_id)):
+            if is_new and kind is notices.RunClosed and self._counts(run := self._find(run_id)):
                 self._totals.closed.add(workflow_type, notice.status.value)
+                self._count_closed_task(run)
+
+    def _count_closed_task(self, run: RunState | RunSummary | None) -> None:
+        assert isinstance(self._machine, Machine)
+        if run is not None and (task := self._machine.retention.task_of(run)):
+            # Failures begin at 0, or increase() would miss the first one.
+            self._totals.tasks_closed.add(task, "failed", amount=0)
+            self._totals.tasks_closed.add(task, run.status.value)
 
     def _find(self, run_id: RunId) -> RunState | RunSummary | None:
         assert isinstance(self._machine, Machine)

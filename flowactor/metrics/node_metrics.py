@@ -58,6 +58,7 @@ from flowactor.metrics.exposition import (
 from flowactor.metrics.group_metrics import GroupMetrics, GroupTotals
 from flowactor.metrics.step_metrics import MeasuredSteps, StepTotals
 from flowactor.metrics.system import disk_readings, process_readings
+from flowactor.metrics.task_metrics import read_open_tasks
 from flowactor.observability.connection_events import CertificateChanged
 from flowactor.observability.event_log import EVENT_LEVELS
 from flowactor.observability.events import (
@@ -242,6 +243,8 @@ class NodeMetrics:
             "flowactor_messages_total": groups.messages.values,
             **{f"flowactor_{name}_total": each.values for name, each in groups.tallies.items()},
             "flowactor_step_attempts_total": steps.attempts(),
+            "flowactor_task_attempts_total": steps.tasks.attempts(),
+            "flowactor_task_runs_closed_total": groups.tasks_closed.values,
             "flowactor_step_retries_total": steps.retries.values,
             "flowactor_undo_attempts_total": steps.undos,
             "flowactor_proposals_total": groups.proposals.values,
@@ -261,6 +264,7 @@ class NodeMetrics:
             writes[()] = parts.replicas.writer.durations
         return {
             "flowactor_step_duration_seconds": self._steps.durations(),
+            "flowactor_task_duration_seconds": self._steps.tasks.durations(),
             "flowactor_commit_duration_seconds": self._groups.commits.values,
             "flowactor_log_write_duration_seconds": writes,
         }
@@ -305,7 +309,8 @@ class NodeMetrics:
             *(() if self.workers is None else _label_readings(self.workers.view(identity.node))),
         ):
             readings.setdefault(name, {})[labels] = value
-        return {**readings, **zero_series(replicas)}
+        zeros = zero_series(replicas)
+        return {**readings, **zeros, "flowactor_task_runs": await read_open_tasks(replicas)}
 
 
 async def _other_pages(parts: _Parts, seconds: float) -> dict[int, str]:

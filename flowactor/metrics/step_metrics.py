@@ -17,25 +17,17 @@ from flowactor.workflow import Lifespan, Resources, StepCall, StepInfo
 _OUTCOMES: Final = {bytes: "completed", Failure: "failed", type(None): "timed_out"}
 
 
-class StepTotals:
-    """The counters of steps. Names beyond the limit count as ``OTHER``."""
+class AttemptTotals:
+    """The outcomes and durations of attempts by name. Names beyond the limit count as ``OTHER``."""
 
     def __init__(self) -> None:
         self._by_name: Final[dict[str, tuple[dict[str, int], Histogram]]] = {}
-        self.retries: Final = Counter()
-        self.undos: Final[dict[tuple[str, ...], float]] = {}
 
-    def count(self, call: StepCall, info: StepInfo, outcome: str, duration_ns: int) -> None:
-        """Count an attempt that has ended."""
-        name = info.step[1]
+    def add(self, name: str, outcome: str, duration_ns: int) -> None:
+        """Count an attempt under this name."""
         outcomes, durations = self._by_name.get(name) or self._admit(name)
         outcomes[outcome] += 1
         durations.add(duration_ns / NANOSECONDS)
-        if info.attempt > 1:
-            self.retries.add(name)
-        if call.is_undo:
-            labels = (name if name in self._by_name else OTHER, outcome)
-            self.undos[labels] = self.undos.get(labels, 0) + 1
 
     def _admit(self, name: str) -> tuple[dict[str, int], Histogram]:
         # All outcomes begin at 0, or increase() would miss the first failure.
@@ -44,13 +36,35 @@ class StepTotals:
         return self._by_name.setdefault(name if has_room else OTHER, new)
 
     def attempts(self) -> Sample:
-        """By step and outcome. For any thread."""
+        """By name and outcome. For any thread."""
         steps = self._by_name.copy().items()
         return {(name, how): count for name, (counts, _) in steps for how, count in counts.items()}
 
     def durations(self) -> dict[tuple[str, ...], Histogram]:
-        """By step. For any thread."""
+        """By name. For any thread."""
         return {(name,): histogram for name, (_, histogram) in self._by_name.copy().items()}
+
+
+class StepTotals(AttemptTotals):
+    """The counters of steps. Django tasks share one step, so ``tasks`` also counts them by name."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.tasks: Final = AttemptTotals()
+        self.retries: Final = Counter()
+        self.undos: Final[dict[tuple[str, ...], float]] = {}
+
+    def count(self, call: StepCall, info: StepInfo, outcome: str, duration_ns: int) -> None:
+        """Count an attempt that has ended."""
+        name = info.step[1]
+        self.add(name, outcome, duration_ns)
+        if info.task:
+            self.tasks.add(info.task, outcome, duration_ns)
+        if info.attempt > 1:
+            self.retries.add(name)
+        if call.is_undo:
+            labels = (name if name in self._by_name else OTHER, outcome)
+            self.undos[labels] = self.undos.get(labels, 0) + 1
 
 
 class MeasuredSteps:

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 from attrs import evolve, frozen
 
-from flowactor.codec.record_layouts import record
+from flowactor.codec.record_layouts import record, since
 
 
 class Cause(enum.Enum):
@@ -49,7 +49,7 @@ class FailingRuns:
     """The runs of a type that are retrying a step after the same type of error. Since level 9.
 
     The other fields describe the step that has been failing the longest. ``key`` is the queue key
-    of that step or of its run.
+    of that step or of its run. Each Django ``task`` is counted separately.
     """
 
     workflow_type: str
@@ -61,12 +61,13 @@ class FailingRuns:
     message: str
     key: str
     is_actor: bool
+    task: str = since(10, default="")
 
 
 def combined_failing(found: Iterable[FailingRuns]) -> list[FailingRuns]:
     """Add up what several groups have found. The most frequent errors come first."""
-    totals: dict[tuple[str, str], FailingRuns] = {}
+    totals: dict[tuple[str, str, str], FailingRuns] = {}
     for each in sorted(found, key=lambda each: each.since_ns):
-        known = totals.get(key := (each.workflow_type, each.error_type))
+        known = totals.get(key := (each.workflow_type, each.error_type, each.task))
         totals[key] = each if known is None else evolve(known, count=known.count + each.count)
     return sorted(totals.values(), key=lambda each: -each.count)

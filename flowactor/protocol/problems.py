@@ -198,12 +198,14 @@ def problems_of_workers(view: WorkersView) -> Iterator[Problem]:
 def _of_failing(runs: FailingRuns) -> Problem:
     began = datetime.fromtimestamp(runs.since_ns // NANOSECONDS, UTC)
     error = runs.error_type.removeprefix("builtins.")
+    first = runs.workflow_id if runs.task else f"the step {runs.step} of {runs.workflow_id}"
     summary = (
-        f"{_runs(runs.count)} failing with {error} in {runs.workflow_type} since"
-        f" {began:%Y-%m-%d %H:%M:%S} UTC, first the step {runs.step} of {runs.workflow_id}"
+        f"{_runs(runs.count)} failing with {error} in {runs.task or runs.workflow_type} since"
+        f" {began:%Y-%m-%d %H:%M:%S} UTC, first {first}"
         f"{f' (key {runs.key})' if runs.key else ''}: {runs.message}"
     )
-    terms = shlex.join([f"type={runs.workflow_type}", f"@error_type={runs.error_type}"])
+    subject = f"task={runs.task}" if runs.task else f"type={runs.workflow_type}"
+    terms = shlex.join([subject, f"@error_type={runs.error_type}"])
     advice = (
         f"See `flowactor list --failing {terms}`, and `flowactor show ID` for the traceback. The"
         " steps are retried, so the runs continue once you have fixed the cause."

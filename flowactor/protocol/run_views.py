@@ -10,7 +10,7 @@ from flowactor.identity import NodeId, RunId
 from flowactor.machine.failures import Failure
 from flowactor.machine.level import EXPLAINED_WAITS
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.retention.attributes import Attribute, Filing, decode_attributes
+from flowactor.machine.retention.attributes import Attribute, Filing, decode_attributes, task_name
 from flowactor.protocol.calls import (
     CallsView,
 )
@@ -107,6 +107,11 @@ class RunView:
     def attributes(self) -> dict[str, Attribute]:
         """The attributes by which ``Client.select`` finds the run."""
         return decode_attributes(self.filing.attributes) if self.filing else {}
+
+    @property
+    def task(self) -> str:
+        """The import path of its Django task, or an empty string if the run is not a task."""
+        return task_name(self.workflow_type, self.filing)
 
     @property
     def expires_ns(self) -> int:

@@ -4,14 +4,14 @@ They are computed from the stored runs on request, so a deleted run no longer co
 and built-in types are left out. Since level 6.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
 from attrs import evolve, frozen
 
 from flowactor.codec.record_layouts import record, since
-from flowactor.machine.level import FAILING_STEPS, RUN_STATISTICS
+from flowactor.machine.level import FAILING_STEPS, RUN_STATISTICS, TASK_NAMES
 from flowactor.security import Role
 
 BUCKETS_MAX: Final = 200
@@ -76,6 +76,42 @@ class ErrorCount:
     repaired: int = since(FAILING_STEPS, default=0)
 
 
+@record(2250)
+@frozen
+class OpenTasks:
+    """How many open runs of a Django task are in one queue and one state. The states are:
+
+    - ``waiting`` for a first slot in the queue.
+    - ``executing`` an attempt. The attempt may still be waiting for a worker or a process.
+    - ``retrying``: an attempt has failed, and the next one has not begun.
+    - ``delayed`` by ``run_after``, or paused.
+    - ``parked``, for example until a node has its code.
+    """
+
+    task: str
+    queue: str
+    state: str
+    count: int
+
+
+@record(2251)
+@frozen
+class TaskStatistics:
+    """The runs of one Django task that ended in the period. ``durations_ns`` has the length of the
+    successful attempt for some of the newest completed runs.
+    """
+
+    task: str
+    completed: int
+    durations_ns: tuple[int, ...]
+    errors: tuple[ErrorCount, ...]
+
+    @property
+    def failed(self) -> int:
+        """The number of runs that failed or timed out."""
+        return sum(error.count for error in self.errors)
+
+
 @record(1463)
 @frozen
 class RunStatistics:
@@ -93,6 +129,8 @@ class RunStatistics:
         missing: the groups whose runs are not included, each with the reason.
         is_moving: hash slots were moving between groups, so their runs may be counted twice or not
             at all.
+        tasks, open_tasks: the Django tasks by their names. All other fields count them together,
+            as the workflow type ``django_task``.
     """
 
     started: tuple[int, ...]
@@ -105,6 +143,8 @@ class RunStatistics:
     slots: tuple[tuple[int, int], ...] = ()
     missing: tuple[tuple[int, str], ...] = ()
     is_moving: bool = False
+    tasks: tuple[TaskStatistics, ...] = since(TASK_NAMES, default=())
+    open_tasks: tuple[OpenTasks, ...] = since(TASK_NAMES, default=())
 
 
 def added(series: Iterable[Sequence[int]], buckets: int) -> tuple[int, ...]:
@@ -115,22 +155,43 @@ def added(series: Iterable[Sequence[int]], buckets: int) -> tuple[int, ...]:
 def joined(parts: Sequence[RunStatistics], buckets: int) -> RunStatistics:
     """Combine the statistics of different runs."""
     types = defaultdict[str, list[TypeStatistics]](list)
-    errors: dict[tuple[str, str], ErrorCount] = {}
+    tasks = defaultdict[str, list[TaskStatistics]](list)
+    open_tasks = Counter[tuple[str, str, str]]()
     for part in parts:
         for each in part.types:
             types[each.workflow_type].append(each)
-        for error in part.errors:
-            known = errors.get(key := (error.workflow_type, error.error_type))
-            errors[key] = error if known is None else _joined_error(known, error)
+        for ended in part.tasks:
+            tasks[ended.task].append(ended)
+        for now_open in part.open_tasks:
+            open_tasks[now_open.task, now_open.queue, now_open.state] += now_open.count
     return RunStatistics(
         added((part.started for part in parts), buckets),
         added((part.completed for part in parts), buckets),
         added((part.failed for part in parts), buckets),
         added((part.stopped for part in parts), buckets),
         tuple(_joined_type(types[name]) for name in sorted(types)),
-        tuple(sorted((errors[key] for key in sorted(errors)), key=lambda error: -error.count)),
+        _joined_errors(error for part in parts for error in part.errors),
         min((part.retention_ns for part in parts if part.retention_ns), default=0),
+        tasks=tuple(_joined_task(tasks[name]) for name in sorted(tasks)),
+        open_tasks=tuple(OpenTasks(*key, count) for key, count in sorted(open_tasks.items())),
     )
+
+
+def _joined_task(parts: Sequence[TaskStatistics]) -> TaskStatistics:
+    return TaskStatistics(
+        parts[0].task,
+        sum(part.completed for part in parts),
+        tuple(length for part in parts for length in part.durations_ns),
+        _joined_errors(error for part in parts for error in part.errors),
+    )
+
+
+def _joined_errors(found: Iterable[ErrorCount]) -> tuple[ErrorCount, ...]:
+    errors: dict[tuple[str, str], ErrorCount] = {}
+    for error in found:
+        known = errors.get(key := (error.workflow_type, error.error_type))
+        errors[key] = error if known is None else _joined_error(known, error)
+    return tuple(sorted((errors[key] for key in sorted(errors)), key=lambda error: -error.count))
 
 
 def _joined_error(first: ErrorCount, second: ErrorCount) -> ErrorCount:

@@ -437,7 +437,8 @@ def readable_by_peer(level: int, serve: Serve) -> Serve:
 
 def _readable_group(group: GroupView, level: int) -> GroupView:
     findings = tuple(each for each in group.findings if each.cause.level <= level)
-    return without_later_fields(attrs.evolve(group, findings=findings), level)
+    failing = tuple(without_later_fields(each, level) for each in group.failing)
+    return without_later_fields(attrs.evolve(group, findings=findings, failing=failing), level)
 
 
 def _readable_fields(answer: Answer, level: int) -> Answer:
@@ -449,7 +450,7 @@ def _readable_fields(answer: Answer, level: int) -> Answer:
         return attrs.evolve(answer, events=events)
     if isinstance(answer, RunStatistics):
         errors = tuple(without_later_fields(error, level) for error in answer.errors)
-        return attrs.evolve(answer, errors=errors)
+        return attrs.evolve(without_later_fields(answer, level), errors=errors)
     if isinstance(answer, RunView) and answer.steps:
         steps = tuple(without_later_fields(step, level) for step in answer.steps)
         answer = attrs.evolve(answer, steps=steps)

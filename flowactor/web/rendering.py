@@ -11,6 +11,7 @@ from starlette.responses import Response
 from flowactor.client.queue_lines import queue_search
 from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.web import texts
+from flowactor.web.task_rows import task_search
 
 TEMPLATES: Final = jinja2.Environment(
     loader=jinja2.FileSystemLoader(Path(__file__).parent / "templates"),
@@ -22,6 +23,7 @@ TEMPLATES: Final = jinja2.Environment(
 )
 TEMPLATES.filters |= {**texts.FILTERS, "doubtful_call": doubtful_call}
 TEMPLATES.globals["queue_search"] = queue_search
+TEMPLATES.globals["task_search"] = task_search
 RUN_PAGE_COMPILED: Final = Event()
 _TYPES: Final = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 

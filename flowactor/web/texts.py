@@ -144,7 +144,8 @@ def note(run: RunView) -> str:
     """A short note on a run in a list: why it failed, or which step is failing."""
     for step in run.steps:
         if step.last_failure is not None:
-            return f"{step.key}, attempt {step.attempt}: {summary(step.last_failure)}"
+            attempt = f"attempt {step.attempt}: {summary(step.last_failure)}"
+            return attempt if run.task else f"{step.key}, {attempt}"
     if run.failed_messages and run.status is RunStatus.RUNNING:
         return failed_count(run)
     error = run.error_type.removeprefix("builtins.")

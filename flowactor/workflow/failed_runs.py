@@ -24,6 +24,7 @@ class FailedRun:
         parent_id: the workflow id of the run's parent, or an empty string if it has none.
             Scheduled and debounced runs have none.
         step: the name of the step that keeps failing, or an empty string.
+        task: the import path of the run's Django task, or an empty string.
     """
 
     workflow_id: str
@@ -36,6 +37,7 @@ class FailedRun:
     context: dict[str, str] = field(factory=dict, hash=False)
     parent_id: str = ""
     step: str = ""
+    task: str = ""
 
 
 def failed_run(alert: Alert) -> FailedRun:
@@ -52,4 +54,5 @@ def failed_run(alert: Alert) -> FailedRun:
         dict(sorted(context_of(alert.context).items())),
         alert.parent_id,
         alert.step,
+        alert.task,
     )

@@ -151,7 +151,8 @@ def test_the_index_has_exactly_the_failing_steps(watching, make_step, seed):
         expected = {}
         for key, step in watching.run().steps.items():
             if step.last_failure:
-                expected.setdefault(("T", step.last_failure.error_type), {})["w", key] = since[key]
+                error = ("T", step.last_failure.error_type, "")
+                expected.setdefault(error, {})["w", key] = since[key]
         assert watching.machine.failing.by_error == watching.twin.failing.by_error == expected
     assert 0 < len(alerts(watching)) <= len(since)
     watching.ask(ResumeRun("w", ""))

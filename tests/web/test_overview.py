@@ -1,11 +1,9 @@
 """The overview page, on clusters in virtual time."""
 
-import html
 import re
 from datetime import UTC, datetime, timedelta
 from functools import partial
 
-import httpx
 import pytest
 import trio
 
@@ -20,6 +18,7 @@ from flowactor.web.visit import Site
 from flowactor.web.visitors import TrustedVisitors
 from tests.cluster.harness import TrioClock, cluster
 from tests.security.test_access import access
+from tests.web.reading import check_numbers, get, section, words
 
 
 class Declined(Exception):
@@ -48,35 +47,6 @@ def page_clock(monkeypatch):
     clock = TrioClock()
     monkeypatch.setattr("flowactor.web.site.Site", partial(Site, clock=clock))
     return clock
-
-
-async def get(site, address="/overview", status=200):
-    site = fa.web.asgi(site) if isinstance(site, fa.Client) else site
-    transport = httpx.ASGITransport(site, root_path="/flows")
-    async with httpx.AsyncClient(transport=transport, base_url="http://shop.test") as http:
-        answer = await http.get("/flows" + address.removeprefix("/flows"))
-    assert answer.status_code == status, answer.text
-    return answer.text
-
-
-def section(page, name):
-    return re.search(rf'<section id="{name}".*?</section>', page, re.DOTALL)[0]
-
-
-def words(markup):
-    return " ".join(html.unescape(re.sub(r"<[^>]*>", " ", markup)).split())
-
-
-def links(markup):
-    return [html.unescape(link) for link in re.findall(r'href="([^"]*)"', markup)]
-
-
-async def check_numbers(site, page):
-    """Check that each linked number leads to as many runs. Returns how many there are."""
-    numbers = re.findall(r'<a href="([^"]*/\?[^"]*)">(\d+)</a>', page)
-    for link, number in numbers:
-        assert (await get(site, html.unescape(link))).count('<tr id="run-') == int(number), link
-    return len(numbers)
 
 
 async def work(client):

@@ -47,7 +47,7 @@ def _describe(runs: Sequence[RunView]) -> Iterator[str]:
     yield "1 open run is parked:" if len(runs) == 1 else f"{len(runs):,} open runs are parked:"
     for run in runs[:LISTED_MAX]:
         reason = indent(escaped_block(run.reason), "    ").lstrip()
-        yield f"  {escaped(run.workflow_id)} ({escaped(run.workflow_type)}): {reason}"
+        yield f"  {escaped(run.workflow_id)} ({escaped(run.task or run.workflow_type)}): {reason}"
     if len(runs) > LISTED_MAX:
         yield f"  and {len(runs) - LISTED_MAX:,} more; list them with: flowactor list status=parked"
     yield ADVICE

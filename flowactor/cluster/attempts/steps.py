@@ -299,6 +299,7 @@ class StepRunner:
             original_run_id=self._group.machine.lineage.first_run_of(run.run_id, key),
             checkpoints=None if call.is_plain else Checkpoints(call.run_level),
             cluster=self.cluster(),
+            task=self._group.machine.retention.task_of(run),
         )
         reports.recorded = RecordedCheckpoints(self._group, run, pending, self.run_by_size)
         reports.is_recorded = level >= UPDATES

@@ -79,8 +79,10 @@ def failing_of(machine: Machine) -> tuple[FailingRuns, ...]:
     found = []
     errors = (each for each in machine.failing.by_error.items() if each[0][0] not in BUILT_IN_TYPES)
     for error, steps in nlargest(FINDINGS_MAX, errors, key=lambda each: len(each[1])):
+        workflow_type, error_type, task = error
         since_ns, (run_id, key) = min(zip(steps.values(), steps, strict=True))
-        if error[1] == _THROTTLED and machine.clock_ns - since_ns < THROTTLED_SECONDS * NANOSECONDS:
+        is_recent = machine.clock_ns - since_ns < THROTTLED_SECONDS * NANOSECONDS
+        if error_type == _THROTTLED and is_recent:
             continue  # the steps have asked to wait, so there is nothing to fix yet
         run = machine.runs[run_id]
         step, queued = run.steps[key], machine.queued.of(run)
@@ -88,7 +90,8 @@ def failing_of(machine: Machine) -> tuple[FailingRuns, ...]:
         message = message_of(step.last_failure) if step.last_failure else ""
         found.append(
             FailingRuns(
-                *error,
+                workflow_type,
+                error_type,
                 len(set(map(itemgetter(0), steps))),
                 since_ns,
                 run.workflow_id,
@@ -96,6 +99,7 @@ def failing_of(machine: Machine) -> tuple[FailingRuns, ...]:
                 shortened(message, _DETAIL_BYTES_MAX),
                 place.key if place else "",
                 run.version == ACTOR_VERSION,
+                task,
             )
         )
     return tuple(found)

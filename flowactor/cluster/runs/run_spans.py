@@ -99,7 +99,7 @@ class RunSpans:
         killed or have no provider, so this node records the span for a body that may run in one.
         """
         attributes: dict[str, str | int] = {
-            **_identity(run),
+            **self._identity(run),
             "flowactor.step": info.name,
             "flowactor.step.attempt": info.attempt,
             "flowactor.node": self._node,
@@ -107,7 +107,8 @@ class RunSpans:
         if call.is_undo:
             attributes["flowactor.step.undo"] = True
         key = f"{info.idempotency_key}:{info.attempt}"
-        plan = SpanPlan(f"step {call.name}", key, self._parent_of_steps(run, key), attributes)
+        name = f"step {info.task or call.name}"
+        plan = SpanPlan(name, key, self._parent_of_steps(run, key), attributes)
         if not (call.in_process or call.on):
             around = partial(body_span, plan, info.stopped_at, partial(_totals, info))
             return await executor.run(call, evolve(info, around=around), seconds, ended)
@@ -148,7 +149,7 @@ class RunSpans:
 
     def _of_command(self, run: RunSummary, name: str, advanced: Advanced) -> EndedSpan:
         key, at_ns = f"{run.run_id}@{advanced.position}:{name}", self._group.machine.clock_ns
-        plan = SpanPlan(name, key, self._plan(run), _identity(run))
+        plan = SpanPlan(name, key, self._plan(run), self._identity(run))
         return EndedSpan(plan, at_ns, at_ns, {"flowactor.node": self._node}, None)
 
     def _sent(self, run: RunSummary, name: str, sent: MessageSent) -> EndedSpan:
@@ -163,7 +164,7 @@ class RunSpans:
             "flowactor.node": self._node,
             "flowactor.target.id": sent.send.target,
         }
-        plan = SpanPlan(name, key, parent, _identity(run), is_message=True)
+        plan = SpanPlan(name, key, parent, self._identity(run), is_message=True)
         return EndedSpan(plan, at_ns, at_ns, attributes, None)
 
     def _reports(self, run: RunSummary) -> bool:
@@ -186,7 +187,9 @@ class RunSpans:
     def _plan(self, run: RunState | RunSummary) -> SpanPlan:
         caller = TraceContext.parse(self._group.machine.trace_of(run.run_id))
         parent = caller or TraceContext.root(run.run_id)
-        return SpanPlan(f"run {run.workflow_type}", run.run_id, parent, _identity(run))
+        attributes = self._identity(run)
+        name = attributes.get("flowactor.task", run.workflow_type)
+        return SpanPlan(f"run {name}", run.run_id, parent, attributes)
 
     def _ended(self, run: RunSummary) -> EndedSpan:
         attributes: Attributes = {
@@ -199,6 +202,17 @@ class RunSpans:
             error = SpanError(run.status.value)
         return EndedSpan(self._plan(run), run.started_ns, run.closed_ns, attributes, error)
 
+    def _identity(self, run: RunState | RunSummary) -> Attributes:
+        attributes: dict[str, str | int] = {
+            "flowactor.workflow.id": run.workflow_id,
+            "flowactor.workflow.type": run.workflow_type,
+            "flowactor.workflow.version": run.version,
+            "flowactor.run.id": run.run_id,
+        }
+        if task := self._group.machine.retention.task_of(run):
+            attributes["flowactor.task"] = task
+        return attributes
+
     def _record(self, span: EndedSpan) -> None:
         assert self._recorder is not None
         self._recorder.put(span)
@@ -206,15 +220,6 @@ class RunSpans:
 
 def _context_of(span: SpanPlan | TraceContext) -> TraceContext:
     return span if isinstance(span, TraceContext) else _context_of(span.parent).child(span.key)
-
-
-def _identity(run: RunState | RunSummary) -> Attributes:
-    return {
-        "flowactor.workflow.id": run.workflow_id,
-        "flowactor.workflow.type": run.workflow_type,
-        "flowactor.workflow.version": run.version,
-        "flowactor.run.id": run.run_id,
-    }
 
 
 def _span_name(action: object) -> str:

@@ -72,6 +72,10 @@ _HIDDEN: Final = """
     WHERE state NOT IN ('served', 'leaving') GROUP BY type, status
 """
 """The runs that are not ``LISTED``. Such runs exist only while hash slots move."""
+_ANY_HIDDEN: Final = """
+    SELECT 1 FROM slots CROSS JOIN runs_per_slot_type_status ON slot BETWEEN first AND last
+    WHERE state NOT IN ('served', 'leaving') LIMIT 1
+"""
 _DELETED: Final = (
     f"SELECT count(*) FROM {BY_END} WHERE type = :type AND status = :status AND closed_ns > 0"
 )
@@ -142,6 +146,11 @@ def select_runs(
         tuple(select(_LISTED_SLOTS, {})),
         tuple(_versions(criteria.types, select)) if asked.versions else (),
     )
+
+
+def has_hidden_runs(select: Select) -> bool:
+    """True if some runs are not ``LISTED``, because their hash slots are moving."""
+    return bool(list(select(_ANY_HIDDEN, {})))
 
 
 def _is_specific(criteria: Criteria) -> bool:

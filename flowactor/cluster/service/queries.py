@@ -42,7 +42,7 @@ from flowactor.concurrency import Promise
 from flowactor.errors import InvalidInput, NotFound, StorageError, Unavailable
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey
 from flowactor.limits import PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REQUEST_NUMBER_MAX
-from flowactor.machine.level import EXPLAINED_WAITS, REPEATABLE_CANCELLATIONS, WORKERS
+from flowactor.machine.level import EXPLAINED_WAITS, REPEATABLE_CANCELLATIONS, TASK_NAMES, WORKERS
 from flowactor.machine.state import RunState, RunSummary
 from flowactor.machine.values.record_values import Conversion, converted
 from flowactor.machine.values.sealed_failures import names_a_key
@@ -209,9 +209,12 @@ class RunQueries:
     ) -> RunStatistics:
         """Count the runs of a period. Raises ``InvalidInput`` if the period is not valid."""
         check_period(asked)
-        return await self._read_in_background(
+        found = await self._read_in_background(
             partial(compute_statistics, asked, housekeeping=housekeeping)
         )
+        if self._group.machine.level < TASK_NAMES:  # the groups of older nodes would be missing
+            return evolve(found, tasks=(), open_tasks=())
+        return found
 
     async def backlog(self, shard: RunId, asked: ReadBacklog) -> Backlog:
         """Count what waits in a shard of a queue."""

@@ -30,9 +30,11 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from flowactor.cluster.service.listing import is_repaired, select_runs
+from flowactor.cluster.service.listing import has_hidden_runs, is_repaired, select_runs
+from flowactor.cluster.service.task_statistics import count_ended_tasks, count_open_tasks
 from flowactor.codec import records
 from flowactor.errors import InvalidInput
+from flowactor.identity import TASK_TYPE
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.tables import BY_END, BY_START, ERRORS_BY_END, INTEGER_MAX, LISTED
 from flowactor.protocol.selection import Criteria, SelectRuns
@@ -60,10 +62,6 @@ _IN_CELL: Final = "WHERE type = :type AND status = :status"
 _BY_START: Final = f"FROM {BY_START} {_IN_CELL}"
 _BY_END: Final = f"FROM {BY_END} {_IN_CELL}"
 _BY_ERROR: Final = f"FROM {ERRORS_BY_END} WHERE type = :type"
-_ANY_HIDDEN: Final = """
-    SELECT 1 FROM slots CROSS JOIN runs_per_slot_type_status ON slot BETWEEN first AND last
-    WHERE state NOT IN ('served', 'leaving') LIMIT 1
-"""
 _BUCKETS: Final = """
     WITH RECURSIVE buckets (low, high) AS (
         SELECT :last_ns, :end_ns
@@ -96,6 +94,9 @@ def compute_statistics(
     recent_max = min(RECENT_RUNS_MAX, max(fitting, default=_SHARES[0]))
     parts = [reader.of_type(name, cells, recent_max) for name, cells in sizes.items()]
     found = joined(parts, asked.buckets)
+    if TASK_TYPE in sizes:
+        tasks = count_ended_tasks(asked.since_ns, select)
+        found = evolve(found, tasks=tasks, open_tasks=count_open_tasks(select))
     keeps = [records.decode(keep) for (keep,) in select("SELECT keep FROM retentions", {})]
     spans = [found.retention_ns, *(ns for k in keeps for ns in (k.completed_ns, k.failed_ns))]
     retention_ns = min(filter(None, spans), default=0)
@@ -109,7 +110,7 @@ class _Reader:
         self._buckets: Final = asked.buckets
         self._select: Final = select
         # This condition reads each row, so it is used only while hash slots move.
-        self._listed: Final = f"AND {LISTED}" if list(select(_ANY_HIDDEN, {})) else ""
+        self._listed: Final = f"AND {LISTED}" if has_hidden_runs(select) else ""
         self._period: Final = {
             "since_ns": asked.since_ns,
             "bucket_ns": asked.bucket_ns,

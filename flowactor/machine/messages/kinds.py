@@ -259,9 +259,12 @@ class TellOrigin:
 class StartAlert:
     """Start the app's failure handler (``machine.alerts``). Only the machine sends this."""
 
-    level = 8
-
     alert: Alert
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a group whose log may contain it."""
+        return 10 if self.alert.task else 8
 
 
 Message = (

@@ -15,7 +15,7 @@ from attrs import evolve, frozen
 from flowactor.codec.old_wording import worded
 from flowactor.codec.record_layouts import record
 from flowactor.errors import InvalidInput
-from flowactor.identity import NodeId
+from flowactor.identity import TASK_TYPE, NodeId
 from flowactor.limits import ATTRIBUTE_BYTES_MAX, ATTRIBUTES_MAX, NANOSECONDS, RETENTION_SECONDS_MIN
 
 Attribute = str | int | float | bool | datetime
@@ -148,6 +148,13 @@ def with_attributes(filing: Filing | None, defaults: Attributes) -> Filing | Non
         return filing
     filing = filing or Filing()
     return evolve(filing, attributes=tuple(sorted(dict((*defaults, *filing.attributes)).items())))
+
+
+def task_name(workflow_type: str, filing: Filing | None) -> str:
+    """The import path of the Django task that a run executes. It is empty for all other runs."""
+    if workflow_type != TASK_TYPE or filing is None:
+        return ""
+    return text_of(dict(filing.attributes).get("task", ""))
 
 
 def text_of(value: str) -> str:

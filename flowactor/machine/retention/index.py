@@ -6,7 +6,7 @@ from typing import Final
 from attrs import evolve
 
 from flowactor.codec.records import decode, encode
-from flowactor.identity import NodeId, RunId, Slot
+from flowactor.identity import TASK_TYPE, NodeId, RunId, Slot
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.actors.reminders import Reminders
 from flowactor.machine.level import QUEUE_APART
@@ -17,13 +17,14 @@ from flowactor.machine.retention.attributes import (
     DeclareRetention,
     Filing,
     Keep,
+    task_name,
     text_of,
 )
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.run_records import RunRecords, StoredTable
 from flowactor.machine.rows.schema import RUN_ID, SLOT, declare_table
-from flowactor.machine.state import RegisteredNode, RunState
+from flowactor.machine.state import RegisteredNode, RunState, RunSummary
 
 QUEUE_ROW: Final = "@queue"
 """The name of a reserved row in the attribute index. Since level 6, it holds the run's real queue
@@ -83,6 +84,12 @@ class RetentionIndex:
     def filing_of(self, run_id: RunId) -> Filing | None:
         """The attributes and retention of an open or closed run."""
         return self._filings.get(run_id)
+
+    def task_of(self, run: RunState | RunSummary) -> str:
+        """See ``task_name``. Nothing is read for a run of another type."""
+        if run.workflow_type != TASK_TYPE:
+            return ""
+        return task_name(TASK_TYPE, self.filing_of(run.run_id))
 
     def declare(self, operation: DeclareRetention) -> None:
         node, keep = operation.node, operation.keep

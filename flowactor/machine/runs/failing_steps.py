@@ -17,7 +17,9 @@ from typing import Final
 from attrs import evolve, frozen
 
 from flowactor.codec.record_layouts import record
-from flowactor.identity import RunId, StepKey
+from flowactor.identity import TASK_TYPE, RunId, StepKey
+from flowactor.machine.retention.attributes import task_name
+from flowactor.machine.retention.index import FILING_RECORDS
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords
 from flowactor.machine.rows.tables import pack_key
 from flowactor.machine.state import PendingStep, RunState
@@ -48,15 +50,18 @@ class FailingSteps:
     """The failing steps of a group's open runs.
 
     Attributes:
-        by_error: for each workflow type and error type, since when each step has been failing.
+        by_error: for each workflow type, error type and Django task (usually none), since when each
+            step has been failing.
         alert_after_ns: returns after how long a step of this run is reported; 0 means never.
     """
 
     def __init__(self, records: RunRecords, due: DueQueue) -> None:
         self._records: Final = records.table(FAILING)
         self._recovering: Final = records.table(RECOVERING)
+        self._filings: Final = records.table(FILING_RECORDS)
+        self._tasks: Final[dict[tuple[RunId, StepKey], str]] = {}  # of the steps in the index
         self._due: Final = due
-        self.by_error: Final[dict[tuple[str, str], dict[tuple[RunId, StepKey], int]]] = {}
+        self.by_error: Final[dict[tuple[str, str, str], dict[tuple[RunId, StepKey], int]]] = {}
         self.alert_after_ns: Callable[[RunState], int] = lambda _: 0
 
     def of(self, run: RunState, step: PendingStep) -> Failing:
@@ -77,7 +82,12 @@ class FailingSteps:
         """Index a step if it has failed, and queue its alert."""
         if step.last_failure is not None and not self.is_recovering(run, step):
             key, failing = step.command.step, self.of(run, step)
-            steps = self.by_error.setdefault((run.workflow_type, step.last_failure.error_type), {})
+            task = ""
+            if run.workflow_type == TASK_TYPE:
+                task = task_name(TASK_TYPE, self._filings.get(run.run_id))
+                self._tasks[run.run_id, key] = task
+            error = (run.workflow_type, step.last_failure.error_type, task)
+            steps = self.by_error.setdefault(error, {})
             steps[run.run_id, key] = failing.since_ns
             if failing.alert_ns:
                 self._due.add((failing.alert_ns, run.run_id, DueKind.ALERT, key))
@@ -85,7 +95,9 @@ class FailingSteps:
     def leave(self, run: RunState, step: PendingStep) -> None:
         """Undo ``enter``, if it was done."""
         if step.last_failure is not None:
-            key, error = step.command.step, (run.workflow_type, step.last_failure.error_type)
+            key = step.command.step
+            task = self._tasks.pop((run.run_id, key), "")
+            error = (run.workflow_type, step.last_failure.error_type, task)
             if (steps := self.by_error.get(error)) and steps.pop(
                 (run.run_id, key), None
             ) is not None:

@@ -1,6 +1,5 @@
 """The overview: what the cluster has done lately, and what needs attention."""
 
-import math
 import shlex
 from collections.abc import Awaitable, Callable, Iterator
 from datetime import UTC, datetime, timedelta
@@ -14,7 +13,7 @@ from starlette.responses import Response
 
 from flowactor.client import Client
 from flowactor.errors import FlowactorError, InvalidInput
-from flowactor.identity import ACTOR_VERSION, describe_version
+from flowactor.identity import ACTOR_VERSION, TASK_TYPE, describe_version
 from flowactor.limits import DELIVER_SECONDS, NANOSECONDS
 from flowactor.protocol.findings import FailingRuns
 from flowactor.protocol.group_health import (
@@ -34,6 +33,7 @@ from flowactor.protocol.statistics import (
 from flowactor.protocol.views import ClusterView
 from flowactor.security import Role
 from flowactor.web.charts import PERIODS, Period, bucket_labels, chart_of
+from flowactor.web.task_rows import Durations, durations_of, task_rows
 from flowactor.web.visit import Visit
 
 _DEFAULT_PERIOD: Final = "24h"
@@ -42,16 +42,6 @@ _TREND: Final = timedelta(minutes=5)
 """The change in the number of open runs is shown for this period, whichever period is chosen."""
 _ANSWER_SECONDS: Final = 5.0
 """How long the page waits for each of its parts. It is needed most when something is down."""
-
-
-@frozen
-class Durations:
-    """How long the last ``runs`` completed runs of a type took, in nanoseconds."""
-
-    runs: int
-    median: int
-    p95: int
-    longest: int
 
 
 @frozen
@@ -153,7 +143,7 @@ def _link(visit: Visit, problem: Problem) -> str:
 def _failing_link(visit: Visit, runs: FailingRuns) -> str:
     if runs.is_actor:
         return visit.url("/actors", type=runs.workflow_type, status="failing")
-    terms = f"@error_type={shlex.quote(runs.error_type)}"
+    terms = f"@error_type={shlex.quote(runs.error_type)}{_task_term(runs.task)}"
     return visit.url("/", type=runs.workflow_type, status="failing", q=terms)
 
 
@@ -173,7 +163,10 @@ def _startable(visit: Visit, view: ClusterView) -> list[str]:
 
 def _figures(period: Period, start: datetime, runs: RunStatistics) -> dict[str, Any]:
     ended = {"failed": runs.failed, "stopped": runs.stopped, "completed": runs.completed}
-    active = (each for each in runs.types if each.started or each.completed or each.failed)
+    active = [each for each in runs.types if each.started or each.completed or each.failed]
+    tasks = task_rows(runs.open_tasks, runs.tasks)
+    if tasks:
+        active = [each for each in active if each.workflow_type != TASK_TYPE]
     series = (runs.started, runs.completed, runs.failed, runs.stopped)
     return {
         "charts": {
@@ -185,7 +178,8 @@ def _figures(period: Period, start: datetime, runs: RunStatistics) -> dict[str, 
         ),
         "repairs_checked": REPAIRS_CHECKED_MAX,
         "types": [(each, _durations(each)) for each in sorted(active, key=lambda t: -t.started)],
-        "errors": runs.errors[:_ERRORS_SHOWN],
+        "errors": _errors(runs)[:_ERRORS_SHOWN],
+        "tasks": tasks,
         "terms_of": _terms_of,
     }
 
@@ -197,17 +191,23 @@ def _spans(period: Period, start: datetime) -> list[list[str]]:
     return [*spans, [f"since={times[-1]}"]]
 
 
-def _terms_of(error: ErrorCount) -> str:
+def _errors(runs: RunStatistics) -> list[tuple[ErrorCount, str]]:
+    """The most frequent errors first, each with the name of its Django task if it has one."""
+    of_tasks = [(error, each.task) for each in runs.tasks for error in each.errors]
+    others = [(x, "") for x in runs.errors if not (of_tasks and x.workflow_type == TASK_TYPE)]
+    return sorted([*others, *of_tasks], key=lambda each: -each[0].count)
+
+
+def _task_term(task: str) -> str:
+    return f" task={shlex.quote(task)}" if task else ""
+
+
+def _terms_of(error: ErrorCount, task: str) -> str:
     """The search terms that find the runs with this error."""
     if not error.error_type:
-        return "status=timed_out"
-    return f"status=failed @error_type={shlex.quote(error.error_type)}"
+        return f"status=timed_out{_task_term(task)}"
+    return f"status=failed @error_type={shlex.quote(error.error_type)}{_task_term(task)}"
 
 
 def _durations(runs: TypeStatistics) -> Durations | None:
-    """Percentiles are taken by nearest rank, so each is the duration of a real run."""
-    lengths = sorted(closed_ns - started_ns for closed_ns, started_ns in runs.recent)
-    if not lengths:
-        return None
-    median, p95 = (lengths[math.ceil(len(lengths) * percent / 100) - 1] for percent in (50, 95))
-    return Durations(len(lengths), median, p95, lengths[-1])
+    return durations_of(closed_ns - started_ns for closed_ns, started_ns in runs.recent)

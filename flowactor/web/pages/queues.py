@@ -1,6 +1,6 @@
 """Queues with their depth and limits, and schedules with their next and past times."""
 
-from datetime import date
+from datetime import UTC, date, datetime
 from typing import Final
 
 from starlette.responses import Response
@@ -8,8 +8,11 @@ from starlette.responses import Response
 from flowactor.client.queue_lines import longest_lines
 from flowactor.client.search import parse_day_or_time, parse_time
 from flowactor.client.views.starting import backfilled, bounds, parse_limits
-from flowactor.errors import InvalidInput
+from flowactor.errors import FlowactorError, InvalidInput
+from flowactor.limits import NANOSECONDS
+from flowactor.protocol.statistics import OpenTasks
 from flowactor.security import Role
+from flowactor.web.task_rows import task_rows
 from flowactor.web.visit import Visit
 from flowactor.workflow import Schedule
 from flowactor.workflow.starting.cron import zone_named
@@ -25,7 +28,24 @@ async def show_queues(visit: Visit) -> Response:
         view.name: await longest_lines(visit.client, view, prefix, _KEYS_SHOWN_MAX)
         for view in queues
     }
-    return visit.page("queues.html", queues=queues, keys=keys, prefix=prefix, may_act=may_act)
+    now_open = await _open_tasks(visit) if queues else ()
+    tasks = {
+        view.name: task_rows(each for each in now_open if each.queue == view.name)
+        for view in queues
+    }
+    return visit.page(
+        "queues.html", queues=queues, keys=keys, tasks=tasks, prefix=prefix, may_act=may_act
+    )
+
+
+async def _open_tasks(visit: Visit) -> tuple[OpenTasks, ...]:
+    """The Django tasks of all queues. They are left out if some of them cannot be counted."""
+    now = datetime.fromtimestamp(visit.site.clock.now_ns() // NANOSECONDS, UTC)
+    try:
+        found = await visit.client.cluster.statistics(now, bucket=1, buckets=1)
+    except FlowactorError:
+        return ()
+    return () if found.missing else found.open_tasks
 
 
 async def change_queue(visit: Visit) -> Response:

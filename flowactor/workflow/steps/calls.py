@@ -207,7 +207,8 @@ class StepInfo:
     and ``stopped_at`` is where the body was when it timed out. The body runs inside ``around()``,
     which opens its tracing span. ``client()`` returns the client for ``step_client``; it is None in
     a worker process. ``cluster`` is the origin and the id of the cluster, if a node runs the step.
-    An entry in ``retry_decision`` overrules ``non_retryable`` for this attempt.
+    An entry in ``retry_decision`` overrules ``non_retryable`` for this attempt. ``task`` names the
+    run's Django task in the node's metrics and spans.
     """
 
     workflow_id: str
@@ -228,6 +229,7 @@ class StepInfo:
     checkpoints: "Checkpoints | None" = field(default=None, repr=False, eq=False, kw_only=True)
     original_run_id: str = field(default="", repr=False, eq=False, kw_only=True)
     cluster: tuple[str, str] | None = field(default=None, repr=False, eq=False, kw_only=True)
+    task: str = field(default="", repr=False, eq=False, kw_only=True)
     retry_decision: list[bool] = field(factory=list, repr=False, eq=False, kw_only=True)
 
     @property

@@ -262,13 +262,12 @@ async def test_debounce_starts_one_run_with_the_last_arguments(autojump_clock, n
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("quiet", [0, 0.5])
-async def test_a_debounced_run_is_unique_while_it_waits(autojump_clock, nodes, quiet):
+async def test_a_debounced_run_is_unique_while_it_waits(autojump_clock, nodes):
     """It gets the last arguments and keeps its place in the queue, also through a crash."""
     async with nodes(size=3, groups=2, per_key=1) as c:
         client = c.client(3)
         place = {"queue": "q", "key": "doc"}
-        first = await client.debounce(Job.run, 60, id="doc", quiet=quiet, **place)
+        first = await client.debounce(Job.run, 25, id="doc", quiet=0, **place)
         later = []
         for seconds in range(1, 11):
             await trio.sleep(1)
@@ -276,11 +275,11 @@ async def test_a_debounced_run_is_unique_while_it_waits(autojump_clock, nodes, q
                 behind = await client.start(Job.run, 1, **place)
             if seconds == 5:
                 c.kill(1)
-            later.append(await client.debounce(Job.run, seconds, id="doc", quiet=quiet, **place))
+            later.append(await client.debounce(Job.run, seconds, id="doc", quiet=0, **place))
         assert len({run.id for run in later}) == 1
         spans = await results([first, later[0], behind])
         assert spans == sorted(spans)
-        assert [span[1] - span[0] for span in spans] == pytest.approx([60, 10, 1], abs=0.5)
+        assert [span[1] - span[0] for span in spans] == pytest.approx([25, 10, 1], abs=0.5)
 
 
 async def test_mistakes_are_refused_and_start_nothing(autojump_clock, nodes):

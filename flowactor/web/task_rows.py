@@ -1,0 +1,67 @@
+"""The rows of the tables that show Django tasks by their names."""
+
+import math
+import shlex
+from collections import Counter
+from collections.abc import Iterable
+
+from attrs import Factory, define, frozen
+
+from flowactor.identity import TASK_TYPE
+from flowactor.protocol.statistics import OpenTasks, TaskStatistics
+
+
+@frozen
+class Durations:
+    """How long the last ``runs`` completed runs of a type or a task took, in nanoseconds."""
+
+    runs: int
+    median: int
+    p95: int
+    longest: int
+
+
+def durations_of(lengths_ns: Iterable[int]) -> Durations | None:
+    """Percentiles are taken by nearest rank, so each is the duration of a real run."""
+    lengths = sorted(lengths_ns)
+    if not lengths:
+        return None
+    median, p95 = (lengths[math.ceil(len(lengths) * percent / 100) - 1] for percent in (50, 95))
+    return Durations(len(lengths), median, p95, lengths[-1])
+
+
+@define
+class TaskRow:
+    """The figures of one task. ``open`` counts its runs in each state of ``OpenTasks``."""
+
+    name: str
+    open: Counter[str] = Factory(Counter)
+    completed: int = 0
+    failed: int = 0
+    took: Durations | None = None
+
+
+def task_rows(now_open: Iterable[OpenTasks], ended: Iterable[TaskStatistics] = ()) -> list[TaskRow]:
+    """One row for each task. The largest backlog comes first, and then the most failures."""
+    rows = {
+        each.task: TaskRow(
+            each.task,
+            completed=each.completed,
+            failed=each.failed,
+            took=durations_of(each.durations_ns),
+        )
+        for each in ended
+    }
+    for each in now_open:
+        rows.setdefault(each.task, TaskRow(each.task)).open[each.state] += each.count
+
+    def rank(row: TaskRow) -> tuple[int, int, str]:
+        backlog = row.open["waiting"] + row.open["retrying"] + row.open["parked"]
+        return -backlog, -row.failed, row.name
+
+    return sorted(rows.values(), key=rank)
+
+
+def task_search(task: str) -> str:
+    """The search terms for the runs of a task."""
+    return f"type={TASK_TYPE} task={shlex.quote(task)}"

@@ -1,0 +1,37 @@
+"""Fetches pages of the dashboard without a server, and takes them apart."""
+
+import html
+import re
+
+import httpx
+
+import flowactor as fa
+
+
+async def get(site, address="/overview", status=200):
+    site = fa.web.asgi(site) if isinstance(site, fa.Client) else site
+    transport = httpx.ASGITransport(site, root_path="/flows")
+    async with httpx.AsyncClient(transport=transport, base_url="http://shop.test") as http:
+        answer = await http.get("/flows" + address.removeprefix("/flows"))
+    assert answer.status_code == status, answer.text
+    return answer.text
+
+
+def section(page, name):
+    return re.search(rf'<section id="{name}".*?</section>', page, re.DOTALL)[0]
+
+
+def words(markup):
+    return " ".join(html.unescape(re.sub(r"<[^>]*>", " ", markup)).split())
+
+
+def links(markup):
+    return [html.unescape(link) for link in re.findall(r'href="([^"]*)"', markup)]
+
+
+async def check_numbers(site, page):
+    """Check that each linked number leads to as many runs. Returns how many there are."""
+    numbers = re.findall(r'<a href="([^"]*/\?[^"]*)">(\d+)</a>', page)
+    for link, number in numbers:
+        assert (await get(site, html.unescape(link))).count('<tr id="run-') == int(number), link
+    return len(numbers)

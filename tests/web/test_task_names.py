@@ -1,0 +1,161 @@
+"""A Django task is shown by its own name, although all tasks share one workflow type.
+
+Nothing here needs Django: a task is a run of ``django_task`` with the attribute ``task``.
+"""
+
+from collections import Counter
+from datetime import UTC, datetime
+from functools import partial
+from random import Random
+
+import pytest
+import trio
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+import flowactor as fa
+from flowactor.cli.run_tables import run_row
+from flowactor.client.connection.system import SystemEntropy
+from flowactor.extending import as_job
+from flowactor.identity import TASK_TYPE
+from flowactor.web.visit import Site
+from tests.cluster.harness import TrioClock, cluster
+from tests.features.messages.conftest import add_group
+from tests.web.reading import check_numbers, get, section, words
+
+pytestmark = pytest.mark.long
+
+SECONDS = {"shop.mail": 1, "shop.resize": 3, "crm.sync": 2}
+FATES = ("completed", "failed", "executing", "retrying", "delayed", "waiting")
+ALERTS: list[str] = []
+
+
+@fa.step(name=TASK_TYPE, retry=fa.RetryPolicy(initial_interval=9000, maximum_interval=9000))
+async def body(fate: str, seconds: int) -> None:
+    await trio.sleep(9000 if fate == "executing" else seconds)
+    if fate == "failed":
+        raise fa.NonRetryableError("no such customer")
+    if fate == "retrying":
+        raise ConnectionError("refused")
+
+
+@fa.workflow(name=TASK_TYPE)
+async def task(fate: str, seconds: int) -> None:
+    await body(fate, seconds)
+
+
+@fa.workflow
+async def chore() -> None:
+    await fa.sleep(9000)
+
+
+@fa.step
+async def alert(failed: fa.FailedRun) -> None:
+    ALERTS.append(failed.task)
+
+
+QUEUES = [fa.Queue(name, concurrency=100) for name in ("default", "heavy")]
+APP = fa.App([as_job(task, is_task=True), chore], queues=QUEUES, on_failure=alert)
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch):
+    """Pages take the time from the same clock as the nodes."""
+    ALERTS.clear()
+    monkeypatch.setattr("flowactor.web.site.Site", partial(Site, clock=TrioClock()))
+    return TrioClock()
+
+
+async def enqueue(client, name, queue, fate):
+    delay = 9000 if fate == "delayed" else None
+    return await client.start(
+        task, fate, SECONDS[name], queue=queue, attributes={"task": name}, delay=delay
+    )
+
+
+async def for_all_queues(action):
+    for queue in QUEUES:
+        await action(queue.name)
+
+
+@pytest.mark.parametrize("seed", range(2))
+async def test_every_task_is_counted_under_its_name(tmp_path, autojump_clock, clock, seed):
+    """Also if it waited since before the period, or has moved to another group."""
+    random = Random(seed)
+    jobs = [
+        (random.choice([*SECONDS]), random.choice(QUEUES).name, random.choice(FATES))
+        for _ in range(36)
+    ]
+    admitted = [job for job in jobs if job[2] != "waiting"]
+    async with cluster(tmp_path, APP, 1, seconds=500) as c:
+        client = c.client(1)
+        await (await enqueue(client, "shop.mail", "default", "completed")).result()
+        await client.start(chore, attributes={"task": "shop.mail"}, queue="heavy", delay=9000)
+        await for_all_queues(client.queues.pause)
+        for job in admitted[::2]:
+            await enqueue(client, *job)
+        await trio.sleep(20)
+        since = datetime.fromtimestamp(clock.now_ns() / 1e9 - 5, UTC)
+        await for_all_queues(client.queues.resume)
+        for job in admitted[1::2]:
+            await enqueue(client, *job)
+        await trio.sleep(20)
+        await for_all_queues(client.queues.pause)
+        for job in (job for job in jobs if job[2] == "waiting"):
+            await enqueue(client, *job)
+        if seed:
+            await add_group(c)
+        await trio.sleep(2)
+        found = await client.cluster.statistics(since, 60, 1)
+        failing = (await client.status()).failing
+        gauges = (await c.node(1).metrics.read())["flowactor_task_runs"]
+
+    def named(wanted):
+        return Counter(name for name, _, fate in jobs if fate == wanted)
+
+    now_open = [job for job in jobs if job[2] not in ("completed", "failed")]
+    assert {(x.task, x.queue, x.state): x.count for x in found.open_tasks} == Counter(now_open)
+    assert gauges == Counter((name, state) for name, _, state in now_open)
+    assert Counter({x.task: x.completed for x in found.tasks}) == named("completed")
+    assert Counter({x.task: x.failed for x in found.tasks}) == named("failed") == Counter(ALERTS)
+    assert {x.task: x.count for x in failing} == named("retrying")
+    for each in found.tasks:
+        lengths = [round(length / 1e9) for length in each.durations_ns]
+        assert lengths == [SECONDS[each.task]] * each.completed
+
+
+async def test_pages_metrics_and_spans_name_the_task(tmp_path, autojump_clock, monkeypatch):
+    """The workflow type still finds and counts all tasks."""
+    provider = TracerProvider(shutdown_on_exit=False)
+    provider.add_span_processor(SimpleSpanProcessor(spans := InMemorySpanExporter()))
+    monkeypatch.setattr(trace, "_TRACER_PROVIDER", provider)
+    async with cluster(tmp_path, APP, 1, entropy=SystemEntropy()) as c:
+        client = c.client(1)
+        for fate in ("completed", "failed", "failed", "executing"):
+            await enqueue(client, "shop.resize", "heavy", fate)
+        for fate in ("failed", "retrying"):
+            last = await enqueue(client, "crm.sync", "default", fate)
+        await trio.sleep(5)
+        page = await get(client)
+        assert "shop.resize 1 0 0 0 0 1 2 3.0 s 3.0 s" in words(section(page, "tasks"))
+        assert "crm.sync 1" in words(section(page, "failing"))
+        assert "shop.resize 2" in words(section(page, "errors"))
+        assert TASK_TYPE not in words(page)
+        assert await check_numbers(client, page)
+        assert "crm.sync 0 0 1 0 0" in words(await get(client, "/queues"))
+        assert words(await get(client, f"/?type={TASK_TYPE}")).count("shop.resize") == 4
+        assert "crm.sync" in run_row(await last.describe())
+        assert "ConnectionError in crm.sync" in (await client.status()).problems[0].summary
+        metrics = c.node(1).metrics.text({})
+    for line in (
+        'task_runs_closed_total{task="shop.resize",status="failed"} 2',
+        'task_attempts_total{task="crm.sync",outcome="failed"} 2',
+        'task_duration_seconds_count{task="shop.resize"} 3',
+        'step_attempts_total{step="django_task",outcome="failed"} 4',
+    ):
+        assert f"flowactor_{line}" in metrics
+    by_name = {span.name: span.attributes for span in spans.get_finished_spans()}
+    assert by_name["run shop.resize"]["flowactor.workflow.type"] == TASK_TYPE
+    assert by_name["step crm.sync"]["flowactor.task"] == "crm.sync"
