@@ -21,7 +21,7 @@ from flowactor.machine.replies import Started
 from flowactor.observability.tracing import is_tracing
 from flowactor.protocol import outboxes
 from flowactor.protocol.run_views import RunView
-from flowactor.steps.django_connections import leave_django_connections
+from flowactor.steps.django_connections import django_surroundings, leave_django_connections
 from flowactor.steps.inline_calls import OUTSIDE_BODY
 from flowactor.workflow.definition import as_job
 from flowactor.workflow.engine.failures import encode_failure
@@ -45,6 +45,7 @@ __all__ = [
     "decide_retry",
     "decode_value",
     "deliver",
+    "django_surroundings",
     "encode_value",
     "has_stopped",
     "is_retryable",

@@ -4,7 +4,7 @@ from typing import Final
 
 from flowactor.concurrency.gil import PACER
 from flowactor.limits import OVERLOAD_SECONDS, OVERLOAD_SLOTS_SECONDS
-from flowactor.steps.connection_budget import connection_waits
+from flowactor.steps.django_connections import connection_waits
 from flowactor.steps.slots import Slots
 
 RESOURCES: Final = ("connections", "cpu", "slots")

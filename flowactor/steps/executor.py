@@ -29,7 +29,7 @@ from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.observability.events import Observer
 from flowactor.ports import Clock
 from flowactor.steps.block_watch import BlockWatch
-from flowactor.steps.connection_budget import close_spare_connections, limit_connections
+from flowactor.steps.django_connections import close_spare_connections, limit_connections
 from flowactor.steps.external import ExternalExecutor
 from flowactor.steps.host_loop import host_loop
 from flowactor.steps.inline import InlineSteps

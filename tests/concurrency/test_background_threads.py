@@ -37,7 +37,8 @@ from flowactor.observability.events import StepBlocked
 from flowactor.simulation.real_steps.bodies import RealBody
 from flowactor.simulation.real_steps.loops import real_loop
 from flowactor.simulation.run import simulate
-from flowactor.steps import block_watch, outcomes, spare_connections, threads
+from flowactor.steps import block_watch, outcomes, threads
+from flowactor.steps.django_connections import spares as spare_connections
 from flowactor.steps.external import ExternalExecutor
 from flowactor.steps.loop_threads import LoopThread
 from flowactor.storage.workers import ThreadWorker
@@ -214,7 +215,7 @@ def test_the_thread_of_an_executor_recovers(tmp_path, fail_once, method):
     assert has_failed.is_set()
 
 
-@covers("steps/spare_connections.py")
+@covers("steps/django_connections/spares.py")
 def test_the_watch_of_spare_connections_closes_the_others(monkeypatch):
     """A driver's error must not leave the remaining sessions open."""
     monkeypatch.setattr(spare_connections, "CONNECTIONS_IDLE_SECONDS", 0.01)

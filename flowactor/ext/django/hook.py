@@ -1,5 +1,8 @@
 """Gives each attempt of a step its own database connections, as Django does for a request.
 
+The work is done by ``steps.django_connections``. This hook adds what needs Django itself: a thread
+for the ORM calls of an async step, and the shared connections of a test.
+
 A worker process unpickles the hooks before it imports a step, and the hook uses that moment to call
 ``django.setup()``.
 """
@@ -21,7 +24,7 @@ from django.apps import apps
 
 import flowactor as fa
 from flowactor.ext.django import under_test
-from flowactor.extending import leave_django_connections
+from flowactor.extending import django_surroundings, leave_django_connections
 
 
 class OwnConnections:
@@ -37,7 +40,7 @@ class OwnConnections:
         try:
             asyncio.get_running_loop()
         except RuntimeError:  # Django's async ORM does not work under Trio
-            return nullcontext()
+            return django_surroundings()
         return _in_event_loop()
 
     def __reduce__(self) -> tuple[Callable[..., "OwnConnections"], tuple[dict[str, str]]]:
@@ -70,7 +73,7 @@ def _in_new_process(test_databases: dict[str, str]) -> OwnConnections:
 def _in_own_thread() -> Iterator[None]:
     # In a test, the step may run in the thread of a TestCase, whose transaction must survive.
     foreign = [each for each in db.connections.all(initialized_only=True) if each.in_atomic_block]
-    with _keeping_the_tests_tenant():
+    with django_surroundings(), _keeping_the_tests_tenant():
         _borrow_connections()
         try:
             yield
@@ -84,7 +87,7 @@ async def _in_event_loop() -> AsyncIterator[None]:
     and one connection. The thread is created by the first call.
     """
     async with ThreadSensitiveContext():
-        with _keeping_the_tests_tenant():
+        with django_surroundings(), _keeping_the_tests_tenant():
             try:
                 if under_test.NODES:
                     await sync_to_async(_borrow_connections)()

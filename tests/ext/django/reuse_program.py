@@ -36,6 +36,8 @@ if IS_MYSQL:
     LOOKS = ["SELECT @tenant, @@sql_mode, DATABASE(), @@autocommit, GET_LOCK('lock', 5)"]
 else:
     SETUP += ["CREATE SEQUENCE numbers"]
+    if DRIVER == "psycopg2":  # it overrides this style when it connects
+        SETUP += [f"ALTER DATABASE {DATABASE['NAME']} SET datestyle = 'SQL, DMY'"]
     CHANGES = [
         *("SET search_path TO acme", "SET app.tenant TO 'acme'", "SET TIME ZONE 'Asia/Tokyo'"),
         *("SET ROLE pg_monitor", "SET SESSION AUTHORIZATION pg_monitor", "LISTEN news"),
@@ -51,7 +53,7 @@ else:
         "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()",
         "SELECT count(*) FROM pg_prepared_statements WHERE from_sql",
         *("SELECT name FROM pg_cursors WHERE name <> ''", "SELECT pg_listening_channels()"),
-        *("SELECT lastval()", "SELECT 1::int, 'é'"),
+        *("SELECT lastval()", "SELECT 1::int, 'é', date '2024-03-04'"),
     ]
 LOOKS += ["SELECT count(*) FROM entries"]
 
@@ -146,6 +148,7 @@ if __name__ == "__main__":
 
     for statement in SETUP:
         query(statement)
+    connection.close()
     FRESH = look()
     query("SELECT RELEASE_LOCK('lock')" if IS_MYSQL else "SELECT 1")
     chance = random.Random(1)

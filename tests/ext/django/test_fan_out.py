@@ -9,7 +9,8 @@ from django.db import connections
 
 import flowactor as fa
 from flowactor.ext.django.hook import OwnConnections
-from flowactor.steps import backlog, connection_budget
+from flowactor.steps import backlog
+from flowactor.steps.django_connections import budget
 from tests.ext.django.conftest import until
 from tests.ext.django.setups import POOL
 
@@ -107,7 +108,7 @@ def test_steps_wait_for_a_connection(start_node, step, has_hook):
 
 def test_the_second_connection_of_a_step_counts(start_node, monkeypatch):
     """Two aliases lead to one server, and the steps do not block each other for good."""
-    monkeypatch.setattr(connection_budget, "CONNECTIONS_LONG_SECONDS", 0.05)
+    monkeypatch.setattr(budget, "CONNECTIONS_LONG_SECONDS", 0.05)
     monkeypatch.setitem(connections.settings, "legacy", connections.settings["postgres"])
     with start_node() as node:
         attempts, used = zip(*node.client.execute(fan_out, "both", 150), strict=True)
@@ -117,7 +118,7 @@ def test_the_second_connection_of_a_step_counts(start_node, monkeypatch):
 
 def test_steps_that_wait_for_each_other_get_more_connections(start_node, monkeypatch):
     """Sixty of them each hold a connection, which is more than half of those that are available."""
-    monkeypatch.setattr(connection_budget, "CONNECTIONS_LONG_SECONDS", 0.2)
+    monkeypatch.setattr(budget, "CONNECTIONS_LONG_SECONDS", 0.2)
     MEETINGS[:] = [threading.Barrier(60)]
     with start_node() as node:
         assert {attempt for attempt, _ in node.client.execute(fan_out, "meet", 60)} == {1}
@@ -125,7 +126,7 @@ def test_steps_that_wait_for_each_other_get_more_connections(start_node, monkeyp
 
 def test_steps_leave_a_connection_of_the_pool_to_the_site(start_node, configure, monkeypatch):
     """The others wait longer than the pool would let them, and ``status`` says what they lack."""
-    monkeypatch.setattr(connection_budget, "CONNECTIONS_LONG_SECONDS", 60)
+    monkeypatch.setattr(budget, "CONNECTIONS_LONG_SECONDS", 60)
     monkeypatch.setattr(backlog, "OVERLOAD_SECONDS", 0.5)
     pool = {"min_size": 3, "timeout": 0.4}
     configure("postgres", POOL | {"OPTIONS": {"pool": pool}})
@@ -142,16 +143,16 @@ def test_steps_leave_a_connection_of_the_pool_to_the_site(start_node, configure,
 
 def test_a_cancelled_step_stops_waiting(start_node, configure, monkeypatch):
     """It never connects, and the next step gets the connection."""
-    monkeypatch.setattr(connection_budget, "CONNECTIONS_LONG_SECONDS", 60)
+    monkeypatch.setattr(budget, "CONNECTIONS_LONG_SECONDS", 60)
     configure("postgres", POOL | {"OPTIONS": {"pool": {"min_size": 2}}})
     MEETINGS[:], QUICK[:] = [threading.Barrier(2)], []
     with start_node() as node:
         holder = node.client.start(fan_out, "meet", 1)
         until(lambda: MEETINGS[0].n_waiting)
         waiting = node.client.start(fan_out, "quick", 5)
-        until(lambda: len(connection_budget.connection_waits()) == 5)
+        until(lambda: len(budget.connection_waits()) == 5)
         waiting.cancel()
-        until(lambda: not connection_budget.connection_waits())
+        until(lambda: not budget.connection_waits())
         MEETINGS[0].wait(60)
         holder.result()
         assert len(node.client.execute(fan_out, "quick", 3)) == 3
@@ -174,7 +175,7 @@ def test_the_cleanup_of_a_cancelled_step_gets_a_connection(start_node):
         cancelled = node.client.start(fan_out, "clean_up", 1)
         until(lambda: QUICK)
         crowd = node.client.start(fan_out, "plain", 150)
-        until(connection_budget.connection_waits)
+        until(budget.connection_waits)
         cancelled.cancel()
         until(lambda: "cleaned up" in QUICK)
         crowd.result()
@@ -182,13 +183,13 @@ def test_the_cleanup_of_a_cancelled_step_gets_a_connection(start_node):
 
 def test_steps_notice_that_other_clients_have_disconnected(start_node, monkeypatch):
     """While the server is nearly full only two steps connect, and none of them ends."""
-    monkeypatch.setattr(connection_budget, "_PROBE_SECONDS", 0.2)
-    connection_budget._BUDGETS.clear()  # the previous test's reading may still count as current
+    monkeypatch.setattr(budget, "_PROBE_SECONDS", 0.2)
+    budget._BUDGETS.clear()  # the previous test's reading may still count as current
     MEETINGS[:], database = [threading.Barrier(5)], connections["postgres"]
     site = [database.get_new_connection(database.get_connection_params()) for _ in range(85)]
     with start_node() as node:
         run = node.client.start(fan_out, "meet", 5)
-        until(lambda: max(connection_budget.connection_waits(), default=0) > 1.5)
+        until(lambda: max(budget.connection_waits(), default=0) > 1.5)
         assert MEETINGS[0].n_waiting == 2
         for each in site:
             each.close()

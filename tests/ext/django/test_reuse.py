@@ -9,7 +9,7 @@ import pytest
 from django.db import connections, transaction
 
 import flowactor as fa
-from flowactor.steps import spare_connections
+from flowactor.steps.django_connections import spares
 from tests.ext.django.conftest import until
 from tests.ext.django.setups import PGBOUNCER
 
@@ -78,7 +78,7 @@ def test_the_settings_decide_whether_a_connection_is_reused(node, configure, cha
 
 def test_a_spare_connection_is_closed_at_its_maximum_age(node, configure, monkeypatch):
     """No further step is needed for that."""
-    monkeypatch.setattr(spare_connections, "CONNECTIONS_IDLE_SECONDS", 0.05)
+    monkeypatch.setattr(spares, "CONNECTIONS_IDLE_SECONDS", 0.05)
     configure("postgres", {"CONN_MAX_AGE": 0.5})
     node.client.execute(connect.run)
     until(lambda: DRIVERS[0].closed)

@@ -11,7 +11,7 @@ from flowactor.ext.django import make_app, models, once, send, start
 from flowactor.ext.django.hook import OwnConnections
 from flowactor.ext.django.tables import Tables
 from flowactor.ext.outbox.reading import has_rows_for
-from flowactor.steps import connection_budget
+from flowactor.steps.django_connections import budget
 from tests.ext.conftest import MySQLDatabase, create_mysql_database, pgbouncer
 from tests.ext.django import setups
 from tests.ext.django.test_database_setups import attempt
@@ -158,7 +158,7 @@ def test_an_untested_database_gets_a_warning(databases, caplog, monkeypatch):
 @fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
 def hold(alias: str) -> int:
     query("SELECT sleep(0.2)" if alias == "mysql" else "SELECT pg_sleep(0.2)", alias)
-    return len(connection_budget._BUDGETS[alias].holders)
+    return len(budget._BUDGETS[alias].holders)
 
 
 @fa.workflow
@@ -169,7 +169,7 @@ async def crowd(alias: str, count: int) -> int:
 def most_connections(folder, alias, count):
     app = fa.App([crowd], around=[OwnConnections()])
     config = fa.NodeConfig(data=folder, listen="127.0.0.1:0", bootstrap=True)
-    connection_budget._BUDGETS.clear()
+    budget._BUDGETS.clear()
     with fa.sync.Node(app, config) as node:
         return node.client.execute(crowd, alias, count)
 

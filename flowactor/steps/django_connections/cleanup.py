@@ -1,8 +1,7 @@
 """Keeps a plain step from inheriting anything through a connection of Django's ORM.
 
 Django keeps a connection for each thread, and the threads of steps are reused. So a step gives up
-its connections when it ends. This covers any app; ``flowactor.ext.django`` does the same for async
-steps. Nothing here imports Django.
+its connections when it ends.
 """
 
 import sys
@@ -10,16 +9,23 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import Any
 
-from flowactor.steps.connection_budget import pass_on
-from flowactor.steps.spare_connections import reset_for_the_pool
+from flowactor.steps.django_connections.budget import pass_on
+from flowactor.steps.django_connections.spares import reset_for_the_pool
+from flowactor.steps.django_connections.surroundings import django_surroundings
 from flowactor.workflow import StepCall
 
 
 def invoke_like_a_request(call: StepCall) -> bytes:
     """Call a plain step. If the program uses Django, the step gets its own connections."""
+    if "django.conf" not in sys.modules:
+        try:
+            return call.invoke_plainly()
+        finally:
+            leave_django_connections()  # the step itself may have set up Django
     foreign = [each for each in _used_connections() if each.in_atomic_block]
     try:
-        return call.invoke_plainly()
+        with django_surroundings():
+            return call.invoke_plainly()
     finally:
         leave_django_connections(foreign)
 

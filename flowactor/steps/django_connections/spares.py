@@ -56,6 +56,9 @@ class Session:
             x: copy(getattr(driver, x)) for x in _DRIVER_STATE if hasattr(driver, x)
         }
         self._adapters: Final = getattr(driver, "adapters", None)
+        # psycopg 2 can read only ISO dates, so it changes this setting when it connects.
+        is_psycopg2 = not hasattr(driver, "pgconn")
+        self._date_style: Final = driver.info.parameter_status("DateStyle") if is_psycopg2 else None
         self._restore()
 
     def reset(self, connection: Any) -> bool:
@@ -68,7 +71,8 @@ class Session:
         with suppress(connection.Database.Error):
             if _end_transaction(driver) and (self.idle_since is not None or is_direct(driver)):
                 self._restore()
-                is_reset = _reset(driver, _RESET_SESSION, TimeZone=connection.timezone_name)
+                initial = {"TimeZone": connection.timezone_name, "DateStyle": self._date_style}
+                is_reset = _reset(driver, _RESET_SESSION, **initial)
                 self.idle_since = monotonic()
                 return is_reset
         return False

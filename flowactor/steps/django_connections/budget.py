@@ -8,7 +8,7 @@ fifth of the server's limit alone. Both numbers come from the server, so the rul
 number of nodes, workers and web servers. With Django's pool, steps leave one connection to the rest
 of the program. A connection that has been held for a few seconds counts as another client's,
 because its step may be waiting for steps that have not connected yet. Spare connections
-(``spare_connections``) count like those in use.
+(``spares``) count like those in use.
 
 A step that holds a connection and needs another one goes first. If there is no room, one such step
 at a time may exceed the limit, or else steps could each hold a connection that the other needs.
@@ -39,7 +39,8 @@ from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.concurrency.gil.system import monotonic
 from flowactor.limits import CONNECTIONS_LONG_SECONDS, CONNECTIONS_MIN, CONNECTIONS_RESERVED_SHARE
 from flowactor.steps.jobs import Job
-from flowactor.steps.spare_connections import Session, Spares
+from flowactor.steps.django_connections.spares import Session, Spares
+from flowactor.steps.django_connections.surroundings import forget_spare_caches
 from flowactor.workflow import Cancelled
 from flowactor.workflow.steps.calls import current_step
 
@@ -337,6 +338,7 @@ def close_spare_connections() -> None:
     """A node or a worker ends."""
     for budget in list(_BUDGETS.values()):
         budget.spares.close()
+    forget_spare_caches()
 
 
 def connection_waits() -> list[float]:

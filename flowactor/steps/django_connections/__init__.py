@@ -1,0 +1,34 @@
+"""Django's connections, and its other per-thread state, inside steps.
+
+Django keeps database connections, cache clients and the prefix of its links for each thread or
+context. It sets them up and cleans them up around each request, and this package does the same
+around each attempt of a step:
+
+1. ``surroundings`` gives the attempt the prefix of links, and the cache clients of an earlier one.
+2. ``budget`` makes it wait before it connects to a database that has no room.
+3. ``spares`` hands it the PostgreSQL session of an earlier attempt, after a reset.
+4. ``cleanup`` gives up its database connections when it ends.
+
+This works for the plain steps of any app, so nothing here imports Django. For an app from
+``make_app``, the hook in ``ext.django.hook`` also applies it to async steps and to executors.
+"""
+
+from flowactor.steps.django_connections.budget import (
+    close_spare_connections,
+    connection_waits,
+    limit_connections,
+)
+from flowactor.steps.django_connections.cleanup import (
+    invoke_like_a_request,
+    leave_django_connections,
+)
+from flowactor.steps.django_connections.surroundings import django_surroundings
+
+__all__ = [
+    "close_spare_connections",
+    "connection_waits",
+    "django_surroundings",
+    "invoke_like_a_request",
+    "leave_django_connections",
+    "limit_connections",
+]
