@@ -676,6 +676,28 @@ IDLE_SECONDS_PER_ACTIVATION: Final = 5.0
 replay takes 0.05 ms per activation, so the replays of 100,000 busy runs take at most one core.
 """
 
+WAITING_RUNS_PER_VOTER: Final = 1_000
+"""No run becomes dormant while its group has at most this many waiting runs for each voter."""
+WAITING_RUNS_KEPT_PER_VOTER: Final = 100
+"""A group with more waiting runs keeps this many in memory. Each deploy replays them."""
+CHEAP_REPLAY_ACTIVATIONS: Final = 20
+"""Replaying this many activations costs about as much as one new activation."""
+UNLOADS_PER_TICK: Final = 150
+"""How many runs an owner makes dormant in one operation. It must keep up with their starts."""
+UNLOAD_CHECKS_PER_TICK: Final = 1_000
+"""How many loaded runs an owner looks at in one tick, to find those that can become dormant."""
+DEPLOY_SAMPLE_RUNS: Final = 20
+"""How many dormant runs of each workflow version a node wakes when it starts, in each group."""
+WAKES_AT_ONCE_MAX: Final = 32
+"""How many dormant runs can wake together. This and the next three limits are replicated rules."""
+WAKE_NS_PER_BUSY_RUN: Final = 8_000
+"""Each busy run of a group adds this to the time between two wake-ups."""
+WAKE_NS_MIN: Final = 1_000_000
+"""At most 1,000 runs of a group wake per second."""
+WAKE_NS_MAX: Final = 100_000_000
+"""At least 10 runs of a group can wake per second, so that hanging steps cannot stop timers."""
+WAKE_DELAY_SECONDS_MAX: Final = 2.0
+"""The longest time for which a request waits for its turn to wake a run."""
 UPDATE_TURN_SECONDS: Final = 0.5
 """How long other updaters of a variable wait for the one whose turn it is. A turn normally takes a
 round trip to the client. A shorter limit would cause more retries when clients are busy.

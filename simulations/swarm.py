@@ -131,6 +131,8 @@ UPDATES_SHARE = 0.5
 """Share of runs at node depth that also have bursts of concurrent ``update()`` calls."""
 ZONES_SHARE = 0.2
 """Share of runs at node depth that lose whole machines and zones (``simulations.zones``)."""
+WAITING_RUNS = (0, 0, 2, None, None)
+"""Allowances for waiting runs in memory, by frequency. None is never reached in a simulation."""
 IDLE_SHARE = 0.2
 """Share of runs in which all work is done early, so that faults hit quiet groups."""
 IDLE_RUN_SECONDS = 20.0
@@ -194,6 +196,7 @@ def _is_plain(seed: int) -> bool:
 
 def _draw_at(depth: Depth, seed: int) -> Scenario:
     scenario, chance = _draw_workloads(depth, seed), Random(f"has sealing {seed}")
+    scenario = evolve(scenario, waiting_runs=Random(f"waiting runs {seed}").choice(WAITING_RUNS))
     if scenario.old or chance.random() >= SEALING_SHARE:
         return _maybe_with_alerts(scenario)
     if scenario.app is app and chance.random() < MARKED_SHARE:

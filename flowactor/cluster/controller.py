@@ -289,7 +289,7 @@ class NodeController:
             or len(heard) < len(awake)
         )
         others = set(self.topology.nodes).difference(configuration.members)
-        runs = len(group.machine.runs) if isinstance(group.machine, Machine) else 0
+        runs = group.machine.open_by_type.total() if isinstance(group.machine, Machine) else 0
         return LocalGroup(
             node=self._node,
             group=group.group,

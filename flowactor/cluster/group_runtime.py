@@ -19,6 +19,7 @@ from flowactor.cluster.runs.run_actor import RunActor
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_scheduler import RunScheduler
 from flowactor.cluster.runs.run_spans import RunSpans
+from flowactor.cluster.runs.unloading import Unloader
 from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.cluster.service.context import RequestContext
 from flowactor.cluster.service.dispatch import GroupService
@@ -99,6 +100,7 @@ class GroupRuntime:
         runner.housekeeping = app.housekeeping_types
         shared = (runner, calls, clock, observer, code, receivers)
         make = _actor_factory(group, app, node, incarnation, *shared)
+        self._unloader: Final = Unloader(node, group, app, idle.unloading)
         young = YoungRuns(node, app, clock, warm_seconds)
         self.run_actors: Final = self._run_actors(replica, node, make, observer, calls, idle, young)
         self.leases: Final = OwnerLeases(
@@ -160,6 +162,7 @@ class GroupRuntime:
             calls=calls,
             idle=idle,
             young=young,
+            unloader=self._unloader,
         )
 
     def _connect(self, callbacks: GroupCallbacks, others: RoutedGroups) -> None:

@@ -11,14 +11,14 @@ Internal operations carry the state they were based on, and are refused if that 
 - ``live_state``, ``runs``, ``nodes``, ``load``: the open runs, their parts, and their owners.
 - ``advance``, ``steps``, ``holds``, ``continuation``, ``ownership``, ``sessions``, ``timers``,
   ``cluster_variables``, ``alerts``, ``level``, ``traces``: the core rules.
-- ``actors``, ``forks``, ``interaction``, ``messages``, ``migration``, ``queues``, ``retention``:
-  one package for each feature, with its rules and its tables.
+- ``actors``, ``dormancy``, ``forks``, ``interaction``, ``messages``, ``migration``, ``queues``,
+  ``retention``: one package for each feature, with its rules and its tables.
 - ``values``: how users' values in records are found, sealed, shared and compared.
 - ``rows``: how tables are declared, read and written.
 
 How to use a machine:
 
-1. Create it from the last stored rows. It restores all open runs from them.
+1. Create it from the last stored rows. It loads the open runs that are not dormant.
 2. Apply committed entries in log order, each once, starting after the last one that the rows
    contain.
 3. Between two applies, pass ``take_writes`` to the store together with the applied index. From then

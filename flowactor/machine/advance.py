@@ -229,7 +229,7 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
             live.awaited.add(run.run_id, send, live.clock_ns)
             live.outbox.send(run, _with_trace(live, run, send))
             if live.level >= WAITING_PARENTS:
-                live.queued.sent(run, send, live.open)
+                live.queued.sent(run, send, live.inspect)
         case SetAttributes(changes):
             live.retention.set_attributes(run, changes)
             if "queue" in dict(changes):

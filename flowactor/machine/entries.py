@@ -42,6 +42,8 @@ from flowactor.machine.operations import (
     ReleaseRun,
     ReportDisk,
     ReturnSlot,
+    UnloadRuns,
+    WakeRuns,
 )
 from flowactor.machine.queues.declarations import Declare, DeclareApp
 from flowactor.machine.requests import ClientRequest
@@ -77,6 +79,8 @@ OtherOperation = (
     | DrainNode
     | FinishSteps
     | ReleaseRun
+    | UnloadRuns
+    | WakeRuns
     | MoveOperation
     | Deliver
     | Settle

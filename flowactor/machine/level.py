@@ -478,6 +478,9 @@ does not count as failing while its attempt reports progress.
 REPAIRED_ANCESTORS: Final = 10
 """From this level on, a fork that completes tells all the runs that it descends from."""
 
+DORMANT_RUNS: Final = 10
+"""From this level on, owners may unload waiting runs from memory (``machine.dormancy``)."""
+
 FULL_DISKS: Final = 10
 """From this level on, nodes report when their disks are nearly full (``machine.full_disks``)."""
 

@@ -7,13 +7,15 @@ deleted between two calls never becomes a row.
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 from flowactor.codec import records
 from flowactor.codec.old_wording import worded
 from flowactor.identity import ACTOR_VERSION, NodeId, RunId, Slot, TimerKey, slot_of
 from flowactor.limits import SWEEP_ROWS
+from flowactor.machine.dormancy.index import DormantRun, DormantRuns
 from flowactor.machine.events import RunEvent, TimerFired
 from flowactor.machine.failures import Failure
 from flowactor.machine.forks.lineage import Lineage
@@ -47,6 +49,7 @@ from flowactor.machine.notices import (
     RunClosed,
     RunLeft,
     RunOpened,
+    RunUnloaded,
     StepsDue,
 )
 from flowactor.machine.queues.queued_runs import QueuedRuns
@@ -73,7 +76,7 @@ from flowactor.machine.state import (
     RunState,
     RunSummary,
 )
-from flowactor.machine.timers import DueQueue, due_items
+from flowactor.machine.timers import DueItem, DueKind, DueQueue, due_items
 from flowactor.machine.values.shared_values import outlives_base
 from flowactor.ports import RowWrite
 
@@ -86,6 +89,10 @@ class LiveState:
     notices of the current log entry.
 
     Attributes:
+        open: the open runs that are loaded. Rules get a run from ``MachineState.open_run``, which
+            also wakes it, or read one with ``inspect``.
+        dormant: the open runs that are only on disk.
+        parked: the loaded runs that are parked.
         frozen: the open runs of hash slots that are leaving or arriving. Nothing happens to them.
         batch_rows: how many obsolete rows are deleted in one batch.
         on_failure: is called with each run that has failed or timed out.
@@ -110,7 +117,6 @@ class LiveState:
         self.open: dict[RunId, RunState] = {}
         self.open_by_type: Counter[str] = Counter()
         self.parked: dict[RunId, RunState] = {}
-        """The open runs that are parked."""
         self.frozen: dict[RunId, RunState] = {}
         self._closed: dict[RunId, RunState] = {}
         self._by_workflow: dict[str, RunId] = {}
@@ -137,6 +143,7 @@ class LiveState:
         self.retention = RetentionIndex(rows, chained, self.records, slots)
         self.lineage = Lineage(chained, self.records)
         self.nodes = Nodes(rows)
+        self.dormant = DormantRuns(rows, slots, self.records)
         self._holds = Holds(self.records)
         self.hold_of = self._holds.of
         self.load = Load(self.open, self._holds)
@@ -184,7 +191,7 @@ class LiveState:
                 self.frozen[run_id] = self._read_run(run_id)
         for table in (*self._parts, *self.records.resident):
             if table != RUN_VARIABLES.name:  # the only one that has rows of closed runs too
-                for row in self.inbox.stored_rows() if table == INBOX.name else rows.scan(table):
+                for row in self._rows_to_load(table):
                     self._attach(table, row)
         for run in (*self.open.values(), *self.frozen.values()):
             for row in rows.scan(RUN_VARIABLES.name, (run.run_id,)):
@@ -196,6 +203,19 @@ class LiveState:
         for run in self.load.take_woken():
             self.load.add(run)
 
+    def _rows_to_load(self, table: str) -> Iterator[tuple[Any, ...]]:
+        """One scan is fastest, unless the table may be full of the rows of dormant runs."""
+        if not self.dormant.totals:
+            yield from self.inbox.stored_rows() if table == INBOX.name else self._rows.scan(table)
+        elif self._rows.page(table, (), "", 1):
+            for run_id in (*self.open, *self.frozen):
+                yield from self._rows_of(table, run_id)
+
+    def _rows_of(self, table: str, run_id: RunId) -> Iterable[tuple[Any, ...]]:
+        if table == INBOX.name:
+            return self.inbox.stored_rows_of(run_id)
+        return self._rows.scan(table, (run_id,))
+
     def _read_run(self, run_id: RunId) -> RunState:
         values = self._rows.get(RUNS.name, (run_id,))
         assert values is not None, f"open run {run_id} has no row"
@@ -203,8 +223,10 @@ class LiveState:
 
     def _attach(self, table: str, row: tuple[Any, ...]) -> None:
         run = self.open.get(row[0]) or self.frozen.get(row[0])
-        if run is None:
-            return  # the run is closed, or its hash slot is away
+        if run is not None:  # otherwise it is closed or dormant, or its hash slot is away
+            self._load_row(run, table, row)
+
+    def _load_row(self, run: RunState, table: str, row: tuple[Any, ...]) -> None:
         if table in self._parts:
             self._parts[table].load(run, row)
         else:
@@ -228,6 +250,14 @@ class LiveState:
             self.failing.leave(run, step)
         self.steps.unschedule_retries(run)
 
+    def first_due(self, run: RunState) -> DueItem | None:
+        """The earliest item of a loaded run in the queue of due times."""
+        items = list(due_items(run, self.hold_of(run.run_id)))
+        for key, step in run.steps.items():
+            items.append((step.due_ns, run.run_id, DueKind.RETRY, key))
+            items.append((self.failing.of(run, step).alert_ns, run.run_id, DueKind.ALERT, key))
+        return min((item for item in items if item in self.due), default=None)
+
     def set_hold(self, run: RunState, hold: Hold | None) -> None:
         """Change the hold of a run, or release the run with None."""
         self._unschedule_due(run)
@@ -237,7 +267,7 @@ class LiveState:
     # -- finding ----------------------------------------------------------------------------------
 
     def find(self, workflow_id: str, run_id: str) -> RunState | RunSummary | None:
-        """Return an open run as its state, a closed one as a summary.
+        """Return a loaded run as its state, and any other run as a summary.
 
         An empty ``run_id`` means the current run of the workflow id. With an empty ``workflow_id``,
         only ``run_id`` is compared.
@@ -261,7 +291,7 @@ class LiveState:
         return run_id
 
     def _find_other(self, run_id: RunId) -> RunSummary | None:
-        """A run that is not open in this group."""
+        """A run that is not loaded."""
         run = self._closed.get(run_id) or self.frozen.get(run_id)
         if run is not None:
             return run.summary()
@@ -381,7 +411,7 @@ class LiveState:
             self.timers.disarm(run, timer)
 
     def unload_run(self, run: RunState) -> None:
-        """Take a closed run or an idle actor out of the open runs. It soon leaves memory."""
+        """Take a run out of the loaded runs. It leaves memory when its rows are taken."""
         self._remove_open(run)
         self._closed[run.run_id] = run
 
@@ -402,6 +432,71 @@ class LiveState:
         seconds = (span_ns or run.deadline_ns - run.started_ns) / 1_000_000_000
         reason = f"{worded('not done within its timeout', self.level)} of {seconds:g} s"
         self.close_run(run, RunStatus.TIMED_OUT, reason=reason, closed_ns=run.deadline_ns)
+
+    # -- dormancy ---------------------------------------------------------------------------------
+
+    def tables_of(self, run: RunState) -> tuple[str, ...]:
+        """The tables in which a waiting run has rows that are also in memory."""
+        contents = {
+            self.inbox.table.name: run.inbox,
+            self.steps.table.name: run.steps,
+            self.timers.table.name: run.timers,
+            self.variables.table.name: run.variables,
+        }
+        resident = self.records.resident.items()
+        return (
+            *(name for name, content in contents.items() if content),
+            *(name for name, table in resident if run.run_id in table.by_run),
+        )
+
+    def make_dormant(self, run: RunState, dormant: DormantRun) -> None:
+        """Take a waiting run from its owner. The caller must unload its resident records."""
+        self.nodes.set_owner(run, NodeId(0))
+        run.epoch += 1
+        run.floor_ns = max(run.floor_ns, self.clock_ns)  # it may wake in a group that is behind
+        # The digest no longer sees the run. Its events may be large, and its history covers them.
+        parts = [part.digestible(run) for part in (self.steps, self.timers)]
+        state = (tables.run_values(run), sorted(run.inbox), self.records.digestible(run.run_id))
+        self.journal.fold(records.encode_plain((*state, *parts)))
+        self._unschedule_due(run)
+        self.unload_run(run)
+        self.dormant.add(run.run_id, dormant)
+        self.notices.append(RunUnloaded(run.run_id, run.epoch))
+
+    def load_dormant(self, run_id: RunId, dormant: DormantRun) -> RunState:
+        """Put a dormant run among the loaded runs. The caller must assign an owner."""
+        run = self._read_with_parts(run_id, dormant.tables)
+        self.dormant.remove(run_id, dormant)
+        self._rows.add((RowWrite(OPEN_RUNS.name, (run.slot, run_id), (run.workflow_id,)),))
+        self._add_open(run)
+        self._changed_runs[run_id] = None
+        self._schedule_due(run)
+        return run
+
+    @contextmanager
+    def inspect(self, run_id: RunId, *, values: bool = False) -> Iterator[RunState | None]:
+        """Read an open run without waking it. The block gets None if the run is not open here.
+
+        For a dormant run, the block gets a copy, and lookups such as ``hold_of`` work until the
+        block ends. So it must not await anything, change the run, or inspect the same run again.
+        The copy has its inbox and its variables only with ``values``, since they may be large.
+        """
+        dormant = None if run_id in self.open else self.dormant.get(run_id)
+        if dormant is None:
+            yield self.open.get(run_id)
+            return
+        skipped = () if values else (INBOX.name, RUN_VARIABLES.name)
+        try:
+            yield self._read_with_parts(run_id, [x for x in dormant.tables if x not in skipped])
+        finally:
+            self.records.unload(run_id)
+
+    def _read_with_parts(self, run_id: RunId, table_names: Iterable[str]) -> RunState:
+        run = self._read_run(run_id)
+        for table in table_names:
+            for row in self._rows_of(table, run_id):
+                self._load_row(run, table, row)
+        return run
 
     # -- migration --------------------------------------------------------------------------------
 

@@ -31,6 +31,11 @@ class Load:
         self._holds: Final = holds
         self._owners: Final[dict[RunId, NodeId]] = {}
 
+    @property
+    def total(self) -> int:
+        """The number of busy runs."""
+        return len(self._owners)
+
     def add(self, run: RunState) -> None:
         """Count a run for its owner. The end of the entry corrects this if it is not busy."""
         self._owners[run.run_id] = run.owner

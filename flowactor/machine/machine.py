@@ -10,7 +10,7 @@ is rejected instead. An unknown record does stop the group, because skipping it 
 diverge. The messages in ``Rejected`` replies and in the machine's own failures are replicated
 state, so they must be the same in all versions that can share a cluster.
 
-Open runs are kept in memory, and ``take_writes`` produces their rows later. Writing every row
+Busy runs are kept in memory, and ``take_writes`` produces their rows later. Writing every row
 during ``apply`` would be wasted work, because most rows, such as inbox items and replies, are gone
 before the next flush.
 
@@ -18,6 +18,7 @@ The path of a step, 10 of 20. Next: ``machine.requests.start``.
 """
 
 import math
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from hashlib import blake2b
 from types import MappingProxyType
@@ -31,6 +32,8 @@ from flowactor.machine.advance import apply_advance, whole_advance
 from flowactor.machine.alert_handlers import DeclareHandler
 from flowactor.machine.alerts import Alerts
 from flowactor.machine.cluster_variables import Variables
+from flowactor.machine.dormancy.index import OfVersion
+from flowactor.machine.dormancy.rules import Dormancy
 from flowactor.machine.entries import Batch, ClientOperation, OtherOperation
 from flowactor.machine.forks.imports import Imports
 from flowactor.machine.full_disks import FullDisks
@@ -69,6 +72,8 @@ from flowactor.machine.operations import (
     ReleaseRun,
     ReportDisk,
     ReturnSlot,
+    UnloadRuns,
+    WakeRuns,
 )
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.queues.declarations import Declarations, Declare, DeclareApp
@@ -147,6 +152,9 @@ class Machine:
         """The failure handlers of apps, read-only."""
         self.disks = FullDisks(chained, self._live, self._ownership)
         self._imports = Imports(chained, self._live, self._deletion)
+        self.dormancy = Dormancy(
+            chained, self._live, self._ownership, self._fire, self._update_overlay
+        )
         self._state = MachineState(
             self._live,
             self._ownership,
@@ -156,6 +164,7 @@ class Machine:
             self._imports,
             self.declarations,
             self.alerts,
+            self.dormancy,
         )
         self._exchange = Exchange(self._state, self._slots, at_once)
         self._migrations = SlotMigrations(
@@ -178,7 +187,12 @@ class Machine:
     def _find_deadlines(self) -> Deadlines:
         live, actors = self._live, self.actors
         return Deadlines(
-            alarms=(live.due.heap, actors.reminders.in_order, live.retention.expiries.in_order),
+            alarms=(
+                live.due.heap,
+                actors.reminders.in_order,
+                live.retention.expiries.in_order,
+                live.dormant.wake_times.in_order,
+            ),
             expiries=(self._sessions.due, live.signal_ids.expiries.in_order),
             backlogs=(
                 actors.active,
@@ -195,8 +209,11 @@ class Machine:
     def _expose_state(self) -> None:
         """Set the attributes through which the rest of the node reads the state."""
         self.runs: Mapping[RunId, RunState] = MappingProxyType(self._live.open)
-        """Open runs, read-only."""
-        self.open_by_type: Mapping[str, int] = MappingProxyType(self._live.open_by_type)
+        """The open runs that are loaded, read-only. ``inspect`` also reads dormant runs."""
+        self.dormant = self._live.dormant
+        self.inspect = self._live.inspect
+        self.first_due = self._live.first_due
+        self.nodes_with_code = self._ownership.nodes_with_code
         self.parked: Mapping[RunId, RunState] = MappingProxyType(self._live.parked)
         self.failing = self._live.failing
         self.retrial_of = self._live.suspicion.retrial_of
@@ -300,6 +317,8 @@ class Machine:
         return Applied((), tuple(self._take_notices()))
 
     def _fire_due(self, batch: Batch) -> None:
+        if self.dormant.totals:
+            self.dormancy.wake_due()
         left = math.inf if batch.operations or self.level < DUE_IN_PORTIONS else DUE_AT_ONCE_MAX
         while left and (due := self._live.due.pop(self._clock_ns)):
             left -= 1
@@ -358,6 +377,8 @@ class Machine:
                 self.declarations.follow_apps()
             case FinishSteps() | ReleaseRun():
                 self._handovers.apply(operation)
+            case UnloadRuns() | WakeRuns():
+                self.dormancy.apply(operation)
             case DrainNode():
                 self._ownership.drain(operation)
                 self.declarations.follow_apps()
@@ -370,6 +391,18 @@ class Machine:
                 | ForgetSlots()
             ):
                 self._move_slots(operation)
+            case Declare() | DeclareApp() | DeclareRetention() | DeclareHandler():
+                self._declare(operation)
+            case ReportDisk():
+                self.disks.report(operation)
+            case RaiseLevel():
+                self._level.apply(operation)
+                self._ownership.level_raised()
+            case _:
+                assert_never(operation)
+
+    def _declare(self, operation: Declare | DeclareApp | DeclareRetention | DeclareHandler) -> None:
+        match operation:
             case Declare():
                 self.declarations.declare(operation)
             case DeclareApp():
@@ -378,11 +411,6 @@ class Machine:
                 self.retention.declare(operation)
             case DeclareHandler():
                 self.alerts.declare(operation)
-            case ReportDisk():
-                self.disks.report(operation)
-            case RaiseLevel():
-                self._level.apply(operation)
-                self._ownership.level_raised()
             case _:
                 assert_never(operation)
 
@@ -452,6 +480,7 @@ class Machine:
         for due_ns in (
             self._live.due.next_ns,
             self.actors.next_due_ns,
+            self.dormancy.next_due_ns if self.dormant.totals else None,
             self.alerts.next_due_ns,
             self._imports.next_due_ns,
             self._sweeper.next_due_ns,
@@ -464,6 +493,18 @@ class Machine:
     def has_backlog(self, now_ns: int) -> bool:
         """True if so much is due that entries without operations should fire it in portions."""
         return self._live.due.has_backlog(now_ns) and self.level >= DUE_IN_PORTIONS
+
+    @property
+    def open_by_type(self) -> Counter[str]:
+        """The number of open runs of each workflow type, loaded or dormant."""
+        counts = self._live.open_by_type.copy()
+        for label, count in self.dormant.counts(OfVersion).items():
+            counts[label.workflow_type] += count
+        return counts
+
+    def is_open(self, run_id: RunId) -> bool:
+        """True if the run is loaded or dormant, in a hash slot that this group serves."""
+        return run_id in self.runs or run_id in self.dormant
 
     def find(self, workflow_id: str, run_id: str) -> RunSummary | None:
         """Find an open or closed run.

@@ -157,6 +157,24 @@ class ActorWoke:
 
 
 @frozen
+class RunUnloaded:
+    """A run has become dormant. Everything decided before ``epoch`` is obsolete."""
+
+    run_id: RunId
+    epoch: int
+
+
+@frozen
+class RunWoke:
+    """A dormant run is loaded again. If ``owner`` is 0, its previous owner cannot take it, and
+    ``OwnerChanged`` or ``RunParked`` follows.
+    """
+
+    run_id: RunId
+    owner: NodeId
+
+
+@frozen
 class SlotsLeft:
     """These slots were frozen. This group no longer serves their contents."""
 
@@ -287,6 +305,8 @@ Notice = (
     | OperationRefused
     | ActorIdled
     | ActorWoke
+    | RunUnloaded
+    | RunWoke
     | ActorHandled
     | MessageRedelivered
     | MessagesDiscarded

@@ -216,3 +216,21 @@ class ReportDisk:
 
     node: NodeId
     is_full: bool
+
+
+@record(2205)
+@frozen
+class UnloadRuns:
+    """The owner of these runs knows that they only wait, so they can become dormant. Each is named
+    by its id, its epoch and the length of its history. Since level 10.
+    """
+
+    runs: tuple[tuple[RunId, int, int], ...]
+
+
+@record(2206)
+@frozen
+class WakeRuns:
+    """A node needs the code of these dormant runs to be replayed. Since level 10."""
+
+    run_ids: tuple[RunId, ...]

@@ -1,6 +1,6 @@
 """Run owners. Only the owner's steps and advances count, under an epoch that only grows.
 
-A run has an owner exactly while it is running. Candidates are voters that are alive (announced, and
+A loaded run has an owner unless it is parked. Candidates are voters that are alive (announced, and
 not declared lost since), are not draining, and have registered the run's type and version. The
 candidate with the fewest open runs is chosen; ties go to the lowest id. Without a candidate the run
 is parked, and continues automatically once there is one. A run that is parked because its owner's
@@ -50,6 +50,7 @@ from flowactor.machine.notices import (
     OwnerChanged,
     RunParked,
     RunResumed,
+    RunWoke,
 )
 from flowactor.machine.operations import (
     AnnounceNode,
@@ -98,6 +99,11 @@ class Ownership:
         """True if a voter has ever announced this version, whether or not it is alive."""
         nodes = self._live.nodes
         return any(nodes[v].has(workflow_type, version) for v in self.voters if v in nodes)
+
+    def nodes_with_code(self, workflow_type: str, version: int) -> list[NodeId]:
+        """The live voters that have this version, including those that are draining."""
+        known = filter(None, map(self._live.nodes.get, self.voters))
+        return [node.node for node in known if node.alive and node.has(workflow_type, version)]
 
     def choose(self, workflow_type: str, version: int, first: NodeId = NodeId(0)) -> NodeId:
         """Choose an owner: ``first`` if it is a candidate, else the least loaded candidate,
@@ -239,6 +245,22 @@ class Ownership:
             self._try_to_continue(run)
         else:
             self._resume_at_its_level(run)
+
+    def assign_woken(self, run: RunState, last_owner: NodeId) -> None:
+        """Assign an owner to a run that was dormant. If the owner is the same as before, the run's
+        history shows nothing. The run already got a new epoch when it was unloaded.
+        """
+        code = (run.workflow_type, run.version)
+        owner = self.choose(*code, last_owner)
+        if not owner:  # a loaded run would also have stayed with a draining node
+            owner = min(self.nodes_with_code(*code), default=NodeId(0))
+        if owner == last_owner:
+            self._live.nodes.set_owner(run, owner)
+        self._live.notices.append(RunWoke(run.run_id, run.owner))
+        if not owner:
+            self._park(run, Parking.NO_NODE, self.no_node_reason(*code))
+        elif owner != last_owner:
+            self._assign(run, owner, OwnerBalanced)
 
     def reassign(self, operation: ReassignRuns, term: int) -> None:
         """Reassign the runs of a lost node. Valid only in the term of the leader that proposed it

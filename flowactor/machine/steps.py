@@ -296,7 +296,7 @@ def join_queue(live: LiveState, queues: "Declarations", run: RunState, key: Step
         name = f"{run.run_id} {name_in_queue(key)}"
         queued = queued or QueuedStep(key, queues.shard_for(place, RunId(name)))
         live.queued_steps.join(run, queued, place, step.attempt + 1)
-        live.queued.waits_for(run, place.queue, name, live.open)
+        live.queued.waits_for(run, place.queue, name, live.inspect)
         live.steps.change(run, step, StepState.QUEUED, step.deadline_ns)
 
 

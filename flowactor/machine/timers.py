@@ -54,6 +54,9 @@ class DueQueue:
     def __len__(self) -> int:
         return len(self._live)
 
+    def __contains__(self, entry: DueItem) -> bool:
+        return entry in self._live
+
     def add(self, entry: DueItem) -> None:
         if entry not in self._live:
             self._live.add(entry)

@@ -37,6 +37,8 @@ _OF_RUNS: Final = frozenset(
         notices.RunArrived,
         notices.ActorWoke,
         notices.ActorIdled,
+        notices.RunWoke,
+        notices.RunUnloaded,
     }
 )
 
@@ -161,7 +163,7 @@ class GroupMetrics:
 
     def _run_changed(self, notice: Any, *, is_new: bool) -> None:
         run_id, kind = notice.run_id, type(notice)
-        if kind in (notices.RunOpened, notices.RunArrived, notices.ActorWoke):
+        if kind in (notices.RunOpened, notices.RunArrived, notices.ActorWoke, notices.RunWoke):
             run = self._find(run_id)
             workflow_type = self._types[run_id] = "" if run is None else run.workflow_type
             if is_new and kind is notices.RunOpened and self._counts(run):

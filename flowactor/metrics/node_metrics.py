@@ -44,10 +44,12 @@ from flowactor.errors import FlowactorError
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, GroupId, NodeId, SessionId
 from flowactor.limits import METRIC_SERIES_MAX, NANOSECONDS
 from flowactor.machine import Machine
+from flowactor.machine.dormancy.index import WithPromises
 from flowactor.machine.interaction.promises import OPEN_PROMISES
 from flowactor.machine.interaction.updates import PENDING_UPDATES
 from flowactor.machine.queues.counts import queue_sizes
 from flowactor.machine.replies import RunStatus
+from flowactor.machine.timers import earliest
 from flowactor.metrics.catalog import CATALOG
 from flowactor.metrics.exposition import (
     Counter,
@@ -403,8 +405,10 @@ def _run_readings(
                     queued[name, state] = queued.get((name, state), 0) + size
             updates += machine.records.table(PENDING_UPDATES).count()
             promises += machine.records.table(OPEN_PROMISES).count()
-            if machine.next_due_ns is not None:
-                delay_ns = max(delay_ns, replica.group.clock.now_ns() - machine.next_due_ns)
+            promises += machine.dormant.counts(WithPromises).total()
+            due_ns = earliest(machine.next_due_ns, machine.dormant.wake_times.next_ns)
+            if due_ns is not None:
+                delay_ns = max(delay_ns, replica.group.clock.now_ns() - due_ns)
     yield "flowactor_runs_owned", (), owned
     yield "flowactor_runs_parked", (), parked
     yield "flowactor_messages_undelivered", (), undelivered

@@ -138,7 +138,9 @@ class Assembly:
         self._is_simulated: Final = is_simulated
         self._incarnation: Final = world.entropy.token_hex(8)
         self._acceptor: Final[Promise[ConnectionAcceptor]] = Promise()
-        self._idle: Final = IdleRuns(world.clock, config.idle_runs, world.idle_seconds)
+        self._idle: Final = IdleRuns(
+            world.clock, config.idle_runs, world.idle_seconds, world.waiting_runs
+        )
         self.failure: Final[Promise[None]] = Promise()
         self.runtimes: Final[dict[GroupId, GroupRuntime]] = {}
 

@@ -13,6 +13,7 @@ class Cause(enum.Enum):
 
     DISKS_FULL = "disks full"  # no name; the groups; the nodes
     PARKED = "parked"  # no name; the runs; one of them with its reason
+    CODE_MISSING = "code missing"  # a workflow type and version; its dormant runs; no detail
     REFUSED = "refused"  # a schedule; 1; the error
     SKIPPING = "skipping"  # a schedule; 1; the reason for the latest skip
     UNDECLARED = "undeclared"  # a schedule; 1; no detail
@@ -25,7 +26,11 @@ class Cause(enum.Enum):
     @property
     def level(self) -> int:
         """The lowest level of a node or client that can decode it."""
-        return 10 if self in (Cause.DISKS_FULL, Cause.SKIPPING, Cause.UNDECLARED) else 6
+        return (
+            10
+            if self in (Cause.DISKS_FULL, Cause.SKIPPING, Cause.UNDECLARED, Cause.CODE_MISSING)
+            else 6
+        )
 
     @property
     def is_of_queue(self) -> bool:

@@ -83,6 +83,7 @@ class Problem:
         "schedule_undeclared",
         "disk_low",
         "disk_full",
+        "code_missing",
     ]
     name: str
     count: int
@@ -381,6 +382,14 @@ def _problem(found: Finding) -> Problem:
                     " `flowactor rerun`."
                 )
             return Problem("parked_runs", name, count, summary, advice)
+        case Cause.CODE_MISSING:
+            noun = "run" if count == 1 else "runs"
+            summary = f"{name} has {count} waiting {noun}, but no live node has its code"
+            advice = (
+                "Add this version to the app again, and keep it until `flowactor versions` shows no"
+                " open runs. Until then, each run is parked when it wakes."
+            )
+            return Problem("code_missing", name, count, summary, advice)
         case Cause.DISKS_FULL:
             return Problem("disk_full", name, 1, full_disks(detail), FREE_SPACE)
         case Cause.REFUSED | Cause.SKIPPING | Cause.UNDECLARED:

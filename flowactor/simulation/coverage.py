@@ -86,6 +86,7 @@ RESHAPING: Final = {
 """Mark -> meaning, for changes of voters; core depth, which also has joint configurations."""
 
 SCENARIOS_ONLY: Final = {
+    "run became dormant": "a waiting run left the memory of all nodes",
     "run stepped aside": "a parked run gave its slot back to its queue",
     "old copy refused": "a node that started from an old copy of its directory was refused",
     "backup made under faults": "a backup was completed during the fault phase",

@@ -31,7 +31,6 @@ from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.machine.level import level_awaited
 from flowactor.machine.queues.declarations import LAST_RELEASE, Declare
 from flowactor.machine.queues.declared import Declaration
-from flowactor.machine.queues.queued_runs import QUEUED_RUNS
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RunState, RunSummary, StepState
 from flowactor.simulation.checks.checkers import FIRST_GROUP, Checkers
@@ -49,6 +48,7 @@ from flowactor.simulation.checks.features.actor_calls import check_calls
 from flowactor.simulation.checks.features.actors import check_state, state_rows
 from flowactor.simulation.checks.features.answers import Observed, check_answers, check_ends
 from flowactor.simulation.checks.features.bases import check_bases
+from flowactor.simulation.checks.features.dormancy import open_runs
 from flowactor.simulation.checks.features.idempotency import check_keys
 from flowactor.simulation.checks.features.queues import check_queues
 from flowactor.simulation.checks.features.repairs import check_repaired
@@ -284,7 +284,8 @@ class Recovery:
             for run_id, book in self._checkers.runs.runs.items():
                 if 0 < book.expires_ns < due_ns and leading.machine.find("", run_id):
                     return CheckFailed("I80", f"run {run_id} outlasts its retention", [run_id])
-            for run_id, run in sorted(leading.machine.runs.items()):
+            for run in open_runs(leading.machine):
+                run_id = run.run_id
                 if run.status is RunStatus.PARKED and run.run_id in self._checkers.killers:
                     continue
                 hold = leading.machine.hold_of(run_id)
@@ -315,7 +316,7 @@ class Recovery:
     def _skip(self) -> bool:
         """Skip to just before the next timer of a run. False if none is near enough."""
         leading = list(filter(None, map(self._leading, self._cluster.replicas().values())))
-        self._check_retries([run for group in leading for run in group.machine.runs.values()])
+        self._check_retries([run for group in leading for run in open_runs(group.machine)])
         left = [
             group.machine.next_due_ns - group.clock.now_ns()
             for group in leading
@@ -414,9 +415,13 @@ class Recovery:
         check_ends(self._clients.calls, ended, self._checkers.keys)
         for ours in replicas.values():
             for replica in list(ours.values())[:1]:  # the other replicas have equal states
-                runs = replica.machine.runs.values()
+                runs = list(open_runs(replica.machine))
                 held = {run.workflow_id for run in runs if level_awaited(run.reason)}
-                held |= {run.workflow_id for run in runs if replica.machine.hold_of(run.run_id)}
+                held |= {
+                    run.workflow_id
+                    for run in open_runs(replica.machine)
+                    if replica.machine.hold_of(run.run_id)
+                }
                 for run in runs:
                     # A pause, a node that was never upgraded or a doubt leaves its inbox unread.
                     if run.workflow_id not in held and not doubtful_call(run.reason):
@@ -620,7 +625,11 @@ class WindingDown:
             for group in leaders:
                 if group.machine.declarations.new_among(pause):
                     group.propose(records.encode(Declare(pause)))
-        queued = sum(len(group.machine.records.table(QUEUED_RUNS).by_run) for group in leaders)
+        queued = sum(
+            group.machine.queued.of(run) is not None
+            for group in leaders
+            for run in open_runs(group.machine)
+        )
         if queued and (self._fewest is None or queued < self._fewest):
             self._fewest = queued
             return True

@@ -237,6 +237,7 @@ def _key(scenario: Scenario) -> tuple[str, tuple[Invariant, ...]]:
         scenario.core,
         scenario.old,
         scenario.idle_runs,
+        scenario.waiting_runs,
         scenario.late_code,
         scenario.warm_seconds,
         scenario.direct_messages,
@@ -261,6 +262,7 @@ def _one_run(search: _Search) -> bool:
         "core": (),
         "old": (),
         "idle_runs": None,
+        "waiting_runs": None,
         "late_code": False,
         "warm_seconds": 0.0,
         "deviations": frozenset[int](),
@@ -381,6 +383,7 @@ def _frame(search: _Search) -> None:
     search.keeps(core=())
     search.keeps(old=())
     search.keeps(idle_runs=None)
+    search.keeps(waiting_runs=None)
     search.keeps(late_code=False)
     search.keeps(warm_seconds=0.0)
     search.keeps(sealing=None)

@@ -17,7 +17,9 @@ from flowactor.machine.state import StepState
 
 def is_busy(leader: ExecutionGroup) -> bool:
     """True if anything happens other than timers."""
-    return bool(leader.machine.outbox.lanes) or any(
+    if leader.machine.outbox.lanes or leader.machine.dormancy.is_behind:
+        return True
+    return any(
         (run.inbox and not leader.machine.hold_of(run.run_id))
         or any(step.state is StepState.RUNNING for step in run.steps.values())
         for run in leader.machine.runs.values()

@@ -9,6 +9,7 @@ from simulations.mutants import (
     calls,
     changed_code,
     cluster,
+    dormancy,
     elections,
     forks,
     hot_path,
@@ -90,6 +91,7 @@ MUTANTS: Final = tuple(
         backups,
         workers,
         sealing,
+        dormancy,
     )
     for mutant in _mutants_of(module)
 )
@@ -269,6 +271,7 @@ RULES: Final = (
     "values_keep_their_meaning",
     "slot_hand_off",
     "planned_handover",
+    "dormancy_is_invisible",
     "backup_is_one_instant",
     "only_the_holder_adopts",
     "adopts_only_whole_bodies",

@@ -136,6 +136,7 @@ class Cluster:
         level: int = LEVEL,
         idle_runs: Mapping[int, int] | None = None,
         warm_seconds: float = 0,
+        waiting_runs: int | None = None,
         ring: KeyRing | None = None,
         compress: bool = False,
     ) -> None:
@@ -159,6 +160,7 @@ class Cluster:
         self._lease_seconds = lease_seconds
         self._idle_runs = idle_runs or {}
         self._warm_seconds = warm_seconds
+        self.waiting_runs = waiting_runs
         self._entropy = entropy or SeededEntropy(seed)
 
     # -- looking ----------------------------------------------------------------------------------
@@ -350,6 +352,7 @@ class Cluster:
             level=member.level,
             keys=member.keys,
             warm_seconds=self._warm_seconds,
+            waiting_runs=self.waiting_runs,
             idle_seconds=0 if self._idle_runs else IDLE_SECONDS_PER_ACTIVATION,
         )
         try:

@@ -31,6 +31,7 @@ from flowactor.machine.operations import (
 from flowactor.machine.replies import Reply
 from flowactor.machine.requests import ClientRequest, StartRun
 from flowactor.ports import RowWrite
+from flowactor.simulation.checks.features.dormancy import open_runs
 from tests.machine.rows import Rows
 
 SECOND = 1_000_000_000
@@ -70,7 +71,7 @@ class Group:
         assert apply_to(self.twin, len(self.log), term, entry) == applied
         assert self.twin.next_due_ns == self.machine.next_due_ns
         assert self.twin.digest() == self.machine.digest()
-        types = Counter(run.workflow_type for run in self.machine.runs.values())
+        types = Counter(run.workflow_type for run in open_runs(self.machine))
         assert Counter(self.twin.open_by_type) == Counter(self.machine.open_by_type) == types
         return applied
 

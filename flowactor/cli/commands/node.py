@@ -256,7 +256,7 @@ Example:
     type=click.IntRange(min=0),
     default=IDLE_RUNS_MAX,
     show_default=True,
-    help="Number of idle runs to keep in memory. Others are replayed when they wake.",
+    help="Most idle runs to keep in memory. Others are replayed when they wake.",
 )
 @click.option(
     "--gil-watch/--no-gil-watch",

@@ -5,6 +5,7 @@ and schedules are read from the rows of their actors (``flowactor.library``), so
 a leader, and also when the actor itself is stuck.
 """
 
+from collections import Counter
 from collections.abc import Iterator
 from datetime import datetime
 from heapq import nlargest
@@ -29,6 +30,7 @@ from flowactor.limits import (
 )
 from flowactor.machine import Machine
 from flowactor.machine.actors.rows import ATTRIBUTE, ENTRY, HEAD, PAST_ALL, ActorRows, reminder_key
+from flowactor.machine.dormancy.index import FailingWith, OfVersion
 from flowactor.machine.forks.decisions import doubtful_call
 from flowactor.machine.level import APP_ROLLBACKS
 from flowactor.machine.queues.counts import queue_sizes
@@ -53,6 +55,7 @@ def findings_of(machine: Machine, now_ns: int, sealer: Sealer | None = None) -> 
     kinds = (
         _full_disks(machine),
         _parked_runs(machine),
+        _missing_code(machine),
         _failing_schedules(machine, sealer),
         _blocked_schedules(machine, sealer),
         _undeclared_schedules(machine, sealer),
@@ -76,33 +79,55 @@ def failing_of(machine: Machine) -> tuple[FailingRuns, ...]:
     """The most frequent errors of the steps that are being retried. No Python code runs for each
     step, so 20,000 of them take about 7 ms.
     """
-    found = []
-    errors = (each for each in machine.failing.by_error.items() if each[0][0] not in BUILT_IN_TYPES)
-    for error, steps in nlargest(FINDINGS_MAX, errors, key=lambda each: len(each[1])):
-        workflow_type, error_type, task = error
-        since_ns, (run_id, key) = min(zip(steps.values(), steps, strict=True))
-        is_recent = machine.clock_ns - since_ns < THROTTLED_SECONDS * NANOSECONDS
-        if error_type == _THROTTLED and is_recent:
-            continue  # the steps have asked to wait, so there is nothing to fix yet
-        run = machine.runs[run_id]
-        step, queued = run.steps[key], machine.queued.of(run)
-        place = step.command.place or (queued and queued.place)
-        message = message_of(step.last_failure) if step.last_failure else ""
-        found.append(
-            FailingRuns(
-                workflow_type,
-                error_type,
-                len(set(map(itemgetter(0), steps))),
-                since_ns,
-                run.workflow_id,
-                step.command.name,
-                shortened(message, _DETAIL_BYTES_MAX),
-                place.key if place else "",
-                run.version == ACTOR_VERSION,
-                task,
-            )
-        )
-    return tuple(found)
+    counts = machine.dormant.counts(FailingWith)
+    for error, steps in machine.failing.by_error.items():
+        counts[FailingWith(*error)] += len(set(map(itemgetter(0), steps)))
+    labels = (label for label in counts if label.workflow_type not in BUILT_IN_TYPES)
+    found = (
+        _failing_runs(machine, label, counts[label])
+        for label in nlargest(FINDINGS_MAX, labels, key=counts.__getitem__)
+    )
+    # Throttled steps have asked to wait, so at first there is nothing to fix.
+    long_ago_ns = machine.clock_ns - THROTTLED_SECONDS * NANOSECONDS
+    return tuple(x for x in found if x.error_type != _THROTTLED or x.since_ns <= long_ago_ns)
+
+
+def _failing_runs(machine: Machine, label: FailingWith, count: int) -> FailingRuns:
+    """Describe an error by the step that has had it for the longest time."""
+    steps = machine.failing.by_error.get((label.workflow_type, label.error_type, label.task), {})
+    candidates = list(zip(steps.values(), map(itemgetter(0), steps), strict=True))
+    if label in machine.dormant.totals:
+        candidates.append(machine.dormant.oldest(label))
+    _, run_id = min(candidates)
+    with machine.inspect(run_id) as run:
+        assert run is not None, "only open runs have failing steps"
+        since_ns, key = machine.failing.first_by_error(run)[label.error_type]
+        queued = machine.queued.of(run)
+    step = run.steps[key]
+    place = step.command.place or (queued and queued.place)
+    message = message_of(step.last_failure) if step.last_failure else ""
+    return FailingRuns(
+        label.workflow_type,
+        label.error_type,
+        count,
+        since_ns,
+        run.workflow_id,
+        step.command.name,
+        shortened(message, _DETAIL_BYTES_MAX),
+        place.key if place else "",
+        run.version == ACTOR_VERSION,
+        label.task,
+    )
+
+
+def _missing_code(machine: Machine) -> Iterator[Finding]:
+    """Loaded runs without code are parked, but dormant runs do not notice until they wake."""
+    counts = Counter[str]()
+    for label, count in machine.dormant.counts(OfVersion).items():
+        if not machine.nodes_with_code(label.workflow_type, label.version):
+            counts[f"{label.workflow_type} version {label.version}"] += count
+    for name, count in sorted(counts.items()):
+        yield Finding(Cause.CODE_MISSING, name, count)
 
 
 def _full_disks(machine: Machine) -> Iterator[Finding]:

@@ -332,7 +332,7 @@ class Replicas:
         )
         last_index = restored.previous_index + len(restored.entries)
         if last_index:
-            runs = len(machine.runs) if isinstance(machine, Machine) else 0
+            runs = machine.open_by_type.total() if isinstance(machine, Machine) else 0
             context.observer(Recovered(group, actor.applied, last_index, runs))
         replica = self._replicas[group] = Replica(actor, states, callbacks, self._nursery, probe)
         if not management:

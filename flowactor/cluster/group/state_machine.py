@@ -15,6 +15,7 @@ from flowactor.machine.notices import (
     OwnerBalanced,
     ProgressRecorded,
     RunClosed,
+    RunWoke,
 )
 from flowactor.machine.operations import Advance, OpenSession
 from flowactor.placement.machine import ManagementMachine
@@ -121,6 +122,7 @@ def _owners(machine: Machine, notices: Sequence[Any]) -> Iterator[NodeId]:
         elif (
             kind is MoveWentOn
             or kind is RunClosed
+            or kind is RunWoke
             or (kind is ProgressRecorded and notice.values)
             or (kind is Advanced and not _AWAITED.isdisjoint(map(type, notice.advance.commands)))
         ):

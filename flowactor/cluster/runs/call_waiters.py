@@ -8,10 +8,19 @@ import trio
 from flowactor.concurrency import Promise
 from flowactor.identity import RunId
 from flowactor.machine.commands import AnswerUpdate, SendValue
-from flowactor.machine.notices import Advanced, Notice, ProgressRecorded, RunClosed, RunLeft
+from flowactor.machine.notices import (
+    Advanced,
+    Notice,
+    ProgressRecorded,
+    RunClosed,
+    RunLeft,
+    RunWoke,
+)
 
 ADVANCED: Final = "\0advanced"
 """The subject of those who wait for any activation."""
+WOKE: Final = "\0woke"
+"""The subject of those who wait for a dormant run to be loaded."""
 STREAMS: Final = ""
 """The subject for all streams of a run. Other subjects are the ids of updates."""
 
@@ -51,11 +60,13 @@ class CallWaiters:
                         self._wake(notice.run_id, command.id)
                     elif isinstance(command, SendValue):
                         self._wake(notice.run_id, STREAMS)
+            elif isinstance(notice, RunWoke):
+                self._wake(notice.run_id, WOKE)
             elif isinstance(notice, ProgressRecorded) and notice.values:
                 self._wake(notice.run_id, STREAMS)
 
     def wake_all(self) -> None:
-        """A snapshot has replaced the state."""
+        """A snapshot has replaced the state, or hash slots have left."""
         for run_id, subjects in self._runs.items():
             self._wake(run_id, *subjects)
 

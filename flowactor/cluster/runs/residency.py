@@ -25,6 +25,7 @@ from zlib import crc32
 from attrs import frozen
 
 from flowactor.cluster.runs.run_actor import RunActor
+from flowactor.cluster.runs.unloading import UnloadPolicy
 from flowactor.identity import NodeId, RunId
 from flowactor.limits import (
     IDLE_RUNS_MAX,
@@ -59,6 +60,10 @@ class IdleRuns:
         kept_max: how many stay in memory.
         seconds_per_activation: the minimum idle time before a run is dropped, for each activation
             in its history.
+        waiting_runs: see ``World``.
+
+    Attributes:
+        unloading: says when idle runs also leave the state machine.
     """
 
     def __init__(
@@ -66,7 +71,9 @@ class IdleRuns:
         clock: Clock,
         kept_max: int = IDLE_RUNS_MAX,
         seconds_per_activation: float = IDLE_SECONDS_PER_ACTIVATION,
+        waiting_runs: int | None = None,
     ) -> None:
+        self.unloading: Final = UnloadPolicy.of_node(kept_max, waiting_runs)
         self._clock: Final = clock
         self._kept_max: Final = kept_max
         self._ns_per_activation: Final = round(seconds_per_activation * NANOSECONDS)

@@ -274,7 +274,14 @@ class RunActor:
                 return False
         if run.has_mismatch and self._may_recover(run):
             return False  # its replay is in progress
+        if code.is_open and not code.is_ready:
+            return False  # the replay may find unfinished work
         return not run.inbox or self._is_held
+
+    @property
+    def only_waits(self) -> bool:
+        """True if this node owns the run, and its code is known to have nothing to do."""
+        return self.is_owner and self._code.is_ready and self.is_idle
 
     @property
     def _is_held(self) -> bool:

@@ -13,6 +13,9 @@ actor then, either. It gets a new one as soon as it advances, is queried, or has
 A new run that another node owns has no actor while it is young (``YoungRuns``), even if it
 advances. It gets one if it is queried or assigned to this node. Otherwise it sleeps afterwards.
 
+All these runs are loaded in the state machine. If too many of them wait, their owners make some
+dormant (``Unloader``). This class forgets a dormant run, and treats it as a new run when it wakes.
+
 A run that a mismatch has parked gets an actor on every node that could own it, to find out whether
 the code there matches. An actor is tied to one version of a workflow, so it is replaced when its
 run continues as new in another version.
@@ -35,9 +38,11 @@ from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
 from flowactor.cluster.runs.call_waiters import CallWaiters
 from flowactor.cluster.runs.code_session import QueryRequest
+from flowactor.cluster.runs.deploy_sample import DeploySample
 from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
 from flowactor.cluster.runs.run_actor import Recheck, RunActor, RunActorMessage
 from flowactor.cluster.runs.run_scheduler import Scheduler
+from flowactor.cluster.runs.unloading import Unloader
 from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.codec.records import encode
 from flowactor.codec.truncation import shortened
@@ -58,7 +63,7 @@ from flowactor.machine.commands import ContinueAsNew
 from flowactor.machine.notices import Notice
 from flowactor.machine.operations import ParkRun
 from flowactor.machine.replies import RunStatus
-from flowactor.machine.state import StepState
+from flowactor.machine.state import RunState, StepState
 from flowactor.machine.values.sealed_records import opened_if_possible
 from flowactor.observability.events import ActorFailed, Observer, RunEnded, RunFailed
 from flowactor.workflow import error_texts
@@ -76,6 +81,7 @@ class RunActors:
         observer: called with events of runs.
         idle: decides which idle runs are dropped.
         young: decides which new runs are not followed yet.
+        unloader: decides which waiting runs become dormant.
         calls: knows the runs that must not start yet.
     """
 
@@ -91,6 +97,7 @@ class RunActors:
         observer: Observer,
         idle: IdleRuns,
         young: YoungRuns,
+        unloader: Unloader,
         calls: TrackedCalls | None = None,
     ) -> None:
         self._tasks: Final = tasks
@@ -103,6 +110,8 @@ class RunActors:
         self._calls: Final = calls or TrackedCalls(group.group)
         self._idle: Final = idle
         self._young: Final = young
+        self._unloader: Final = unloader
+        self._sample: Final = DeploySample(group)
         self._actors: Final[dict[RunId, RunActor]] = {}
         self._at_work: Final[dict[RunId, RunActor]] = {}  # those not idle after their last turn
         # Open runs without an actor: those that sleep until a tick wakes them, those that were
@@ -110,6 +119,7 @@ class RunActors:
         self._sleeping: Final[dict[RunId, None]] = {}
         self._dropped: Final[set[RunId]] = set()
         self._given_up: Final[dict[RunId, str]] = {}
+        self._replay_lengths: Final[dict[RunId, int]] = {}  # of dropped runs that only wait
         self._woken: list[RunId] = []  # by ticks, and perhaps still being replayed
         self._ticks = 0
         self._lacks_space = False
@@ -149,6 +159,7 @@ class RunActors:
         self._candidate = ""  # the skipped entries may have parked runs
         self._variables.resync()
         self.waiters.wake_all()
+        self._release_waiters(list(self._close_waiters))
 
     def notify(self, applied: Sequence[Notice]) -> None:
         """Pass the changes of one applied log entry to the actors."""
@@ -172,10 +183,12 @@ class RunActors:
                 case notices.RunForked():
                     self._tell(notice.run_id, notices.StepsDue(notice.run_id, ()))
                 case notices.SlotsLeft():
-                    self._variables.slots_left(frozenset(notice.slots))
+                    self._slots_left(notice)
+                case notices.RunWoke():
+                    self._run_woke(notice.run_id)
                 case notices.RunArrived() | notices.ActorWoke():
                     self._start_actor(notice.run_id)
-                case notices.RunLeft():
+                case notices.RunLeft() | notices.RunUnloaded():
                     self._remove(notice.run_id, is_outdated=True)
                 case notices.ActorIdled():
                     self._remove(notice.run_id)
@@ -201,6 +214,12 @@ class RunActors:
                     pass
                 case _:
                     assert_never(notice)
+
+    def _slots_left(self, notice: notices.SlotsLeft) -> None:
+        """Dormant runs leave without notices of their own, but requests may be waiting for them."""
+        self._variables.slots_left(frozenset(notice.slots))
+        self.waiters.wake_all()
+        self._release_waiters(list(self._close_waiters))
 
     def _check_space(self) -> None:
         """Let the runs continue if the state no longer says that the disks are full."""
@@ -234,6 +253,7 @@ class RunActors:
             self._sleeping.update(dict.fromkeys(self._young.take_expired()))
         if self._sleeping:
             self._wake_some()
+        self._unloader.tick(self._replay_length)
         self._ticks += 1
         if self._ticks * TICK_SECONDS >= RESEND_SECONDS:
             self._ticks = 0
@@ -248,6 +268,8 @@ class RunActors:
             self._wake(run_id)
 
     def _propose_again(self, wake: Recheck) -> None:
+        if self._sample.pending:
+            self._sample.propose()
         for actor in self._at_work.values():
             if actor.awaits_commit:
                 actor.tell(wake)
@@ -258,7 +280,7 @@ class RunActors:
     @property
     def is_busy(self) -> bool:
         """True if this needs ticks: for young or sleeping runs, or proposals that may be lost."""
-        if self._lacks_space:
+        if self._lacks_space or self._sample.pending or self._unloader.is_busy:
             return True
         if self._young or self._sleeping or any(map(self._must_park, self._given_up)):
             return True
@@ -290,6 +312,7 @@ class RunActors:
         machine, before = self._group.machine, self._candidate
         self._candidate = machine.candidate_process(self._node)
         if self._candidate and self._candidate != before:
+            self._sample.draw(self._candidate)
             for run_id in sorted(machine.runs):
                 if machine.runs[run_id].has_mismatch:
                     self._recheck_parked(run_id)
@@ -322,7 +345,7 @@ class RunActors:
 
         Raises:
             NotFound: the run is not open here.
-            Unavailable: its actor has crashed and is being restarted.
+            Unavailable: it is dormant, or its actor has crashed and is being restarted.
         """
         return await self.ask(run_id, name, arguments).wait()
 
@@ -330,6 +353,8 @@ class RunActors:
         """Like ``query``, without waiting."""
         self._wake(run_id)
         actor, run = self._actors.get(run_id), self._group.machine.runs.get(run_id)
+        if run is None and run_id in self._group.machine.dormant:
+            raise Unavailable(f"run {run_id} has just left the memory of node {self._node}")
         if run is None:
             raise NotFound(f"run {run_id} is not open on node {self._node}")
         if actor is None:
@@ -340,7 +365,7 @@ class RunActors:
 
     async def wait_closed(self, run_id: RunId, wait_seconds: float) -> None:
         """Return when the run is closed on this node, or after ``wait_seconds``."""
-        if run_id not in self._group.machine.runs:
+        if not self._group.machine.is_open(run_id):
             return
         promise: Promise[None] = Promise()
         waiters = self._close_waiters.setdefault(run_id, [])
@@ -351,6 +376,15 @@ class RunActors:
         finally:
             if not promise.done:
                 waiters.remove(promise)
+                if not waiters:
+                    del self._close_waiters[run_id]
+
+    def _release_waiters(self, run_ids: Iterable[RunId]) -> None:
+        """End ``wait_closed`` for those of the runs that are no longer open in this group."""
+        for run_id in run_ids:
+            if not self._group.machine.is_open(run_id):
+                for promise in self._close_waiters.pop(run_id):
+                    promise.set(None)
 
     def _tell(
         self,
@@ -399,6 +433,7 @@ class RunActors:
         self._at_work.pop(run_id, None)
         self._sleeping.pop(run_id, None)
         self._dropped.discard(run_id)
+        self._replay_lengths.pop(run_id, None)
         self._young.discard(run_id)
 
     def _is_queued(self, run_id: RunId) -> bool:
@@ -408,7 +443,7 @@ class RunActors:
 
     def _hold_changed(self, run_id: RunId) -> None:
         if run_id in self._dropped and not self._calls.holds_back(run_id):
-            self._dropped.remove(run_id)
+            self._forget(run_id)
             self._opened(run_id)  # a run is young from its admission on
         self._tell(run_id, notices.StepsDue(run_id, ()))
 
@@ -451,7 +486,7 @@ class RunActors:
             self._turns.add(self._create_actor(run_id), self._actor_ended)
 
     def _remove(self, run_id: RunId, *, is_outdated: bool = False) -> None:
-        """Stop the actor of a run that is not open here any more, and wake all waiters. An outdated
+        """Stop the actor of a run that is not loaded here any more, and tell waiters. An outdated
         actor has not seen the run to its end, so it must not answer the queries that wait.
         """
         actor = self._actors.pop(run_id, None)
@@ -463,8 +498,9 @@ class RunActors:
                 actor.leave()
         self._forget(run_id)
         self._given_up.pop(run_id, None)
-        for promise in self._close_waiters.pop(run_id, ()):
-            promise.set(None)
+        self._unloader.woken_ns.pop(run_id, None)
+        if run_id in self._close_waiters:
+            self._release_waiters((run_id,))
 
     def _run_closed(self, notice: notices.RunClosed) -> None:
         self._remove(notice.run_id)
@@ -500,7 +536,28 @@ class RunActors:
         """Remove an idle run from memory until something happens to it."""
         del self._actors[actor.run_id]
         self._dropped.add(actor.run_id)
+        self._replay_lengths.pop(actor.run_id, None)
+        if actor.only_waits:
+            self._replay_lengths[actor.run_id] = actor.activations
         actor.leave()
+
+    # -- dormant runs -----------------------------------------------------------------------------
+
+    def _replay_length(self, run: RunState) -> int | None:
+        """See ``Unloader.tick``. If only a replay can tell, a later tick starts one."""
+        if actor := self._actors.get(run.run_id):
+            return actor.activations if actor.only_waits else None
+        if run.run_id not in self._dropped:
+            return None
+        if run.run_id not in self._replay_lengths:
+            self._dropped.remove(run.run_id)
+            self._sleeping[run.run_id] = None
+        return self._replay_lengths.get(run.run_id)
+
+    def _run_woke(self, run_id: RunId) -> None:
+        self._sample.pending.pop(run_id, None)
+        self._unloader.woken_ns[run_id] = self._group.machine.clock_ns
+        self._opened(run_id)
 
     # -- supervision ------------------------------------------------------------------------------
 

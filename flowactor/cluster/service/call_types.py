@@ -79,8 +79,9 @@ async def read_promise_type(
     """
     await context.barrier(request)
     run = context.find(body.workflow_id, body.run_id)
-    if body.key not in context.group.machine.promises.open(run.run_id):
+    if not context.has_promise(run, body.key):
         raise NotFound(f"run {run.workflow_id!r} does not wait for this promise")
+    run = await context.wake(request, run)
     if context.may_relay(request, run.owner):
         return await context.relay(request, run.workflow_type, run.version, (run.owner,))
     if context.app.find(run.workflow_type, run.version) is None:

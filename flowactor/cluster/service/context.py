@@ -17,9 +17,10 @@ from functools import partial
 from typing import Any, Final, TypeVar, get_args, get_type_hints
 
 import trio
-from attrs import evolve, frozen
+from attrs import Factory, evolve, frozen
 
 from flowactor.cluster.group.actor import ExecutionGroup, ManagementGroup
+from flowactor.cluster.runs.call_waiters import WOKE
 from flowactor.cluster.runs.large_sealing import by_size
 from flowactor.cluster.runs.owner_leases import OwnerLeases
 from flowactor.cluster.runs.run_actors import RunActors
@@ -27,9 +28,11 @@ from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.cluster.service.queries import RunQueries
 from flowactor.cluster.service.revealing import Reveal, reveal_for
+from flowactor.cluster.service.wake_throttle import WakeThrottle
 from flowactor.cluster.user_code import UserCode, has_plain_types
 from flowactor.codec.payloads.api import at_level
 from flowactor.codec.payloads.context_envelope import has_context
+from flowactor.codec.records import encode
 from flowactor.codec.sealing import KEY_LACKING
 from flowactor.concurrency.window import Window
 from flowactor.errors import (
@@ -56,7 +59,7 @@ from flowactor.limits import (
 from flowactor.machine.entries import ClientOperation
 from flowactor.machine.level import CONTEXTS, SEARCHABLE_CONTEXTS
 from flowactor.machine.messages.operations import Lane
-from flowactor.machine.operations import OpenSession
+from flowactor.machine.operations import OpenSession, WakeRuns
 from flowactor.machine.queues.queued_runs import QUEUED_RUNS
 from flowactor.machine.replies import (
     Done,
@@ -78,6 +81,9 @@ from flowactor.machine.requests import (
     UpdateRun,
     WriteVariable,
 )
+from flowactor.machine.requests.cancel_once import CancelOnce
+from flowactor.machine.requests.control import CancelRun, ResumeRun, RetryRun
+from flowactor.machine.requests.promise import SettlePromise
 from flowactor.machine.retention.attributes import with_attributes
 from flowactor.machine.sessions import is_expired
 from flowactor.machine.state import RunSummary
@@ -108,6 +114,9 @@ _ENDING_SECONDS: Final = 0.05
 """How long to wait before a signal is proposed again to a run that is about to end. Usually the
 run has ended by then.
 """
+
+_CAUSING_WORK: Final = (SignalRun, SettlePromise, CancelRun, CancelOnce, ResumeRun, RetryRun)
+"""The requests that make a run busy, and are answered before its work is done."""
 
 _Outcome = Done | Started | Written | Received | Rejected | Moved
 """The outcome of a client's change."""
@@ -146,6 +155,7 @@ class RequestContext:
     code: UserCode
     serve: validation.Serve
     refusal_for: Callable[[str], Rejected | None] = lambda _: None
+    _wake_throttle: WakeThrottle = Factory(WakeThrottle)
 
     # -- changes ----------------------------------------------------------------------------------
 
@@ -162,6 +172,8 @@ class RequestContext:
         elif isinstance(body, SignalRun) and body.id:
             await self.leases.announced()
             self.check_level(body)
+        if self.group.machine.dormant.totals and isinstance(body, _CAUSING_WORK):
+            await self._wake_throttle.wait(self.group, body.workflow_id, body.run_id)
         body = at_level(self.spans.with_trace(body, request), self.group.machine.level)
         if self.app.searchable and self.group.machine.level >= SEARCHABLE_CONTEXTS:
             body = self._with_attributes(body)
@@ -193,7 +205,8 @@ class RequestContext:
         machine = self.group.machine
         if (run := machine.find(workflow_id, "")) is None:
             return None
-        queued = machine.records.table(QUEUED_RUNS).get(run.run_id)
+        with machine.inspect(run.run_id):
+            queued = machine.records.table(QUEUED_RUNS).get(run.run_id)
         origin = machine.lineage.origin_of(run.run_id)
         for target in (queued.actor if queued else "", origin.workflow_id if origin else ""):
             lane, seconds = Lane(workflow_id, run.run_id, target), 0.002
@@ -317,6 +330,25 @@ class RequestContext:
             return run
         await self.barrier(request)
         return self.find(workflow_id, run_id)
+
+    async def wake(self, request: Request, run: RunSummary) -> RunSummary:
+        """Wake a run if it is dormant, because the request needs its interpreter. Returns the run
+        with its owner, and raises like ``barrier`` and ``find``.
+        """
+        if run.run_id not in self.group.machine.dormant:
+            return run
+        while run.run_id in self.group.machine.dormant:
+            self.group.propose(encode(WakeRuns((run.run_id,))))
+            deadline = trio.current_time() + RESEND_SECONDS
+            await self.run_actors.waiters.wait(run.run_id, WOKE, deadline)
+            if run.run_id not in self.group.machine.runs:
+                await self.barrier(request)  # it raises if there is no quorum, or the run has moved
+        return self.find(run.workflow_id, run.run_id)
+
+    def has_promise(self, run: RunSummary, key: str) -> bool:
+        """True if the run has an open promise with this key, in this node's state."""
+        with self.group.machine.inspect(run.run_id):
+            return key in self.group.machine.promises.open(run.run_id)
 
     # -- checks -----------------------------------------------------------------------------------
 

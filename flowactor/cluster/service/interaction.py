@@ -189,6 +189,8 @@ async def _update_existing(
         return await submit_update(context, request, evolve(body, start=None))
     definition = context.app.find(run.workflow_type, run.version)
     handler = None if definition is None else definition.updates.get(body.name)
+    if definition is not None and (handler is None or handler.validators):
+        run = await context.wake(request, run)
     if definition is None or (
         (handler is None or handler.validators) and context.may_relay(request, run.owner)
     ):
@@ -214,7 +216,7 @@ def _find_update(
     """
     run_id, seen = run.run_id, set[RunId]()
     known = machine.updates.find(run_id, update_id)
-    if run.status.is_open and not machine.lineage.is_open_fork(run_id):
+    if run_id in machine.runs and not machine.lineage.is_open_fork(run_id):
         return known
     while known is None and run_id not in seen:  # imported runs may name any origin
         seen.add(run_id)
@@ -322,13 +324,15 @@ async def settle_promise(
     run = await context.locate(request, body.workflow_id, body.run_id)
 
     def is_open() -> bool:
-        return body.key in context.group.machine.promises.open(run.run_id)
+        return context.has_promise(run, body.key)
 
     if not is_open():
         await context.barrier(request)
         run = context.find(body.workflow_id, body.run_id)
         if not is_open():
             _check_was_settled(context, request, run, body.key)
+    if is_open():
+        run = await context.wake(request, run)
     if is_open() and context.may_relay(request, run.owner):
         return await _relay_to_owner(context, request, run)
     given = (body.value, "") if isinstance(body, SettlePromise) else (b"", body.arguments)

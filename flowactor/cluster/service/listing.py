@@ -41,8 +41,9 @@ from flowactor.cluster.service.range_sql import check_bounds
 from flowactor.cluster.service.views import FORKS_FOLLOWED_MAX, run_view
 from flowactor.codec import records
 from flowactor.errors import InvalidInput
-from flowactor.identity import ACTOR_VERSION, BACKUP_TYPE, BUILT_IN_TYPES, QUEUE_TYPE
+from flowactor.identity import ACTOR_VERSION, BACKUP_TYPE, BUILT_IN_TYPES, QUEUE_TYPE, NodeId
 from flowactor.limits import PAGE_ITEMS_MAX
+from flowactor.machine.dormancy.index import OfVersion
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import check_attributes
 from flowactor.machine.retention.index import QUEUE_ROW
@@ -98,6 +99,13 @@ _VERSIONS: Final = f"""
 _OPEN: Final = "open_runs CROSS JOIN runs USING (run_id) WHERE TRUE"
 _OPEN_OF_TYPES: Final = f"""{BY_START} CROSS JOIN open_runs USING (slot, run_id)
     WHERE type IN (SELECT value FROM json_each(:types)) AND status IN ('running', 'parked')"""
+_DORMANT: Final = f"""
+    SELECT label, sum(total), min((
+        SELECT min(since_ns) FROM dormant_lists AS lists
+        WHERE lists.slot = runs.slot AND lists.label = runs.label
+    ))
+    FROM dormant_totals AS runs WHERE {LISTED} GROUP BY label
+"""
 _DECLARED: Final = "SELECT 1 FROM declarations WHERE actor = :actor"
 _CODE: Final = "SELECT node, workflows FROM nodes JOIN voters USING (node) WHERE alive"
 
@@ -195,6 +203,12 @@ def _versions(types: Sequence[str], select: Select) -> Iterator[VersionCount]:
     own = json.dumps([name for name in types if name not in BUILT_IN_TYPES])
     rows = select(sql, {"types": own})
     yield from (VersionCount(*row) for row in rows if row[0] not in BUILT_IN_TYPES)
+    for data, count, oldest_ns in select(_DORMANT, {}):
+        label = records.decode(data)
+        if not isinstance(label, OfVersion) or label.workflow_type in BUILT_IN_TYPES:
+            continue
+        if not types or label.workflow_type in types:
+            yield VersionCount(label.workflow_type, label.version, NodeId(0), count, 0, oldest_ns)
     for node, workflows in select(_CODE, {}):
         for name, version in records.decode_plain(workflows):
             if not types or name in types:

@@ -132,12 +132,15 @@ class RunQueries:
 
     def run(self, summary: RunSummary, reveal: Reveal) -> RunView:
         """Return the view of a run, with its pending steps and timers."""
-        live = self._group.machine.runs.get(summary.run_id)
+        with self._group.machine.inspect(summary.run_id, values=True) as live:
+            return self._view(summary, live, reveal)
+
+    def _view(self, summary: RunSummary, live: RunState | None, reveal: Reveal) -> RunView:
         diverged = self._run_actors.diverged(summary.run_id)
         view = reveal.run_view(run_view(summary, live, diverged, reveal.failure))
         view = evolve(
             with_lineage(self._group.machine, view),
-            calls=calls_view(self._group.machine, summary),
+            calls=calls_view(self._group.machine, summary, live),
             family=family_view(self._group.machine, summary),
             filing=self._group.machine.retention.filing_of(summary.run_id),
         )
@@ -228,10 +231,14 @@ class RunQueries:
             partial(select_runs, asked, offset, housekeeping=housekeeping)
         )
         machine = self._group.machine
-        runs = (listed_view(with_hold(machine, run), machine.actors) for run in found.runs)
+        runs = (listed_view(self._with_hold(run), machine.actors) for run in found.runs)
         if machine.level < EXPLAINED_WAITS:  # an older node may have to merge the list
             runs = (evolve(run, error_type="") for run in runs)
         return evolve(found, runs=tuple(with_successor(machine, run) for run in runs))
+
+    def _with_hold(self, view: RunView) -> RunView:
+        with self._group.machine.inspect(view.run_id):
+            return with_hold(self._group.machine, view)
 
     async def _read_in_background(self, job: Callable[[Select], T]) -> T:
         await self._flushed()
@@ -262,13 +269,12 @@ class RunQueries:
         return runs if self._group.sealer.keys is None else tuple(map(shown, runs))
 
     def _with_steps(self, runs: tuple[RunView, ...], reveal: Reveal) -> tuple[RunView, ...]:
-        live = self._group.machine.runs
-        return tuple(
-            evolve(run, steps=steps)
-            if (steps := failing_steps(live.get(run.run_id), reveal.failure))
-            else run
-            for run in runs
-        )
+        def with_steps(view: RunView) -> RunView:
+            with self._group.machine.inspect(view.run_id) as run:
+                steps = failing_steps(run, reveal.failure)
+            return evolve(view, steps=steps) if steps else view
+
+        return tuple(map(with_steps, runs))
 
     async def history(self, summary: RunSummary, asked: GetHistory, reveal: Reveal) -> EventPage:
         """Return events of one run: those after the requested position, or the newest. If there
@@ -276,7 +282,7 @@ class RunQueries:
         """
         deadline = trio.current_time() + asked.wait_ms / 1000
         while True:
-            is_open = summary.run_id in self._group.machine.runs
+            is_open = self._group.machine.is_open(summary.run_id)
             await self._flushed()
             page = _Page(asked.limit, reveal)
             if asked.newest:

@@ -34,7 +34,7 @@ from flowactor.errors import (
     UnsealError,
 )
 from flowactor.identity import ACTOR_VERSION, NodeId
-from flowactor.limits import LARGE_BYTES_MIN, START_WAIT_SECONDS_MAX
+from flowactor.limits import CHEAP_REPLAY_ACTIVATIONS, LARGE_BYTES_MIN, START_WAIT_SECONDS_MAX
 from flowactor.machine.actors.refusals import NEVER_ENDS
 from flowactor.machine.operations import OpenSession
 from flowactor.machine.replies import Ending, Moved, Rejected, RunStatus, Started
@@ -164,6 +164,20 @@ async def query(context: RequestContext, request: Request, body: Query | QueryJs
     """Call a query handler. If the run has no interpreter, its history is replayed first."""
     await context.barrier(request)
     run = context.find(body.workflow_id, body.run_id)
+    if run.position > CHEAP_REPLAY_ACTIVATIONS:  # further queries should not need a replay each
+        run = await context.wake(request, run)
+    try:
+        return await _query(context, request, body, run)
+    except (DeterminismViolation, UnsealError):
+        if run.run_id not in context.group.machine.dormant:
+            raise
+    # This node cannot replay the dormant run. Another node may answer, or the run must be parked.
+    return await _query(context, request, body, await context.wake(request, run))
+
+
+async def _query(
+    context: RequestContext, request: Request, body: Query | QueryJson, run: RunSummary
+) -> Answer:
     definition = context.app.find(run.workflow_type, run.version)
     mismatch = context.run_actors.diverged(run.run_id)
     if definition is None or mismatch:
@@ -181,7 +195,7 @@ async def query(context: RequestContext, request: Request, body: Query | QueryJs
     check = partial(validation.checked_query, body, definition)
     arguments = await context.validate(signature, check, body.arguments)
     context.find(run.workflow_id, run.run_id)  # it may have been deleted in the meantime
-    has_interpreter = run.status.is_open
+    has_interpreter = run.status.is_open and run.run_id not in context.group.machine.dormant
     if has_interpreter and definition.standby == "cold" and run.owner != context.node:
         if run.owner:
             return await context.relay(request, run.workflow_type, run.version, (run.owner,))

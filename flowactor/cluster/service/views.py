@@ -1,4 +1,7 @@
-"""Converts the replicated state of a run to the view that clients see."""
+"""Converts the replicated state of a run to the view that clients see.
+
+The run may be dormant, so call these functions inside ``Machine.inspect``.
+"""
 
 from collections.abc import Callable, Iterator, Mapping
 from heapq import nsmallest
@@ -204,7 +207,7 @@ def family_view(machine: Machine, run: RunSummary) -> FamilyView:
     return FamilyView(parent, children, related.started, messages, len(waiting), awaited)
 
 
-def calls_view(machine: Machine, run: RunSummary) -> CallsView:
+def calls_view(machine: Machine, run: RunSummary, live: RunState | None) -> CallsView:
     """Return a run's pending updates, open promises, streams and heartbeats, oldest first."""
     updates = (
         UpdateView(key, each.name, each.accepted_ns)
@@ -218,7 +221,7 @@ def calls_view(machine: Machine, run: RunSummary) -> CallsView:
         tuple(nsmallest(_ITEMS_MAX, updates, key=lambda each: (each.accepted_ns, each.id))),
         tuple(nsmallest(_ITEMS_MAX, promises, key=lambda each: (each.created_ns, each.token))),
         tuple(_streams(machine, run.run_id)),
-        tuple(islice(_heartbeats(machine, run.run_id), _HEARTBEATS_MAX)),
+        tuple(islice(_heartbeats(machine, live), _HEARTBEATS_MAX)) if live else (),
     )
 
 
@@ -228,10 +231,9 @@ def _streams(machine: Machine, run_id: RunId) -> Iterator[StreamView]:
         yield StreamView(name, head.dropped, head.last)
 
 
-def _heartbeats(machine: Machine, run_id: RunId) -> Iterator[HeartbeatView]:
-    run = machine.runs.get(run_id)
-    for step in () if run is None else sorted(run.steps):
-        progress = machine.progress.of(run_id, step)
+def _heartbeats(machine: Machine, run: RunState) -> Iterator[HeartbeatView]:
+    for step in sorted(run.steps):
+        progress = machine.progress.of(run.run_id, step)
         if progress.details:
             yield HeartbeatView(describe_key(step), progress.details, progress.reported_ns)
 

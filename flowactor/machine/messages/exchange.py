@@ -118,8 +118,8 @@ class Exchange:
         """Tell the queue if a start has created no run. The message has a lane of its own, because
         there is no child to send it, and the parent may have been deleted.
         """
-        child = self._live.open.get(RunId(send.run_id))
-        queued = child and self._live.queued.of(child)
+        with self._live.inspect(RunId(send.run_id)) as child:
+            queued = child and self._live.queued.of(child)
         if not queued or queued.turn != turn.name:
             skipped = _about_turn("skipped", turn)
             lane = Lane(send.target, id_of_message(RunId(turn.name), skipped.key), turn.actor)
@@ -175,6 +175,7 @@ class Exchange:
             parent = (slot_of(lane.sender), lane.run_id)
             self._outbox.relations.remove_child(parent, RunId(send.run_id), existed=False)
         if is_refused:
+            self._state.dormancy.wake(lane.run_id)
             self._live.awaited.remove(lane.run_id, send.key)
         if send.wanted is Wanted.ANY or (is_refused and send.wanted is Wanted.REFUSAL):
             run = self._state.open_run(lane.sender, lane.run_id)

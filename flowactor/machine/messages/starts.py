@@ -136,7 +136,9 @@ def _choice_of_fork(
         return Rejected("Overloaded", f"the earlier run of {name!r} has not ended yet")
     if other.input_digest != input_digest(start.arguments, state.live.level, start.digest):
         return None
-    if isinstance(other, RunState) and other.cancel_requested:  # replaced once it has ended
+    with state.live.inspect(other.run_id) as run:
+        is_cancelled = run is not None and run.cancel_requested
+    if is_cancelled:  # it is replaced once it has ended
         return Rejected("Overloaded", f"the earlier run of {name!r} is still cleaning up")
     return IfTaken.ATTACH
 

@@ -233,6 +233,7 @@ class SlotMigrations:
             self._live.freeze_run(run)
         self._live.retention.expiries.load()
         self._live.signal_ids.load()
+        self._live.dormant.load()
         self._live.outbox.freeze(frozenset(operation.slots))
         self._live.notices += [SlotsLeft(operation.slots), MoveWentOn(operation.move)]
         return ""
@@ -390,6 +391,7 @@ class SlotMigrations:
             self._ownership.assign_owner(run)
         self._live.retention.expiries.load()
         self._live.signal_ids.load()
+        self._live.dormant.load()
         self._live.outbox.serve(frozenset(move.slots), self._live.clock_ns)
         self._end(move)
 

@@ -15,6 +15,7 @@ from flowactor.identity import RunId, Slot
 from flowactor.machine.actors.failed_messages import FAILED_TOTALS
 from flowactor.machine.actors.reminders import REMINDERS
 from flowactor.machine.cluster_variables import VARIABLES
+from flowactor.machine.dormancy.index import DORMANT_LISTS, DORMANT_TOTALS, WAKE_TIMES
 from flowactor.machine.forks.lineage import PAST_RUNS
 from flowactor.machine.history import HISTORY
 from flowactor.machine.interaction.signal_ids import SIGNAL_ID_EXPIRIES, SIGNAL_IDS
@@ -24,7 +25,13 @@ from flowactor.machine.messages.relations import CHILDREN, PAST_CHILDREN, RELATI
 from flowactor.machine.retention.index import EXPIRIES
 from flowactor.machine.rows.run_records import resident_tables
 from flowactor.machine.rows.schema import LOWEST, RUN_ID, all_tables
-from flowactor.machine.rows.tables import OPEN_RUNS, RUNS, WORKFLOWS, history_length
+from flowactor.machine.rows.tables import (
+    OPEN_RUNS,
+    RUNS,
+    WORKFLOWS,
+    history_length,
+    is_open_workflow,
+)
 from flowactor.machine.runs.counters import REFUSED_ENDS, SUSPICION
 from flowactor.machine.runs.inbox import INBOX
 from flowactor.machine.runs.steps import STEPS
@@ -44,8 +51,9 @@ _VARIABLE: Final = 1
 _PAST_RUN: Final = 2
 _OF_MESSAGES: Final = (OUTBOX, LANES, RELATIONS, CHILDREN, PAST_CHILDREN, WATCHERS)
 _OF_SIGNALS: Final = (SIGNAL_IDS, SIGNAL_ID_EXPIRIES)
+_OF_DORMANCY: Final = (WAKE_TIMES, DORMANT_LISTS, DORMANT_TOTALS)
 _BY_SLOT: Final = tuple(
-    enumerate((*_OF_MESSAGES, REMINDERS, EXPIRIES, FAILED_TOTALS, *_OF_SIGNALS), 10)
+    enumerate((*_OF_MESSAGES, REMINDERS, EXPIRIES, FAILED_TOTALS, *_OF_SIGNALS, *_OF_DORMANCY), 10)
 )
 """The other tables whose keys begin with the slot, each with its kind. Add new tables at the end.
 """
@@ -167,12 +175,15 @@ def _run(
     heads = ((head, number, table, key, None) for number, (table, key) in enumerate(names))
     if head == _HEAD_FIRST:
         yield from heads
-    is_open = rows.get(OPEN_RUNS.name, (slot, run_id)) is not None
+    run = rows.get(RUNS.name, (run_id,))
+    # Only active actors have parts. A workflow also has them while it is dormant.
+    is_loaded = rows.get(OPEN_RUNS.name, (slot, run_id)) is not None
+    is_open = is_loaded or (run is not None and is_open_workflow(run))
     for part, table in _SCANNED:
         if (is_open or part == _VARIABLES) and (part,) >= begun[:1]:
             for _, tail, *values in rows.scan(table, (run_id,)):
                 yield part, tail, table, (run_id, tail), tuple(values)
-    if run := rows.get(RUNS.name, (run_id,)):
+    if run:
         first = begun[1] if begun[:1] == (_HISTORY,) else 1
         if begun[:1] <= (_HISTORY,):
             for number in _history_numbers(rows, run_id, first, history_length(run)):

@@ -11,12 +11,13 @@ policy is in the queue's actor (``library.queues``).
 search and validation would each need a second path for waiting runs. A queued child would also have
 two parents.
 
-**Costs.** A waiting run uses memory in the state machine, and admission takes extra messages and
+**Costs.** A waiting run has all the rows of an open run, and admission takes extra messages and
 log entries. If the queue is in another group, a start returns only after the queue has heard of it,
 to preserve the order of starts.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from typing import Final
 
 from attrs import evolve, frozen
@@ -64,6 +65,8 @@ class QueuedRun:
 QUEUED_RUNS: Final = ResidentTable[QueuedRun]("queued_runs", order=29)
 SLOT_HOLDERS: Final = ResidentTable[SlotHolder]("slot_holders")
 """A child's nearest waiting ancestor in each queue, if there are several groups. Since level 8."""
+Inspect = Callable[[RunId], AbstractContextManager[RunState | None]]
+"""``LiveState.inspect``."""
 
 
 class QueuedRuns:
@@ -133,7 +136,7 @@ class QueuedRuns:
         for holder in start.holders:
             self._holders.put(child, holder.queue, holder)
 
-    def sent(self, run: RunState, send: Send, open_runs: Mapping[RunId, RunState]) -> None:
+    def sent(self, run: RunState, send: Send, inspect: Inspect) -> None:
         """Tell a queue if the message starts a child in it while the sender, or an ancestor, holds
         a slot of the same queue and waits for that child.
         """
@@ -142,31 +145,29 @@ class QueuedRuns:
             return
         if start.on_parent_close is ParentClose.ABANDON and send.wanted is not Wanted.REFUSAL:
             return  # ``start_child`` of a run that is meant to outlive its parent
-        self.waits_for(run, start.place.queue, send.run_id, open_runs)
+        self.waits_for(run, start.place.queue, send.run_id, inspect)
 
-    def waits_for(
-        self, run: RunState, queue: str, child: str, open_runs: Mapping[RunId, RunState]
-    ) -> None:
+    def waits_for(self, run: RunState, queue: str, child: str, inspect: Inspect) -> None:
         """Like ``sent``, for a child or a step that has the id ``child`` in the queue."""
-        holder: RunState | None = run
-        for _ in range(QUEUE_ANCESTORS_MAX):
-            if holder is None:
-                return
-            if found := self.holders(holder).get(queue):
-                ids = (found.workflow_id, found.run_id)
-                message = TellQueue("waits", parent=ids, child=child)
-                key = ((), f"queue waits {child}", 0)
-                self._outbox.send(run, Send(key, found.actor, "", message, Wanted.NONE))
-                return
-            holder = self._waiting_parent(holder, open_runs)
+        if found := self._nearest_holder(run, queue, inspect):
+            message = TellQueue("waits", parent=(found.workflow_id, found.run_id), child=child)
+            key = ((), f"queue waits {child}", 0)
+            self._outbox.send(run, Send(key, found.actor, "", message, Wanted.NONE))
 
-    def _waiting_parent(self, run: RunState, runs: Mapping[RunId, RunState]) -> RunState | None:
+    def _nearest_holder(self, run: RunState, queue: str, inspect: Inspect) -> SlotHolder | None:
+        """Look at the run, and then at the ancestors that wait for it, which may be dormant."""
         relations = self._outbox.relations
-        address = relations.of((run.slot, run.run_id)).parent
-        parent = None if address is None else runs.get(decode(address).run_id)
-        if parent is None or relations.is_abandoned((parent.slot, parent.run_id), run.run_id):
-            return None
-        return parent
+        found = self.holders(run).get(queue)
+        for _ in range(QUEUE_ANCESTORS_MAX - 1):
+            address = None if found else relations.of((run.slot, run.run_id)).parent
+            if address is None:
+                break
+            with inspect(decode(address).run_id) as parent:
+                if not parent or relations.is_abandoned((parent.slot, parent.run_id), run.run_id):
+                    break
+                found = self.holders(parent).get(queue)
+            run = parent
+        return found
 
     def _tell(self, run: RunState, queued: QueuedRun, message: TellQueue) -> None:
         key = ((), f"queue {message.what}", message.ticket or queued.ticket)

@@ -219,6 +219,8 @@ class StartRun:
             )
         if self.place and (refusal := state.declarations.refusal(self.place)):
             return refusal
+        if replaced is not None and state.dormancy.wake(replaced.run_id):
+            replaced = state.live.find("", replaced.run_id)
         if isinstance(replaced, RunState):
             reason = f"replaced by run {self.run_id}"
             state.live.close_run(replaced, RunStatus.TERMINATED, reason=reason)

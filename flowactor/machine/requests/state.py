@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from flowactor.machine.actors.lifecycle import KeyedActors
     from flowactor.machine.alerts import Alerts
     from flowactor.machine.cluster_variables import Variables
+    from flowactor.machine.dormancy.rules import Dormancy
     from flowactor.machine.forks.imports import Imports
     from flowactor.machine.live_state import LiveState
     from flowactor.machine.ownership import Ownership
@@ -31,6 +32,7 @@ class MachineState:
     imports: "Imports"
     declarations: "Declarations"
     alerts: "Alerts"
+    dormancy: "Dormancy"
 
     def receiver(self, workflow_id: str, run_id: str, salt: str = "") -> RunState | Rejected:
         """Like ``open_run``, for a signal or an update: the first one creates a keyed actor."""
@@ -42,13 +44,15 @@ class MachineState:
 
     def open_run(self, workflow_id: str, run_id: str) -> RunState | Rejected:
         """An open run, or the rejection if there is none. An empty ``run_id`` means the current run
-        of the workflow id. An idle actor becomes active.
+        of the workflow id. An idle actor becomes active, and a dormant run wakes.
         """
         run = self.live.find(workflow_id, run_id)
         if isinstance(run, RunState):
             return run
         if run is not None and run.version == ACTOR_VERSION:
             return self.actors.wake(run.run_id)
+        if run is not None and self.dormancy.wake(run.run_id):
+            return self.open_run(workflow_id, run_id)  # it may have timed out
         name = (
             f"run {run_id!r} of workflow {workflow_id!r}" if run_id else f"workflow {workflow_id!r}"
         )

@@ -7,7 +7,7 @@ only the machine reads are blobs. Step and timer keys are stored in their canoni
 from typing import Any, Final
 
 from flowactor.codec import records
-from flowactor.identity import NodeId, RunId, StepKey, TimerKey
+from flowactor.identity import ACTOR_VERSION, NodeId, RunId, StepKey, TimerKey
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.schema import RUN_ID, SLOT, declare_table
@@ -105,7 +105,7 @@ LEVEL_ROW: Final = declare_table("level", (("name", "TEXT"),), (("version", "TEX
 WORKFLOWS: Final = declare_table("workflows", (SLOT, ("workflow_id", "TEXT")), (RUN_ID,), order=10)
 """The current run of each workflow id."""
 OPEN_RUNS: Final = declare_table("open_runs", (SLOT, RUN_ID), (("workflow_id", "TEXT"),), order=12)
-"""Lets a restart find the open runs without reading all runs (rule
+"""Lets a restart find the loaded runs without reading all runs (rule
 *started_runs_found_by_scanning_state*).
 """
 _ENDED_EARLY: Final = "closed_ns != 0 AND closed_ns < started_ns"
@@ -202,6 +202,12 @@ def history_length(values: tuple[Any, ...]) -> int:
     """The number of history rows, from the value columns of ``runs``."""
     length: int = values[18]
     return length
+
+
+def is_open_workflow(values: tuple[Any, ...]) -> bool:
+    """True if the value columns of ``runs`` describe an open run that is not a keyed actor."""
+    version, status = values[2:4]
+    return version != ACTOR_VERSION and RunStatus(status).is_open
 
 
 def summary_from_values(run_id: RunId, values: tuple[Any, ...]) -> RunSummary:

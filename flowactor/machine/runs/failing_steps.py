@@ -47,7 +47,7 @@ RECOVERING: Final = ResidentTable[Recovering]("recovering_steps")
 
 
 class FailingSteps:
-    """The failing steps of a group's open runs.
+    """The failing steps of a group's loaded runs.
 
     Attributes:
         by_error: for each workflow type, error type and Django task (usually none), since when each
@@ -71,6 +71,18 @@ class FailingSteps:
     def is_recovering(self, run: RunState, step: PendingStep) -> bool:
         """See ``Recovering``."""
         return self._recovering.get(run.run_id, _name(step)) is not None
+
+    def first_by_error(self, run: RunState) -> dict[str, tuple[int, StepKey]]:
+        """For each type of error in a run: since when it occurs, and the step that had it first."""
+        failing = sorted(
+            (self.of(run, step).since_ns, key, step.last_failure.error_type)
+            for key, step in run.steps.items()
+            if step.last_failure is not None and not self.is_recovering(run, step)
+        )
+        first: dict[str, tuple[int, StepKey]] = {}
+        for since_ns, key, error_type in failing:
+            first.setdefault(error_type, (since_ns, key))
+        return first
 
     def progressed(self, run: RunState, step: PendingStep) -> None:
         """Note that the running attempt of a step has reported progress."""

@@ -101,6 +101,14 @@ class Inboxes:
                 page = self._rows.page(INBOX.name, (run_id,), page[-1][1] + 1, _PAGE_ROWS)
             start = f"{run_id}\0"
 
+    def stored_rows_of(self, run_id: RunId) -> Iterator[tuple[Any, ...]]:
+        """Like ``stored_rows``, for one run."""
+        page = self._rows.page(INBOX.name, (run_id,), 0, _PAGE_ROWS)
+        while len(page) == _PAGE_ROWS:
+            yield from page
+            page = self._rows.page(INBOX.name, (run_id,), page[-1][1] + 1, _PAGE_ROWS)
+        yield from page
+
     def load(self, run: RunState, row: tuple[Any, ...]) -> None:
         _, number, _, event = row
         run.inbox[number] = _without_large_arguments(records.decode(event))

@@ -5,6 +5,7 @@ I27 refer to the list of invariants in ``docs/internals/packages/simulation.md``
 """
 
 from collections.abc import Callable, Container, Iterable, Mapping
+from contextlib import closing
 from typing import Final, assert_never
 
 from attrs import Factory, define, evolve, frozen
@@ -49,6 +50,7 @@ from flowactor.simulation.checks.features.actors import (
 )
 from flowactor.simulation.checks.features.admissions import AdmissionsChecker
 from flowactor.simulation.checks.features.balance import check_balance, check_move
+from flowactor.simulation.checks.features.dormancy import check_dormant_runs, contents_of
 from flowactor.simulation.checks.features.messages import MessagesChecker
 from flowactor.simulation.checks.features.queues import check_idle_slots
 from flowactor.simulation.checks.features.repairs import RepairsChecker, check_succession, fires_all
@@ -64,6 +66,8 @@ DIGEST_ENTRIES: Final = 64
 """The whole state is compared at every multiple of this index; results of entries are always
 compared.
 """
+
+_OF_DORMANCY: Final = (notices.RunUnloaded, notices.RunWoke, notices.MoveWentOn)
 
 Told = Callable[[int, str, tuple[int | str, ...]], None]
 
@@ -87,6 +91,7 @@ class RunBook:
         keep: its retention, as of its start.
         end: how it ended. The machine forgets that when it deletes the run.
         actor: set for a keyed actor.
+        dormant: what it waits for, if it is dormant (``contents_of``).
         rounds: how often it was reminded, or has continued as new.
     """
 
@@ -108,6 +113,7 @@ class RunBook:
     idle_ns: int = 0
     end: RunSummary | None = None
     is_deleted: bool = False
+    dormant: object = None
 
     @property
     def expires_ns(self) -> int:
@@ -230,7 +236,8 @@ class RunsChecker:
                 case notices.MessageSent():
                     self.books.admissions.sent(notice, min(self._level, machine.level))
                 case notices.OwnerBalanced(run_id=run_id):
-                    check_move(machine.runs[run_id], outcome)
+                    if run_id in machine.runs:  # a run may wake only to be terminated
+                        check_move(machine.runs[run_id], outcome)
                 case notices.OwnerChanged(run_id=run_id) if not (restarted or run_id in opened):
                     self._lost(entry, self.runs[run_id].owner, machine)
                 case _:
@@ -249,6 +256,8 @@ class RunsChecker:
             self._check_voters(entry, machine)
         self._check_owners(outcome, machine)
         check_balance(entry, outcome, machine)
+        if any(isinstance(notice, _OF_DORMANCY) for notice in outcome.notices):
+            self._check_dormant(machine)
         touched = {getattr(notice, "run_id", RunId("")) for notice in outcome.notices}
         # A failed attempt has no notice.
         failing = {run_id for steps in machine.failing.by_error.values() for run_id, _ in steps}
@@ -330,8 +339,11 @@ class RunsChecker:
                 self.runs[run_id].owner = 0
             case notices.ActorIdled(run_id=run_id, epoch=epoch):
                 self._idled(self.runs[run_id], epoch, machine)
-            case notices.ActorWoke(run_id=run_id, owner=owner):
+            case notices.RunUnloaded():
+                self._unloaded(notice, machine)
+            case notices.ActorWoke(run_id, owner) | notices.RunWoke(run_id, owner):
                 self.runs[run_id].owner = NodeId(owner)
+                self.runs[run_id].dormant = None
             case notices.HoldChanged():
                 self._hold_changed(notice, machine)
             case notices.RunForked():
@@ -390,6 +402,38 @@ class RunsChecker:
     def _idled(self, book: RunBook, epoch: int, machine: Machine) -> None:
         book.epoch, book.owner = epoch, 0
         book.status, book.idle_ns = RunStatus.RUNNING, machine.clock_ns
+
+    def _unloaded(self, notice: notices.RunUnloaded, machine: Machine) -> None:
+        """I104: a run becomes dormant under a new epoch, and only if its code has nothing to do."""
+        run_id = notice.run_id
+        book = self.runs[run_id]
+        if notice.epoch != book.epoch + 1:
+            raise CheckFailed("I21", f"run {run_id}: epoch {notice.epoch} after {book.epoch}")
+        book.epoch = notice.epoch
+        book.owner = 0
+        book.dormant = contents_of(machine, run_id)
+        self._marks["run became dormant"] += 1
+
+        definition = self._app.find(book.info.workflow_type, book.info.version)
+        with machine.inspect(run_id) as run:
+            if not (run and definition) or run_id in machine.runs or machine.hold_of(run_id):
+                return
+            self.check_awaited(run)
+        try:
+            interpreter = replay(definition, book.info, book.past, strict=True)
+        except DeterminismViolation as violation:
+            raise CheckFailed("I24", str(violation)) from violation
+        with closing(interpreter):
+            if interpreter.unfinished:
+                raise CheckFailed("I104", f"run {run_id} is dormant in the middle of its work")
+
+    def _check_dormant(self, machine: Machine) -> None:
+        """I104: a dormant run stays as it is, in whichever group serves its hash slot."""
+        check_dormant_runs(machine)
+        for run_id, book in self.runs.items():
+            is_here = book.dormant and not machine.elsewhere(book.info.workflow_id)
+            if is_here and contents_of(machine, run_id) != book.dormant:
+                raise CheckFailed("I104", f"run {run_id} was lost or changed while it was dormant")
 
     def _deleted(self, notice: notices.RunDeleted, machine: Machine) -> None:
         """I80: a run is deleted once, after its end, and unasked only after its retention."""

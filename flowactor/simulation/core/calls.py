@@ -18,6 +18,7 @@ from flowactor.concurrency import Promise
 from flowactor.errors import AlreadyClosed, FlowactorError, Unavailable
 from flowactor.machine.interaction.promises import parse_token
 from flowactor.machine.level import UPDATES
+from flowactor.machine.operations import WakeRuns
 from flowactor.machine.replies import Done, Rejected, Reply
 from flowactor.machine.requests import (
     CancelOnce,
@@ -103,7 +104,10 @@ def check_value(
     run = life.group.machine.find(act.id, "")
     if run is not None and not run.status.is_open:
         raise AlreadyClosed(f"{act.id} has ended")
-    promises = () if run is None else calls_view(life.group.machine, run).promises
+    if run is not None and run.run_id in life.group.machine.dormant:
+        life.group.propose(records.encode(WakeRuns((run.run_id,))))
+        raise Unavailable(f"{act.id} is waking")
+    promises = () if run is None else calls_view(life.group.machine, run, None).promises
     if run is None or not promises:
         raise Unavailable(f"{act.id} has no open promise")
     _, key = parse_token(promises[0].token)

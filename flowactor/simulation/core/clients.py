@@ -330,7 +330,7 @@ class CoreClient:
         arguments = signature.encode_json(list(act.arguments))
         promise: Promise[bytes] = Promise()
         try:
-            if run.status.is_open:
+            if run.status.is_open and run.run_id not in life.group.machine.dormant:
                 promise = life.query(run.run_id, act.name, arguments)
             else:
                 promise.set(query_by_replay(life.group, run, definition, act.name, arguments))

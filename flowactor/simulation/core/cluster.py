@@ -53,7 +53,7 @@ class CoreCluster(Machines[CoreHost]):
         world: the outside world.
         windows: flow-control limits of all Raft cores.
         level_of: (node, number of the process) -> highest level that its version supports.
-        idle_runs, late_code, warm_seconds, direct_messages: see ``Scenario``.
+        idle_runs, waiting_runs, late_code, warm_seconds, direct_messages: see ``Scenario``.
         pools: connects the nodes with the workers, if the app needs any.
     """
 
@@ -69,6 +69,7 @@ class CoreCluster(Machines[CoreHost]):
         windows: Windows,
         level_of: Callable[[int, int], int],
         idle_runs: int | None,
+        waiting_runs: int | None,
         late_code: bool,
         warm_seconds: float,
         direct_messages: int,
@@ -105,6 +106,7 @@ class CoreCluster(Machines[CoreHost]):
             level=self._common_level,
             exited=self._exited,
             idle_runs=idle_runs,
+            waiting_runs=waiting_runs,
             late_code=late_code,
             warm_seconds=warm_seconds,
             direct_messages=direct_messages,

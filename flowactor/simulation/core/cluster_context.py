@@ -36,7 +36,7 @@ class ClusterContext:
         level: returns the highest level that all nodes support.
         exited: called with a node whose process was ended by a step.
         idle_runs: how many idle runs each node keeps in memory; None means as in production.
-        late_code: see ``Scenario``.
+        waiting_runs, late_code: see ``Scenario``.
         warm_seconds, direct_messages: see ``Scenario``.
         pools: connects the nodes with the workers, if the app needs any.
     """
@@ -55,6 +55,7 @@ class ClusterContext:
     level: Callable[[], int]
     exited: Callable[[int], None]
     idle_runs: int | None
+    waiting_runs: int | None
     late_code: bool
     warm_seconds: float
     direct_messages: int

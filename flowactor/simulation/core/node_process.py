@@ -21,6 +21,7 @@ from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
 from flowactor.cluster.runs.run_actor import Recheck, RunActor
 from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.runs.run_scheduler import OnEnd
+from flowactor.cluster.runs.unloading import Unloader
 from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.cluster.user_code import InlineCode, UserCode
 from flowactor.cluster.user_code.untyped_calls import Receivers
@@ -188,6 +189,7 @@ class NodeProcess:
         )
 
     def _run_actors(self) -> RunActors:
+        idle = self._idle_runs()
         return RunActors(
             tasks=self,
             turns=self,
@@ -197,7 +199,8 @@ class NodeProcess:
             variables=self.variables,
             observer=self._observe,
             calls=self._calls,
-            idle=self._idle_runs(),
+            idle=idle,
+            unloader=Unloader(self.node, self.group, self._context.app, idle.unloading),
             young=YoungRuns(self.node, self._context.app, self._clock, self._context.warm_seconds),
         )
 
@@ -437,9 +440,10 @@ class NodeProcess:
 
     def _idle_runs(self) -> IdleRuns:
         kept_max = self._context.idle_runs
+        waiting_runs = self._context.waiting_runs
         if kept_max is None:
-            return IdleRuns(self._clock)
-        return IdleRuns(self._clock, kept_max, seconds_per_activation=0)
+            return IdleRuns(self._clock, waiting_runs=waiting_runs)
+        return IdleRuns(self._clock, kept_max, seconds_per_activation=0, waiting_runs=waiting_runs)
 
     # -- nursery of the actors --------------------------------------------------------------------
 

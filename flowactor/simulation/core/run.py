@@ -77,6 +77,7 @@ def _make(
         windows,
         scenario.level_of,
         scenario.idle_runs,
+        scenario.waiting_runs,
         scenario.late_code,
         scenario.warm_seconds,
         scenario.direct_messages,

@@ -120,7 +120,7 @@ class NodeCluster(Machines[NodeHost]):
         joining: number of machines that join later, each started by a change.
         windows: flow-control limits of all Raft cores.
         level_of: (machine, number of the process) -> highest level that its version supports.
-        idle_runs, late_code, warm_seconds, zones: see ``Scenario``.
+        idle_runs, waiting_runs, late_code, warm_seconds, zones: see ``Scenario``.
 
     Attributes:
         network: the network between all machines.
@@ -144,6 +144,7 @@ class NodeCluster(Machines[NodeHost]):
         windows: Windows = USUAL,
         level_of: Callable[[int, int], int] = lambda *_: LEVEL,
         idle_runs: int | None = None,
+        waiting_runs: int | None = None,
         late_code: bool = False,
         warm_seconds: float = 0.0,
         zones: Sequence[str] = (),
@@ -159,6 +160,7 @@ class NodeCluster(Machines[NodeHost]):
         self._runtime: Final = runtime
         self._app: Final = app
         self._idle_runs: Final = idle_runs
+        self._waiting_runs: Final = waiting_runs
         self._late_code: Final = late_code
         self._warm_seconds: Final = warm_seconds
         self._zones: Final = dict(enumerate(zones, 1))
@@ -427,6 +429,7 @@ class NodeCluster(Machines[NodeHost]):
             warm_seconds=self._warm_seconds,
             idle_seconds=IDLE_SECONDS_PER_ACTIVATION if self._idle_runs is None else 0,
             code=self._open_code(f"code {name}"),
+            waiting_runs=self._waiting_runs,
             keys=self._checkers.keys.of(number),
         )
         try:

@@ -66,6 +66,7 @@ def _make(
         windows=windows,
         level_of=scenario.level_of,
         idle_runs=scenario.idle_runs,
+        waiting_runs=scenario.waiting_runs,
         late_code=scenario.late_code,
         warm_seconds=scenario.warm_seconds,
         zones=scenario.zones,

@@ -13,6 +13,7 @@ from flowactor.machine.queues.counts import queue_sizes
 from flowactor.machine.queues.queued_runs import QUEUED_RUNS
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.state import RunState
+from flowactor.simulation.checks.features.dormancy import open_runs
 from flowactor.simulation.failure import CheckFailed
 
 
@@ -46,7 +47,8 @@ def check_queues(machines: Iterable[Machine]) -> None:
     """``machines`` has one of each group."""
     actual, counted = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
     for machine in machines:
-        for run_id, run in machine.runs.items():
+        for run in open_runs(machine):
+            run_id = run.run_id
             queued, hold = (
                 machine.records.table(QUEUED_RUNS).get(run_id, ""),
                 machine.hold_of(run_id),

@@ -96,7 +96,7 @@ def check_succession(machine: Machine, workflow_id: str, earlier: RunId, later: 
     """A workflow id has a second run."""
     if machine.find("", earlier) is None:
         return  # it was deleted
-    if earlier in machine.runs:
+    if machine.is_open(earlier):
         raise CheckFailed("I92", f"workflow {workflow_id} has two open runs")
     if machine.lineage.successor_of(workflow_id, earlier) != later:
         raise CheckFailed("I92", f"workflow {workflow_id} has a second run {later}")

@@ -1,0 +1,50 @@
+"""Wakes a sample of the dormant runs when a node starts, so that a bad deploy is noticed.
+
+Nobody replays a dormant run, so code that no longer matches its history could go unnoticed for
+months. A woken run is replayed like any loaded run. If the code does not match, or is missing, the
+run is parked, which shows in ``status`` and starts the failure handler. In a rolling deploy, the
+sample of the last node is sure to meet only new code.
+"""
+
+from itertools import islice
+from typing import Final
+from zlib import crc32
+
+from flowactor.cluster.group.actor import ExecutionGroup
+from flowactor.codec.records import encode
+from flowactor.identity import RunId
+from flowactor.limits import DEPLOY_SAMPLE_RUNS, UNLOADS_PER_TICK
+from flowactor.machine.dormancy.index import OfVersion
+from flowactor.machine.operations import WakeRuns
+
+
+class DeploySample:
+    """The sample of one group.
+
+    Attributes:
+        pending: the chosen runs that have not woken yet. The caller removes those that do.
+    """
+
+    def __init__(self, group: ExecutionGroup) -> None:
+        self._group: Final = group
+        self._is_drawn = False
+        self.pending: dict[RunId, None] = {}
+
+    def draw(self, incarnation: str) -> None:
+        """Choose the runs, the first time that this process may own any."""
+        if self._is_drawn:
+            return
+        self._is_drawn = True
+        machine = self._group.machine
+        seed = crc32(incarnation.encode())
+        for label in sorted(machine.dormant.counts(OfVersion), key=encode):
+            if label.has_begun or not machine.nodes_with_code(label.workflow_type, label.version):
+                chosen = machine.dormant.sample(label, DEPLOY_SAMPLE_RUNS, seed, machine.clock_ns)
+                self.pending.update(dict.fromkeys(chosen))
+
+    def propose(self) -> None:
+        """Ask to wake the next portion. Call this from time to time while any run is pending."""
+        dormant = self._group.machine.dormant
+        self.pending = {run_id: None for run_id in self.pending if run_id in dormant}
+        if self.pending:
+            self._group.propose(encode(WakeRuns(tuple(islice(self.pending, UNLOADS_PER_TICK)))))

@@ -1,0 +1,277 @@
+"""Clients cannot tell that a run is dormant, except by its owner."""
+
+from collections import Counter
+
+import pytest
+import trio
+from attrs import evolve
+
+import flowactor as fa
+from flowactor.cluster.runs.pending_proposals import PendingProposals
+from flowactor.cluster.runs.unloading import UnloadPolicy
+from flowactor.identity import slot_of
+from flowactor.limits import DEPLOY_SAMPLE_RUNS, IDLE_RUNS_MAX, WAITING_RUNS_PER_VOTER
+from flowactor.machine.level import DORMANT_RUNS
+from flowactor.placement.operations import CreateGroup
+from flowactor.protocol.problems import problems_of
+from tests.cluster.harness import cluster
+
+pytestmark = pytest.mark.long
+
+DAY = 86_400
+COUNT = 2500
+SERIAL = fa.Queue("serial", concurrency=1)
+
+
+@fa.step(retry=fa.RetryPolicy(initial_interval=DAY, maximum_interval=DAY))
+async def flaky() -> int:
+    if fa.step_info().attempt == 1:
+        raise ConnectionError("refused")
+    return 1
+
+
+@fa.workflow
+class Waiter:
+    total = 0
+
+    async def run(self, how: str) -> int:
+        match how:
+            case "promise":
+                return await fa.promise(int)
+            case "backoff":
+                return await flaky()
+            case "child":
+                child_id = f"{fa.workflow_info().workflow_id}-child"
+                return await fa.execute_child(Waiter.run, "signal", id=child_id)
+            case "timer":
+                await fa.sleep(40)
+                return 1
+        await fa.wait_condition(lambda: self.total > 0, timeout=DAY)
+        return self.total
+
+    @fa.signal
+    def give(self, amount: int) -> None:
+        self.total += amount
+
+    @fa.update
+    def add(self, amount: int) -> None:
+        self.total += amount
+
+    @add.validator
+    def is_positive(self, amount: int) -> None:
+        if amount <= 0:
+            raise ValueError("not positive")
+
+    @fa.query
+    def so_far(self) -> int:
+        return self.total
+
+
+@fa.workflow(name="Waiter")
+async def changed(how: str) -> int:
+    return await flaky()
+
+
+@fa.workflow(standby="hot")
+async def hot() -> None:
+    await fa.sleep(DAY)
+
+
+@fa.workflow
+async def nested(depth: int) -> None:
+    await fa.sleep(3)
+    await fa.execute_child(nested, depth + 1, queue=SERIAL if depth else None)
+
+
+@fa.workflow
+async def counting() -> int:
+    """It changes a variable so often that its work is divided among several activations."""
+    progress = await fa.variable("progress", 0)
+    for number in range(COUNT):
+        await progress.set(number)
+        await fa.checkpoint()
+    return 1
+
+
+APP = fa.App([Waiter, hot, nested, counting], queues=[SERIAL])
+
+
+def machines(c):
+    return [group.machine for n in c.running for group in c.node(n).groups.values()]
+
+
+async def until_dormant(c):
+    await trio.sleep(0.5)
+    await c.until(lambda: not any(run.version for x in machines(c) for run in x.runs.values()))
+
+
+async def start_each_kind(client, prefix=""):
+    """Returns the handles by the kind of wait."""
+    runs = {
+        how: await client.start(Waiter.run, how, id=prefix + how)
+        for how in ("signal", "update", "promise", "backoff", "child", "timer")
+    }
+    runs["delayed"] = await client.start(Waiter.run, "", id=f"{prefix}delayed", delay=DAY)
+    for name in ("admitted", "queued"):
+        runs[name] = await client.start(Waiter.run, "", id=prefix + name, queue=SERIAL)
+    return runs
+
+
+async def finish_each_kind(client, runs):
+    for name in ("signal", "queued", "admitted", "delayed"):
+        await runs[name].signal(Waiter.give, 1)
+    await runs["update"].update(Waiter.add, 1)
+    (promise,) = (await runs["promise"].describe()).calls.promises
+    await client.resolve(promise.token, 1)
+    await client.get_handle(f"{runs['child'].id}-child").signal(Waiter.give, 1)
+    assert await runs["backoff"].retry_now()
+    assert await runs["delayed"].retry_now()
+
+
+async def expect_result(run):
+    assert await run.result() == 1
+
+
+async def visible(client):
+    listed = [evolve(run, owner=0, epoch=0) async for run in client.select(type=Waiter)]
+    handles = [client.get_handle(run.workflow_id) for run in listed]
+    status = await client.status()
+    return {
+        "list": listed,
+        "views": [evolve(await each.describe(), owner=0, epoch=0) for each in handles],
+        "versions": [evolve(each, owners={}) for each in await client.versions()],
+        "failing": status.failing,
+        "count": sum(group.runs for group in status.groups),
+        "query": await client.get_handle("signal").query(Waiter.so_far),
+    }
+
+
+async def test_reads_see_the_same_and_wake_nothing(tmp_path, autojump_clock):
+    """The same runs are read while they are loaded, and again when they are dormant."""
+    async with cluster(tmp_path, APP) as c:
+        await start_each_kind(c.client(1))
+        await trio.sleep(2)
+        before = await visible(c.client(2))
+        assert before["failing"]
+        await c.stop()
+        c.waiting_runs = 0
+        await c.start()
+        await c.settle()
+        await until_dormant(c)
+        epochs = [run.epoch async for run in c.client(2).select(type=Waiter)]
+        assert await visible(c.client(2)) == before
+        assert [run.epoch async for run in c.client(2).select(type=Waiter)] == epochs
+        assert {run.owner async for run in c.client(2).select(type=Waiter)} == {0}
+
+
+@pytest.mark.parametrize("event", ["nothing", "failover", "move"])
+async def test_every_kind_of_wait_ends(tmp_path, autojump_clock, event):
+    """Clients that have waited for the results all along get them at once."""
+    async with cluster(tmp_path, APP, waiting_runs=0) as c, trio.open_nursery() as nursery:
+        client = c.client(2)
+        sets = [await start_each_kind(client, prefix) for prefix in ("a-", "b-", "c-")]
+        everyone = [run for runs in sets for run in runs.values()]
+        for run in everyone:
+            nursery.start_soon(expect_result, run)
+        await until_dormant(c)
+        lengths = [len(await run.history()) for run in everyone]
+
+        if event == "failover":
+            c.kill(1)
+            await trio.sleep(5)
+        elif event == "move":
+            await client.manage(CreateGroup((1, 2, 3)))
+            await trio.sleep(1)
+            await c.until(lambda: not c.node(2).controller.topology.moves)
+            slots = c.node(2).controller.topology.slots
+            assert len({slots[slot_of(run.id)] for run in everyone}) > 1
+        assert [len(await run.history()) for run in everyone] == lengths
+        assert sum(each.open for each in await client.versions()) == len(everyone) + len(sets)
+        for runs in sets:
+            await finish_each_kind(client, runs)
+
+
+async def test_the_code_still_checks_updates_and_promises(tmp_path, autojump_clock):
+    """Neither a refused update nor a value of the wrong type reaches the history."""
+    async with cluster(tmp_path, APP, waiting_runs=0) as c:
+        run = await c.client(1).start(Waiter.run, "promise")
+        await until_dormant(c)
+        history = await run.history()
+        with pytest.raises(fa.UpdateFailed, match="not positive"):
+            await c.client(2).get_handle(run.id).update(Waiter.add, -1)
+        await until_dormant(c)
+        (promise,) = (await run.describe()).calls.promises
+        with pytest.raises(fa.InvalidInput):
+            await c.client(3).resolve(promise.token, "seven")
+        assert await run.history() == history
+
+
+@pytest.mark.parametrize("app", [fa.App([changed]), fa.App([hot])], ids=["changed", "removed"])
+async def test_a_bad_deploy_is_noticed(tmp_path, autojump_clock, app):
+    """A sample is parked, the other runs stay on disk, and a rollback repairs everything."""
+    async with cluster(tmp_path, APP, 1, waiting_runs=0) as c:
+        for number in range(150):
+            await c.client(1).start(Waiter.run, "signal", id=str(number))
+        await until_dormant(c)
+        await c.stop()
+        await c.start(app=app)
+        await trio.sleep(10)
+        counts = {x.kind: x.count for x in problems_of(await c.client(1).status())}
+        assert counts.pop("parked_runs") == DEPLOY_SAMPLE_RUNS
+        is_removed = app.find("Waiter", 1) is None
+        assert counts == ({"code_missing": 150 - DEPLOY_SAMPLE_RUNS} if is_removed else {})
+
+        await c.stop()
+        await c.start(app=APP)
+        await until_dormant(c)
+        assert not problems_of(await c.client(1).status())
+
+
+async def test_a_queue_knows_of_a_dormant_ancestor(tmp_path, autojump_clock):
+    """The grandchild needs the only slot, which the dormant run holds."""
+    async with cluster(tmp_path, APP, 1, waiting_runs=0) as c:
+        await c.client(1).start(nested, 0, id="top", queue=SERIAL)
+        await trio.sleep(10)
+        (problem,) = problems_of(await c.client(1).status())
+        assert "top holds a slot" in problem.summary
+
+
+async def test_unfinished_code_stays_loaded(tmp_path, autojump_clock, monkeypatch):
+    """Between two activations, the state does not show that the code has more to do."""
+    async with cluster(tmp_path, APP, 1, waiting_runs=0) as c:
+        add = PendingProposals.add
+
+        def lose_the_first_try(proposals, key, operation):
+            with monkeypatch.context() as patch:
+                patch.setattr(proposals, "_propose", lambda _: None)
+                add(proposals, key, operation)
+
+        monkeypatch.setattr(PendingProposals, "add", lose_the_first_try)
+        run = await c.client(1).start(counting)
+        assert await run.result(timeout=60) == 1
+        assert (await run.describe()).position > 1
+
+
+async def test_only_the_surplus_is_unloaded(tmp_path, autojump_clock):
+    """Runs with hot standbys stay, and so do all runs until the cluster is upgraded."""
+
+    async def owners():
+        await trio.sleep(5)
+        return Counter([(x.workflow_id[0], x.owner) async for x in c.client(1).select()])
+
+    async with cluster(tmp_path, APP, 1, waiting_runs=5, level=DORMANT_RUNS - 1) as c:
+        await c.client(1).start(hot, id="hot")
+        for number in range(10):
+            await c.client(1).start(Waiter.run, "signal", id=f"w{number}")
+        assert await owners() == {("h", 1): 1, ("w", 1): 10}
+        await c.stop()
+        c.members[1].level = DORMANT_RUNS
+        await c.start()
+        assert await owners() == {("h", 1): 1, ("w", 1): 4, ("w", 0): 6}
+
+
+def test_only_a_higher_limit_for_idle_runs_changes_the_allowance():
+    """A low ``--idle-runs`` has always kept the owners of runs."""
+    limits = (0, IDLE_RUNS_MAX, 50_000)
+    allowances = [UnloadPolicy.of_node(each, None).per_voter for each in limits]
+    assert allowances == [WAITING_RUNS_PER_VOTER, WAITING_RUNS_PER_VOTER, 50_000]

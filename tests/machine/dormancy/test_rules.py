@@ -1,0 +1,152 @@
+"""Which runs may become dormant, who gets them when they wake, and how fast they wake."""
+
+import pytest
+
+from flowactor.limits import WAKE_NS_MAX, WAKE_NS_PER_BUSY_RUN, WAKES_AT_ONCE_MAX
+from flowactor.machine import Machine, Parking
+from flowactor.machine.commands import ArmTimer
+from flowactor.machine.entries import Batch, ClientOperation
+from flowactor.machine.level import LEVEL, RaiseLevel
+from flowactor.machine.operations import (
+    Advance,
+    AnnounceNode,
+    DrainNode,
+    InboxRef,
+    OpenSession,
+    ReassignRuns,
+    UnloadRuns,
+)
+from flowactor.machine.requests import SignalRun, StartRun
+from tests.machine.rows import Rows
+
+SECOND = 10**9
+TIMER = ArmTimer(((), "sleep", 0), 100 * SECOND)
+
+
+def unloading(machine):
+    return UnloadRuns(tuple((x.run_id, x.epoch, x.history_length) for x in machine.runs.values()))
+
+
+@pytest.fixture
+def sleeper(group):
+    """A group in which node 2 owns the run ``w``, which sleeps until 100 s."""
+    group.apply(RaiseLevel(LEVEL, "test"))
+    group.start(origin=2)
+    group.advance(TIMER)
+    return group
+
+
+def test_a_late_proposal_unloads_nothing(sleeper):
+    """The owner knew only about the code as it was before the latest activation."""
+    late = unloading(sleeper.machine)
+    sleeper.advance()
+    sleeper.apply(late)
+    assert "w" in sleeper.machine.runs
+
+
+def test_an_activation_from_before_the_unloading_is_refused(sleeper):
+    """It neither wakes the run, nor counts after the run has woken."""
+    sleeper.apply(unloading(sleeper.machine))
+    sleeper.advance(epoch=1, position=1)
+    assert "w" in sleeper.machine.dormant
+    sleeper.apply(at=100)
+    sleeper.advance(epoch=1)
+    assert sleeper.run().position == 1
+
+
+@pytest.mark.parametrize(
+    ("meanwhile", "owner", "new_rows"),
+    [
+        ([AnnounceNode(2, "restarted", (("T", 1),))], 2, ["Arrived"]),
+        ([ReassignRuns(2, 1)], 1, ["OwnerAssigned", "Arrived"]),
+        ([DrainNode(node, "first") for node in (1, 2, 3)], 1, ["OwnerAssigned", "Arrived"]),
+        ([AnnounceNode(node, "next", ()) for node in (1, 2, 3)], 0, ["Parked", "Arrived"]),
+    ],
+)
+def test_the_owner_after_waking(sleeper, meanwhile, owner, new_rows):
+    """The history shows only a real change of the owner, and only missing code parks the run."""
+    before = sleeper.history()
+    sleeper.apply(unloading(sleeper.machine))
+    sleeper.apply(*meanwhile)
+    assert sleeper.history() == before
+    sleeper.apply(at=100)
+    assert sleeper.run().owner == owner
+    assert sleeper.run().parking is (Parking.NOT if owner else Parking.NO_NODE)
+    assert [type(row).__name__ for row in sleeper.history()[len(before) :]] == new_rows
+
+
+class CountedRows(Rows):
+    """Counts the rows of runs that are read. Totals and wake-up times are read by hash slot."""
+
+    read = 0
+
+    def get(self, table, key):
+        self.read += 1
+        return super().get(table, key)
+
+    def scan(self, table, prefix=()):
+        rows = super().scan(table, prefix)
+        self.read += len(rows) if table in ("timers", "open_runs", "dormant_runs") else 0
+        return rows
+
+    def page(self, table, prefix, start, limit):
+        return [row for row in super().scan(table, prefix) if row[len(prefix)] >= start][:limit]
+
+
+def apply(machine, stamp_ns, *operations):
+    return machine.apply(1, 1, Batch(stamp_ns, operations, (None,) * len(operations)))
+
+
+def with_sleepers(rows, count, timeout_ns=0):
+    machine = Machine((1,), rows)
+    apply(machine, 0, RaiseLevel(LEVEL, "test"), OpenSession("s"), AnnounceNode(1, "", (("T", 1),)))
+    for number in range(1, count + 1):
+        name = str(number)
+        start = ClientOperation(
+            "s", number, number, StartRun(name, name, "T", 1, b"", 1, timeout_ns)
+        )
+        apply(machine, 0, start, Advance(name, 1, 0, 0, (InboxRef(1),), (TIMER,)))
+    apply(machine, 0, unloading(machine))
+    return machine
+
+
+def test_a_restart_and_a_failover_do_not_touch_dormant_runs():
+    """They read and write equally many rows for any number of runs."""
+    costs = set()
+    for count in (3, 150):
+        rows = CountedRows()
+        rows.write(with_sleepers(rows, count).take_writes())
+        rows.read = 0
+        machine = Machine((1,), rows)
+        apply(machine, 1, ReassignRuns(1, 1), AnnounceNode(1, "restarted", (("T", 1),)))
+        costs.add((rows.read, len(machine.take_writes())))
+        assert machine.open_by_type == {"T": count}
+    assert len(costs) == 1
+
+
+@pytest.mark.long
+def test_waking_slows_down_while_runs_stay_busy():
+    """No owner handles the timers here. The pace falls, but all timers fire in the end."""
+    count = 1500
+    machine = with_sleepers(Rows(), count)
+    while machine.dormant.totals:
+        before = len(machine.runs)
+        apply(machine, machine.next_due_ns)
+        assert 0 < len(machine.runs) - before <= WAKES_AT_ONCE_MAX
+    took_ns = machine.clock_ns - TIMER.due_ns
+    assert 0.45 * count**2 * WAKE_NS_PER_BUSY_RUN < took_ns < count * WAKE_NS_MAX
+    assert all(len(run.inbox) == 1 for run in machine.runs.values())
+
+
+@pytest.mark.parametrize("times_out", [False, True])
+def test_a_signal_does_not_overtake_the_overdue_timers_of_its_run(times_out):
+    """That also holds for a run that is still waiting for its turn to wake."""
+    machine = with_sleepers(Rows(), WAKES_AT_ONCE_MAX + 1, timeout_ns=times_out * TIMER.due_ns)
+    apply(machine, TIMER.due_ns)
+    (late,) = machine.dormant
+    applied = apply(machine, 0, ClientOperation("s", 99, 99, SignalRun(late, "", "go", b"")))
+    if times_out:
+        assert applied.replies[0][2].code == "AlreadyClosed"
+    else:
+        events = [type(event).__name__ for event in machine.runs[late].inbox.values()]
+        assert events == ["TimerFired", "SignalReceived"]
