@@ -38,9 +38,9 @@ from flowactor._support.fork_safety import after_fork
 from flowactor._support.timed_queue import Empty, TimedQueue
 from flowactor.concurrency.gil.system import monotonic
 from flowactor.limits import CONNECTIONS_LONG_SECONDS, CONNECTIONS_MIN, CONNECTIONS_RESERVED_SHARE
-from flowactor.steps.jobs import Job
 from flowactor.steps.django_connections.spares import Session, Spares
 from flowactor.steps.django_connections.surroundings import forget_spare_caches
+from flowactor.steps.jobs import Job
 from flowactor.workflow import Cancelled
 from flowactor.workflow.steps.calls import current_step
 
