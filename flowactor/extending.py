@@ -1,7 +1,8 @@
 """Tools for writing integrations, such as the modules of ``flowactor.ext``."""
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from contextvars import Context
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from attrs import astuple, evolve, frozen
 
@@ -16,7 +17,7 @@ from flowactor.codec.payloads.context import DESCRIBED_VALUES
 from flowactor.errors import FlowactorError, InvalidInput
 from flowactor.identity import UNIQUE_ID_PREFIX
 from flowactor.machine.failure_members import members_of
-from flowactor.machine.level import CHECKPOINT_POSITIONS, DELTAS
+from flowactor.machine.level import CHECKPOINT_POSITIONS, DELTAS, TASKS
 from flowactor.machine.replies import Started
 from flowactor.observability.tracing import is_tracing
 from flowactor.protocol import outboxes
@@ -24,9 +25,11 @@ from flowactor.protocol.run_views import RunView
 from flowactor.steps.django_connections import django_surroundings, leave_django_connections
 from flowactor.steps.inline_calls import OUTSIDE_BODY
 from flowactor.workflow.definition import as_job
+from flowactor.workflow.engine.context import ACTIVE, current
 from flowactor.workflow.engine.failures import encode_failure
+from flowactor.workflow.engine.readings import MISSING_CODE, park
 from flowactor.workflow.engine.run_level import has_level
-from flowactor.workflow.starting.calls import Call
+from flowactor.workflow.starting.calls import Call, adapt_calls
 from flowactor.workflow.steps.calls import current_step, step_info
 from flowactor.workflow.steps.checkpoints import Checkpoints
 
@@ -38,6 +41,7 @@ __all__ = [
     "CheckpointScope",
     "OutboxReport",
     "RunView",
+    "adapt_calls",
     "apply_delta",
     "as_job",
     "base_number",
@@ -59,11 +63,14 @@ __all__ = [
     "repeatable",
     "repeatable_run_id",
     "report_outbox",
+    "require_code",
     "result_key",
     "should_finish",
     "start_all",
     "without_waiting",
 ]
+
+T = TypeVar("T")
 
 
 def may_store_deltas() -> bool:
@@ -86,9 +93,30 @@ def should_finish() -> bool:
     return step is not None and bool(getattr(step.reporter, "should_finish", False))
 
 
-def decide_retry(*, is_retried: bool) -> None:
-    """In a step that is about to raise: overrule ``is_retryable`` for this attempt."""
-    step_info().retry_decision[:] = [is_retried]
+def decide_retry(*, is_retried: bool, is_counted: bool = True) -> None:
+    """In a step that is about to raise: overrule ``is_retryable`` for this attempt. An attempt that
+    is not counted does not use up any of the policy's ``maximum_attempts``.
+    """
+    step_info().retry_decision[:] = [is_retried, is_counted]
+
+
+def require_code(find: Callable[[], T]) -> T | None:
+    """In a task's workflow (see ``as_job``): look up code that this node may not have yet.
+
+    ``find`` is called as ordinary code, so it may import modules. If it raises ``LookupError``, the
+    result is None, and the run is parked until ``find`` succeeds on some node. The workflow must
+    issue the same commands in both cases, because the replay of an older run is not parked.
+    """
+    scheduler = current("require_code")
+    ACTIVE.scheduler = None
+    try:
+        return Context().run(find)
+    except LookupError as error:
+        if scheduler.recorded is None or scheduler.level >= TASKS:
+            park(scheduler, f"{MISSING_CODE}: {error}")
+        return None
+    finally:
+        ACTIVE.scheduler = scheduler
 
 
 def encode_value(value: object, hint: Any = None, where: str = "value") -> bytes:

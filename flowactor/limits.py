@@ -759,6 +759,8 @@ BRIEF_FAILURE_BYTES_MAX: Final = 200
 """The history has the whole failures of a step's first attempts, and of attempts 8, 16, 32 and so
 on. Of any other repeated failure, it has the start of the message. They are rules of level 10.
 """
+TASK_DEPLOY_SECONDS: Final = 600
+"""A task may wait this long for its code before it is reported, as it does in a rolling deploy."""
 ALERT_REPEAT_SECONDS: Final = 86_400
 """After an alert about a failing step, the run starts no other for the same type of error for this
 long. It is a rule of level 10.

@@ -114,6 +114,24 @@ class ScheduleActor:
     def withdraw(self) -> None:
         self.is_withdrawn = True
 
+    @signal
+    def revise(self, schedule: Schedule, release: int) -> None:
+        """A deploy has edited a schedule that follows deploys. This undoes an operator's change."""
+        self.changed_in = -1
+        self._follow(schedule, release, paused=False)
+
+    @signal
+    def confirm(self, schedule: Schedule, release: int) -> None:
+        """This actor has moved to another group, and may have missed a ``revise`` meanwhile."""
+        self._follow(schedule, release, paused=False)
+
+    @signal
+    def retire(self) -> None:
+        """A deploy has removed a schedule that follows deploys."""
+        if not self.is_withdrawn:
+            self.remove()
+            self.is_withdrawn = True
+
     @update
     def put(self, schedule: Schedule, paused: bool) -> None:
         if schedule.has_bounds and not has_level(SCHEDULE_BOUNDS):

@@ -8,6 +8,7 @@ the queue ``ALERT_QUEUE``, which sets the pace. Alerts and their descendants sta
 
 One entry can park thousands of runs, so parked runs are reported in batches by the following
 entries. They are not reported while no node could run the handler, as in a restart of the cluster.
+A task that waits for its code is normal during a deploy, so it has a grace period.
 
 **Why.** A hook on the owner would be lost in a crash, and a run that is parked or times out may not
 have an owner.
@@ -29,13 +30,14 @@ from flowactor.codec.payloads.context_envelope import context_of, with_context
 from flowactor.codec.record_layouts import record
 from flowactor.codec.sealing import is_sealed, missing_key_of
 from flowactor.errors import InvalidInput
-from flowactor.identity import ALERT_QUEUE, BUILT_IN_TYPES, NodeId, RunId
+from flowactor.identity import ALERT_QUEUE, BUILT_IN_TYPES, TASK_TYPE, NodeId, RunId
 from flowactor.limits import (
     ALERT_BATCH_NS,
     ALERT_REPEAT_SECONDS,
     ALERTS_AT_ONCE_MAX,
     NANOSECONDS,
     QUEUE_KEY_BYTES_MAX,
+    TASK_DEPLOY_SECONDS,
 )
 from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.alert_handlers import DeclareHandler, Handler
@@ -62,6 +64,7 @@ from flowactor.machine.rows.run_records import StoredTable
 from flowactor.machine.rows.schema import declare_table
 from flowactor.machine.start_policy import QueuePlace, StartPolicy
 from flowactor.machine.state import PendingStep, RunState, RunSummary
+from flowactor.machine.timers import DueItem, DueKind, DueQueue
 
 if TYPE_CHECKING:
     from flowactor.machine.requests.state import MachineState
@@ -101,6 +104,7 @@ class Alerts:
     Attributes:
         handlers: the handler of each node whose app has one. Read-only.
         waiting: the parked runs that are due to be reported. Read-only.
+        deferred: the ends of the grace periods of other parked runs. Read-only.
     """
 
     def __init__(
@@ -116,6 +120,8 @@ class Alerts:
             node: records.decode(data) for node, data in rows.scan(HANDLERS.name)
         }
         self.waiting: Final[set[RunId]] = set()
+        self.deferred: Final = DueQueue()
+        self._grace_ends: Final[dict[RunId, DueItem]] = {}
         self._is_current = False  # whether ``waiting`` has followed all earlier entries
         live.on_failure = self.failed
         live.failing.alert_after_ns = self._failing_ns
@@ -192,10 +198,34 @@ class Alerts:
             return
         noticed = (each.run_id for each in live.notices if isinstance(each, _Change))
         for run_id in noticed if self._is_current else live.parked:
-            (self.waiting.add if self._is_due(run_id) else self.waiting.discard)(run_id)
+            self._review(run_id)
+        while ended := self.deferred.pop(live.clock_ns):
+            self._review(ended[1])
         self._is_current = True
 
+    def _review(self, run_id: RunId) -> None:
+        self.waiting.discard(run_id)
+        if earlier := self._grace_ends.pop(run_id, None):
+            self.deferred.discard(earlier)
+        if not self._is_due(run_id):
+            return
+        end_ns = self._grace_end_ns(self._live.parked[run_id])
+        if end_ns <= self._live.clock_ns:
+            self.waiting.add(run_id)
+        else:
+            self._grace_ends[run_id] = (end_ns, run_id, DueKind.ALERT, ())
+            self.deferred.add(self._grace_ends[run_id])
+
+    def _grace_end_ns(self, run: RunState) -> int:
+        """A task steps aside when it is parked, which it does only from level 10 on."""
+        queued = self._live.queued.of(run)
+        if run.workflow_type == TASK_TYPE and run.has_mismatch and queued and queued.aside_ns:
+            return queued.aside_ns + TASK_DEPLOY_SECONDS * NANOSECONDS
+        return 0
+
     def _forget_parked(self) -> None:
+        while self._grace_ends:
+            self.deferred.discard(self._grace_ends.popitem()[1])
         self.waiting.clear()
         self._is_current = False
 
@@ -203,7 +233,7 @@ class Alerts:
     def next_due_ns(self) -> int | None:
         """The time at which the next log entry is needed."""
         period = self._live.clock_ns // ALERT_BATCH_NS
-        return (period + 1) * ALERT_BATCH_NS if self.waiting else None
+        return (period + 1) * ALERT_BATCH_NS if self.waiting else self.deferred.next_ns
 
     def report_parked(self, before_ns: int) -> None:
         """Report one batch in each period. ``before_ns`` is the time of the previous entry."""

@@ -467,6 +467,9 @@ TASK_NAMES: Final = 10
 UNIQUE_WHILE_QUEUED: Final = 10
 """From this level on, a debounce also merges calls into a run that waits in its queue."""
 
+REVISED_SCHEDULES: Final = 10
+"""From this level on, a schedule can follow every deploy (``Declaration.revision``)."""
+
 BRIEF_FAILURES: Final = 10
 """From this level on, the history has only a summary of most failures that repeat the last one."""
 

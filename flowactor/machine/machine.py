@@ -192,6 +192,7 @@ class Machine:
                 actors.reminders.in_order,
                 live.retention.expiries.in_order,
                 live.dormant.wake_times.in_order,
+                self.alerts.deferred.heap,
             ),
             expiries=(self._sessions.due, live.signal_ids.expiries.in_order),
             backlogs=(

@@ -329,7 +329,7 @@ def outcome_unknown(step: StepKey, reason: str, cause: Failure | None = None) ->
 
 
 def _delay_ns(step: PendingStep, failure: Failure, now_ns: int) -> int:
-    if failure.was_cut_off and failure.retry_after_ns is None:  # only a crash test sets both
+    if failure.was_cut_off and failure.retry_after_ns is None:
         return CUT_OFF_RETRY_SECONDS * NANOSECONDS
     if failure.retry_after_ns is not None:
         return min(max(failure.retry_after_ns, failure.retry_at_ns - now_ns, 0), WAIT_NS_MAX)

@@ -76,6 +76,7 @@ from flowactor.ports import Connection, Disk, Transport
 from flowactor.raft import Receiving
 from flowactor.security import TokenFile
 from flowactor.steps import StepExecutor, open_steps
+from flowactor.steps.processes import Recycling
 from flowactor.steps.shared_slots import SharedSlots
 from flowactor.storage import DirectoryDisk
 from flowactor.web import bind_dashboard, bind_metrics
@@ -331,6 +332,7 @@ class Assembly:
             host,
             config.processes,
             self._app.executors,
+            Recycling(config.recycle_after, config.recycle_above),
         )
         self.steps = self.metrics.measured(closing.enter_context(steps))
 

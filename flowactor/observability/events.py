@@ -313,12 +313,13 @@ class StepsCutOff:
 @frozen
 class StepAbandoned:
     """The body is still running, although it was cancelled or its time is up. The run does not wait
-    for it. It keeps its slots until it ends.
+    for it. It keeps its slots until it ends. ``task`` is the path of its Django task, if any.
     """
 
     run_id: RunId
     step: str
     attempt: int
+    task: str = ""
 
 
 @frozen
@@ -451,7 +452,7 @@ def describe(event: ObservedEvent) -> str:
     fields = (
         _field(field.name, getattr(event, field.name))
         for field in attrs.fields(type(event))
-        if field.name != "traceback"
+        if field.name != "traceback" and (field.name != "task" or getattr(event, field.name))
     )
     return escaped(" ".join(f"{words}: {' '.join(fields)}".split()))
 

@@ -17,6 +17,7 @@ class Cause(enum.Enum):
     REFUSED = "refused"  # a schedule; 1; the error
     SKIPPING = "skipping"  # a schedule; 1; the reason for the latest skip
     UNDECLARED = "undeclared"  # a schedule; 1; no detail
+    IGNORED = "ignored"  # "queue NAME" or "schedule NAME"; 1; the release that would apply it
     FAILED_MESSAGES = "failed messages"  # an actor type; the messages
     QUEUE_PAUSED = "paused"  # a queue; its waiting runs; the note of the pause
     QUEUE_DEADLOCKED = "deadlocked"  # the same; the workflow id of a parent
@@ -26,11 +27,14 @@ class Cause(enum.Enum):
     @property
     def level(self) -> int:
         """The lowest level of a node or client that can decode it."""
-        return (
-            10
-            if self in (Cause.DISKS_FULL, Cause.SKIPPING, Cause.UNDECLARED, Cause.CODE_MISSING)
-            else 6
+        newest = (
+            Cause.DISKS_FULL,
+            Cause.SKIPPING,
+            Cause.UNDECLARED,
+            Cause.CODE_MISSING,
+            Cause.IGNORED,
         )
+        return 10 if self in newest else 6
 
     @property
     def is_of_queue(self) -> bool:

@@ -84,6 +84,7 @@ class Problem:
         "disk_low",
         "disk_full",
         "code_missing",
+        "declaration_ignored",
     ]
     name: str
     count: int
@@ -394,6 +395,12 @@ def _problem(found: Finding) -> Problem:
             return Problem("disk_full", name, 1, full_disks(detail), FREE_SPACE)
         case Cause.REFUSED | Cause.SKIPPING | Cause.UNDECLARED:
             return _of_schedule(found)
+        case Cause.IGNORED:
+            summary = f"the new settings of {name} are ignored, because the release is unchanged"
+            advice = (
+                f"Set `release` to {detail}, in `fa.App` or in the Django settings, and deploy."
+            )
+            return Problem("declaration_ignored", name, count, summary, advice)
         case Cause.FAILED_MESSAGES:
             noun = "message" if count == 1 else "messages"
             summary = f"actors of type {name} have {count} failed {noun}"

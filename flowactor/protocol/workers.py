@@ -208,6 +208,8 @@ class Begin:
             ``StepInfo`` and ``StepCall``.
         cleanup_ms: for Python workers. If it is set, a body that is cancelled or times out gets
             this long to end, and is then answered with ``Ended``, even after a ``Stop``.
+        label, in_process: for Python workers, which may have several variants of the step.
+        is_last_attempt, task: for Python workers; see ``StepInfo``.
     """
 
     number: int
@@ -232,6 +234,10 @@ class Begin:
     run_level: int
     original_run_id: str
     cleanup_ms: int = since(8, default=0)
+    label: str = since(10, default="")
+    in_process: bool = since(10, default=False)
+    is_last_attempt: bool = since(10, default=False)
+    task: str = since(10, default="")
 
 
 @record(1302)

@@ -37,7 +37,7 @@ from flowactor.steps.jobs import BegunJob, Job, Place, attend
 from flowactor.steps.loop_threads import AsyncioThread, LoopThread, TrioThread
 from flowactor.steps.loops import OneLoop, OwnLoops
 from flowactor.steps.outcomes import Body, Outcome, StepExecutor
-from flowactor.steps.processes import WorkerProcesses
+from flowactor.steps.processes import Recycling, WorkerProcesses
 from flowactor.steps.slots import Slots
 from flowactor.steps.threads import WorkerThreads
 from flowactor.workflow import Lifespan, LoopKind, Resources, StepCall, StepInfo
@@ -125,6 +125,7 @@ def open_steps(
     host: EventLoop | None,
     processes: int | None = None,
     executors: Mapping[str, Callable[[], Executor]] = MappingProxyType({}),
+    recycling: Recycling | None = None,
 ) -> Iterator[StepExecutor]:
     """Return the executor of a node in this event loop, until the block is left.
 
@@ -138,6 +139,7 @@ def open_steps(
             that are written for it. All others get event loops in threads of the node.
         processes: how many worker processes there are at most. None means one for each usable CPU.
         executors: see ``App``.
+        recycling: when worker processes are replaced.
     """
     own_slots = slots if isinstance(slots, Slots) else Slots(slots)
     if has_mock_clock():
@@ -180,6 +182,6 @@ def open_steps(
             own_loops=own[default_loop],
             default_loop=default_loop,
             threads=threads,
-            processes=WorkerProcesses(tasks, processes),
+            processes=WorkerProcesses(tasks, processes, recycling or Recycling()),
             executors=external,
         )

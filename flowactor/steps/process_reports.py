@@ -34,6 +34,8 @@ class Report(IntEnum):
     READY = 4
     """The function is imported, and its body begins."""
     OUTCOME = 5
+    SIZE = 6
+    """The resident memory of the process after an attempt, in bytes and as decimal digits."""
 
 
 class ReportWriter:

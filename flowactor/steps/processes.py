@@ -33,6 +33,7 @@ from pathlib import Path
 from typing import Final
 
 import trio
+from attrs import frozen
 
 from flowactor._support.fork_safety import hide_from_forks
 from flowactor.concurrency import Promise, single_error
@@ -56,15 +57,29 @@ _AT_START: Final = (
 _End = socket.socket | FileIO
 
 
+@frozen
+class Recycling:
+    """When a process is replaced: after so many attempts, or above a size. None means never."""
+
+    attempts: int | None = None
+    megabytes: int | None = None
+
+    def is_due(self, attempts: int, size_bytes: int) -> bool:
+        is_old = self.attempts is not None and attempts >= self.attempts
+        return is_old or (self.megabytes is not None and size_bytes > self.megabytes * 2**20)
+
+
 class WorkerProcesses:
     """A pool of worker processes. They start when they are needed, and are kept for the next steps.
 
     Args:
         tasks: runs a task for each worker, which ends the worker with the node.
         size: how many workers there are at most. None means one for each usable CPU.
+        recycling: checked after each attempt.
     """
 
-    def __init__(self, tasks: trio.Nursery, size: int | None) -> None:
+    def __init__(self, tasks: trio.Nursery, size: int | None, recycling: Recycling) -> None:
+        self._recycling: Final = recycling
         self._tasks: Final = tasks
         self._size: Final = size
         self._idle: list[_Worker] = []
@@ -84,7 +99,10 @@ class WorkerProcesses:
                 except OSError as error:  # too many open files
                     return _not_started(info, error)
                 outcome = await worker.perform(call, info, seconds)
-                self._idle.append(worker)
+                if self._recycling.is_due(worker.attempts, worker.size_bytes):
+                    worker.retire()
+                else:
+                    self._idle.append(worker)
                 return outcome
         finally:
             ended()
@@ -125,6 +143,8 @@ class _Worker:
         self._is_killed = False
         self._exit_code = -int(signal.SIGKILL)
         self._has_imported = False  # the main module, which happens before the first job
+        self.attempts = 0
+        self.size_bytes = 0
         # Of the current attempt:
         self._reporter: Reporter | None = None
         self._ready = trio.Event()
@@ -141,6 +161,10 @@ class _Worker:
         """True if the worker can take another job."""
         return not (self._is_killed or self._reading.cancel_called)
 
+    def retire(self) -> None:
+        """Let an idle worker exit, as it does when it has been idle for long."""
+        self._reading.cancel()
+
     async def perform(
         self, call: StepCall, info: StepInfo, seconds: float | None
     ) -> Outcome | None:
@@ -149,6 +173,7 @@ class _Worker:
         """
         self._reading.deadline = math.inf
         self._reporter, self._ready, self._answer = info.reporter, trio.Event(), Promise()
+        self.attempts += 1
         answer = None
         try:
             await self._send(call, info)
@@ -266,6 +291,8 @@ class _Worker:
             self._has_imported = True
             if kind is Report.READY:
                 self._ready.set()
+            elif kind is Report.SIZE:
+                self.size_bytes = int(payload)
             elif kind is Report.OUTCOME:
                 self._answer.set(pickle.loads(payload))  # noqa: S301  # from our own worker
                 self._ready.set()

@@ -5,6 +5,7 @@ import decimal
 import multiprocessing
 import os
 import pickle
+import resource
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -143,7 +144,16 @@ def serve(
             for stream in (sys.stdout, sys.stderr):
                 with suppress(OSError, ValueError, AttributeError):  # closed by the body
                     stream.flush()
+            reports.write(Report.SIZE, b"%d" % _resident_bytes())
             reports.write(Report.OUTCOME, pickle.dumps(outcome))
+
+
+def _resident_bytes() -> int:
+    try:
+        return int(Path("/proc/self/statm").read_bytes().split()[1]) * resource.getpagesize()
+    except OSError:  # other systems report only the peak
+        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        return peak if sys.platform == "darwin" else peak * 1024
 
 
 def _prepare(data: dict[str, Any]) -> None:

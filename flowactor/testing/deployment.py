@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from itertools import islice
 from os import PathLike
 from typing import Final
@@ -11,6 +11,7 @@ from attrs import define, evolve, field, frozen
 
 from flowactor.client import Client
 from flowactor.client.connection.request_sender import expect
+from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.codec import records
 from flowactor.codec.changes.classes import ADVICE, KEEP_OLD_CODE, collecting_doubts
 from flowactor.codec.changes.differences import Differences, noting_differences
@@ -19,9 +20,11 @@ from flowactor.codec.escaping import escaped
 from flowactor.codec.payloads.context_envelope import without_context
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import Forbidden, InvalidInput, NotFound, UnknownWorkflowType, UnsealError
-from flowactor.identity import ACTOR_VERSION, SCHEDULE_TYPE, describe_version
+from flowactor.identity import ACTOR_VERSION, SCHEDULE_TYPE, RunId, describe_version
+from flowactor.limits import LEVEL
 from flowactor.machine.actors.lifecycle import IDLE
 from flowactor.machine.actors.rows import PAST_ALL, REMINDER, StatePage
+from flowactor.machine.events import RunStarted
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.values.sealed_records import opened
 from flowactor.protocol.calls import ActorRowsPage, ReadActorRows
@@ -34,7 +37,8 @@ from flowactor.testing.changed_values import (
 )
 from flowactor.testing.replay import Replayed, Verdict, replay_histories, sealer_of
 from flowactor.testing.stored_variables import VariableFindings, check_variables
-from flowactor.workflow import App, RunInfo
+from flowactor.workflow import App, Interpreter, RunInfo, WorkflowDefinition
+from flowactor.workflow.engine.interpreter import UnreadableValue
 from flowactor.workflow.keyed.definition import ActorDefinition
 from flowactor.workflow.keyed.message import read_all
 from flowactor.workflow.keyed.rows import StateRows
@@ -275,7 +279,9 @@ async def _schedules(client: Client, types: tuple[str, ...]) -> list[ScheduleVie
 
 
 def _staying(app: App, views: Iterable[ScheduleView]) -> Iterator[ScheduleView]:
-    """The schedules that the app would not replace."""
+    """The schedules that the app would neither replace nor remove."""
+    revised = {schedule.name for schedule in app.schedules if schedule.follows_deploys}
+    views = (x for x in views if not (x.schedule.follows_deploys or x.name in revised))
     releases = {each.actor: each.release for each in app.declarations}
     return (x for x in views if releases.get(f"{SCHEDULE_TYPE}/{x.name}", -1) <= x.release)
 
@@ -296,11 +302,23 @@ def _unreadable_schedules(app: App, views: Iterable[ScheduleView], notes: _Notes
         call, name = view.schedule.call, f"schedule {view.name}"
         try:
             with notes.reading(name, is_replayed=False), suppress(UnknownWorkflowType):
-                app.get(call.name, call.version).run.decode(call.arguments)
+                definition = app.get(call.name, call.version)
+                definition.run.decode(call.arguments)
+                if definition.is_task:
+                    _try_input(definition, call.arguments)
+        except UnreadableValue as error:
+            unreadable[name] = str(error)
         except InvalidInput as error:
             if only_value(call.arguments) != without_context(call.arguments):  # it is not hidden
                 unreadable[name] = str(error)
     return unreadable
+
+
+def _try_input(definition: WorkflowDefinition, arguments: bytes) -> None:
+    """Raises ``UnreadableValue`` if a new run with this input would be parked at once."""
+    info = RunInfo("check", RunId("0"), definition.name, definition.version, 0)
+    with closing(Interpreter(definition, info, without_trio)) as interpreter:
+        interpreter.activate(0, [RunStarted(arguments, level=LEVEL)])
 
 
 # -- keyed actors ----------------------------------------------------------------------------------

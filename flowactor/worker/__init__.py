@@ -71,6 +71,7 @@ from flowactor.ports import Clock, Connection, Entropy, Transport
 from flowactor.protocol.requests import Answer, Request
 from flowactor.protocol.workers import WORKER_FACT, WORKER_PROTOCOL, Begin, Join
 from flowactor.steps import open_steps
+from flowactor.steps.processes import Recycling
 from flowactor.transport.addresses import is_loopback
 from flowactor.transport.hello import Hello, level_of, with_facts
 from flowactor.transport.link import dial_and_greet
@@ -110,6 +111,8 @@ class Worker:
             no new steps during that time.
         processes: how many steps with ``process=True`` run at once. The default is the number of
             usable CPUs.
+        recycle_after: replace such a process after this many attempts.
+        recycle_above: replace such a process if it uses more than this many MiB after an attempt.
         tls: the directory with the certificate of this worker.
         token: a token with the role ``worker``, which replaces the rights in the certificate.
         on_event: called with each event of the worker's steps, such as ``StepStarted``.
@@ -131,6 +134,8 @@ class Worker:
         lease: float | timedelta = WORKER_LEASE_SECONDS,
         drain: float | timedelta = WORKER_DRAIN_SECONDS,
         processes: int | None = None,
+        recycle_after: int | None = None,
+        recycle_above: int | None = None,
         tls: str | PathLike[str] | None = None,
         token: str = "",
         on_event: Observer = ignore,
@@ -143,6 +148,9 @@ class Worker:
         self._name: Final = default_name() if name is None else partial(str, _checked_name(name))
         self._slots: Final = _whole("slots", slots)
         self._processes: Final = None if processes is None else _whole("processes", processes)
+        self._recycling: Final = Recycling(
+            _limit("recycle_after", recycle_after), _limit("recycle_above", recycle_above)
+        )
         self._lease: Final = _seconds(
             "lease", lease, WORKER_LEASE_SECONDS_MIN, WORKER_LEASE_SECONDS_MAX
         )
@@ -252,13 +260,14 @@ class Worker:
                     host,
                     self._processes,
                     app.executors,
+                    self._recycling,
                 )
                 executor = closing.enter_context(opened)
                 if app.lifespan is not None and resources is None:
                     await executor.open_resources(app.lifespan, shared, tasks)
                 home = Home(tasks)
                 client = self._step_client(tasks, home)
-                calls = {step.name: partial(_call_of, app, step) for step in self._steps}
+                calls = {step.name: partial(_call_of, app, self._steps) for step in self._steps}
                 bodies = Bodies(tasks, executor, calls, self._lease, lambda: client, observer)
                 bodies.probe = self._probe
                 if not has_mock_clock():  # a record has the real time
@@ -303,7 +312,7 @@ class Worker:
         self._links = self._home = None
 
     def _join(self) -> Join:
-        steps = tuple((step.on, step.name) for step in self._steps if step.on)
+        steps = tuple(dict.fromkeys((step.on, step.name) for step in self._steps if step.on))
         return Join(self.name, steps, self._slots, round(self._lease * 1000))
 
     def _open_sink(self, host: EventLoop | None, closing: ExitStack) -> EventSink:
@@ -339,9 +348,18 @@ class _ChannelOnDemand:
         return await self._remote.request(request)
 
 
-def _call_of(app: App, step: Step[..., Any], begin: Begin) -> StepCall:
+def _call_of(app: App, steps: Iterable[Step[..., Any]], begin: Begin) -> StepCall:
+    """If several steps have the name, as for Django's tasks, take the one that the node chose."""
     assert isinstance(begin.arguments, bytes), "this worker has asked for payloads"
-    return call_of(step, begin.arguments, begin.run_level, dict(begin.context), app.around)
+    calls = [
+        call_of(step, begin.arguments, begin.run_level, dict(begin.context), app.around)
+        for step in steps
+        if step.name == begin.step
+    ]
+    chosen = (
+        call for call in calls if (call.on, call.in_process) == (begin.label, begin.in_process)
+    )
+    return next(chosen, calls[0])
 
 
 def _token_fact(options: ConnectOptions) -> dict[str, str]:
@@ -367,7 +385,8 @@ def _steps_of(app: object, labels: tuple[str, ...]) -> tuple[Step[..., Any], ...
     if not known:
         raise ConfigurationError(
             "the app lists no step with a label, so a worker would have nothing to do: declare the"
-            ' steps with @fa.step(on="LABEL"), and list them, as in fa.App([my_step])'
+            ' steps with @fa.step(on="LABEL"), and list them, as in fa.App([my_step]). For Django'
+            ' tasks, set the option "on"'
         )
     for label in labels:
         if label not in (ALL_LABELS, *known):
@@ -391,6 +410,12 @@ def _whole(name: str, value: object) -> int:
             f"{name} must be a whole number from 1 to {WORKER_SLOTS_MAX}, not {value!r:.80}"
         )
     return value
+
+
+def _limit(name: str, value: object) -> int | None:
+    if value is None or (type(value) is int and value > 0):
+        return value
+    raise ConfigurationError(f"{name} must be a positive integer, or None, not {value!r:.80}")
 
 
 def _seconds(name: str, given: float | timedelta, least: float, most: float) -> float:

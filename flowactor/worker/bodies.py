@@ -295,7 +295,7 @@ class Bodies:
             if not taken.is_returned:
                 taken.abandon()
                 if not begin.cleanup_ms:
-                    self._observer(StepAbandoned(run_id, info.name, begin.attempt))
+                    self._observer(StepAbandoned(run_id, info.name, begin.attempt, begin.task))
         if begin.cleanup_ms and not has_ended.is_set():
             with trio.move_on_after(begin.cleanup_ms / 1000):
                 await has_ended.wait()
@@ -317,6 +317,8 @@ class Bodies:
             workflow_type=begin.workflow_type,
             original_run_id=RunId(begin.original_run_id),
             reporter=reports,
+            is_last_attempt=begin.is_last_attempt,
+            task=begin.task,
             around=None if trace is None else partial(below, trace),
             client=None if call.in_process else self._client,
             is_plain=call.is_plain,

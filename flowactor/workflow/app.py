@@ -244,6 +244,7 @@ class App:
                     f"{definitions[key].cls.__qualname__} and {definition.cls.__qualname__}; change"
                     " a version"
                 )
+            self.steps += definition.steps
             definition.resolve()
             order_sets(definition.cls)
             definitions[key] = definition.with_hooks(self.around)

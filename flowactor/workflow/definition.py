@@ -4,7 +4,7 @@ import copy
 import enum
 import inspect
 import types
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from functools import partial
 from typing import Any, Final, Literal, ParamSpec, Protocol, Self, TypeVar, overload
 
@@ -84,7 +84,7 @@ class WorkflowDefinition:
         standby: which nodes interpret a run; see ``workflow``.
         run: the signature of the main method, without ``self``.
         around: the hooks of the app that this copy of the definition belongs to.
-        is_job, is_task: see ``as_job``.
+        is_job, is_task, steps: see ``as_job``.
     """
 
     name: str
@@ -98,6 +98,7 @@ class WorkflowDefinition:
     around: tuple[Hook, ...] = field(repr=False, default=(), init=False)
     is_job: bool = field(repr=False, default=False, init=False)
     is_task: bool = field(repr=False, default=False, init=False)
+    steps: tuple[Any, ...] = field(repr=False, default=(), init=False)
 
     def __attrs_post_init__(self) -> None:
         place = (self.version, self.cls.__module__, self.cls.__qualname__)
@@ -289,7 +290,7 @@ def single_step(name: str, step: Callable[..., Coroutine[Any, Any, Any]], run: S
     return as_job(SingleStep.run)
 
 
-def as_job(reference: R, *, is_task: bool = False) -> R:
+def as_job(reference: R, *, is_task: bool = False, steps: Iterable[object] = ()) -> R:
     """Mark a workflow that does nothing but call one step, and return it.
 
     Such a run gives its queue slot back while it is parked. Other workflows keep their slots,
@@ -299,9 +300,12 @@ def as_job(reference: R, *, is_task: bool = False) -> R:
         reference: the workflow.
         is_task: its runs are independent of each other, as in a task queue. They also give their
             slots back during a backoff, so that later runs can overtake them.
+        steps: the variants of its step that workers must offer. They share one name, and differ
+            in ``on`` and ``process``.
     """
     object.__setattr__(definition_of(reference), "is_job", True)
     object.__setattr__(definition_of(reference), "is_task", is_task)
+    object.__setattr__(definition_of(reference), "steps", tuple(steps))
     return reference
 
 

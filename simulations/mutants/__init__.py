@@ -256,6 +256,8 @@ RULES: Final = (
     "queue_keeps_its_order",
     "key_keeps_its_limits",
     "parked_job_frees_its_slot",
+    "backoff_frees_the_slot",
+    "schedule_follows_deploys",
     "every_attempt_is_admitted",
     "cleanup_is_awaited",
     "time_starts_once",

@@ -173,3 +173,18 @@ async def test_a_schedule_that_the_app_has_dropped(tmp_path, autojump_clock, nam
         assert await found(c.client(1)) == []
         await c.client(1).schedules.put(schedule("old"))
         assert await found(c.client(1)) == []
+
+
+@pytest.mark.long
+async def test_a_limit_that_lacks_a_higher_release(tmp_path, autojump_clock):
+    """It is reported until a release applies it."""
+
+    def with_limit(limit, release):
+        return fa.App([], queues=[fa.Queue("q", concurrency=limit)], release=release)
+
+    async with cluster(tmp_path, with_limit(1, 0), 1, seconds=1000) as c:
+        assert await found(c.client(1)) == []
+        await deploy(c, with_limit(2, 0))
+        assert await found(c.client(1)) == [("declaration_ignored", "queue q", 1)]
+        await deploy(c, with_limit(2, 1))
+        assert await found(c.client(1)) == []

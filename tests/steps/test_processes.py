@@ -40,6 +40,20 @@ async def test_a_process_runs_steps_one_after_another(node_of):
 
 @pytest.mark.long
 @pytest.mark.parametrize(
+    ("limits", "attempts"),
+    [({"recycle_after": 2, "recycle_above": 10_000}, 2), ({"recycle_above": 1}, 1)],
+)
+async def test_a_process_is_recycled(node_of, limits, attempts):
+    """It ends between two attempts, and a new one takes its place."""
+    async with node_of(app, embedded=False, **limits) as node:
+        *old, new = [(await node.client.execute(ProcessId.run))[0] for _ in range(attempts + 1)]
+        assert old == [old[0]] * attempts
+        assert new != old[0]
+    assert not runs(old[0])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
     ("name", "told"),
     [
         ("fails", "LookupError: not there"),

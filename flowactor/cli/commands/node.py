@@ -106,6 +106,18 @@ node_keys_option = keys_option(
 compress_option = click.option(
     "--compress", is_flag=True, help="Compress values of 1 KiB or more before storing them."
 )
+recycle_after_option: Final = click.option(
+    "--recycle-after",
+    type=click.IntRange(min=1),
+    metavar="ATTEMPTS",
+    help="Replace a step's process after this many attempts.",
+)
+recycle_above_option: Final = click.option(
+    "--recycle-above",
+    type=click.IntRange(min=1),
+    metavar="MIB",
+    help="Replace a step's process if it uses more memory than this after an attempt.",
+)
 log_level_option = click.option(
     "--log-level",
     type=click.Choice(["debug", "info", "warning", "error"]),
@@ -250,6 +262,8 @@ Example:
     show_default="the number of usable CPUs",
     help="Number of worker processes for steps with process=True.",
 )
+@recycle_after_option
+@recycle_above_option
 @label_option
 @click.option(
     "--idle-runs",

@@ -10,7 +10,13 @@ from typing import Any
 import click
 import trio
 
-from flowactor.cli.commands.node import handle_signals, load_app, log_level_option
+from flowactor.cli.commands.node import (
+    handle_signals,
+    load_app,
+    log_level_option,
+    recycle_above_option,
+    recycle_after_option,
+)
 from flowactor.cli.early_signals import (
     SIGNALS,
     ended_by_signals,
@@ -85,6 +91,8 @@ Example:
     show_default="the number of usable CPUs",
     help="Number of processes for steps with process=True.",
 )
+@recycle_after_option
+@recycle_above_option
 @click.option(
     "--name",
     show_default="the host and the process id",

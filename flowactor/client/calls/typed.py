@@ -26,7 +26,13 @@ from flowactor.workflow import (
     handler_of,
 )
 from flowactor.workflow.functions import InlineCall, Startable
-from flowactor.workflow.starting.calls import Call, RunOptions, check_options
+from flowactor.workflow.starting.calls import (
+    Call,
+    Enqueueable,
+    RunOptions,
+    adapted_call,
+    check_options,
+)
 from flowactor.workflow.starting.keywords import (
     check_keywords,
     value_of,
@@ -58,6 +64,8 @@ def call(
     *args: P.args,
     **kwargs: P.kwargs,
 ) -> Call: ...
+@overload
+def call(workflow: Enqueueable, /, *args: object, **kwargs: object) -> Call: ...
 def call(  # type: ignore[misc]  # mypy compares *Ts with *Any
     workflow: Any,
     /,
@@ -67,10 +75,14 @@ def call(  # type: ignore[misc]  # mypy compares *Ts with *Any
     """Bundle a workflow with its arguments, to be started later:
     ``fa.call(ProcessOrder.run, order)``. Keywords that are not options are passed to the workflow.
 
+    It also takes a Django task. All keywords are then passed to the task, as with ``enqueue``.
+
     Raises:
         InvalidInput: it is not a workflow, or does not accept the arguments.
     """
     others: dict[str, Any] = dict(options)
+    if adapted := adapted_call(workflow, args, others):
+        return adapted
     kwargs = take_keywords(workflow, args, others, RunOptions.__annotations__)
     check_options("call", others, RunOptions.__annotations__)
     check_keywords(workflow, args, others)

@@ -41,6 +41,11 @@ from flowactor.steps import Outcome
 from flowactor.steps.reports import AttemptReports
 from flowactor.workflow import StepCall
 
+_STILL_RUNNING: Final = (
+    "The task is not retried, because its thread is still running. Run it in a process, so that it"
+    " can be killed at its time limit"
+)
+
 
 @define
 class _Reporting:
@@ -99,10 +104,13 @@ class StepReports:
         due: Callable[[], DueAttempt | None],
         wake: Callable[[], None],
         cleanup_ns: int = 0,
+        *,
+        may_overlap: bool = True,
     ) -> Outcome | None:
         """Like ``StepRunner.execute``. Returns when all that the body has sent is recorded.
         ``wake`` makes the actor call ``propose``. A body that has timed out gets ``cleanup_ns`` to
-        end before its failure is returned.
+        end before its failure is returned. If it is still running then, the failure is final
+        unless attempts ``may_overlap``.
         """
         reports = self._executing[attempt] = self.open(call, attempt, wake)
         if cleanup_ns:
@@ -116,8 +124,12 @@ class StepReports:
             finally:
                 self.close(reports)
             if cleanup_ns:
-                with trio.move_on_after(cleanup_ns / NANOSECONDS):
+                with trio.move_on_after(cleanup_ns / NANOSECONDS) as waiting:
                     await self.wait_for_cleanup(attempt[0])
+                if waiting.cancelled_caught and not may_overlap and isinstance(outcome, Failure):
+                    outcome = evolve(
+                        outcome, retryable=False, notes=(*outcome.notes, _STILL_RUNNING)
+                    )
         finally:
             if self._executing.get(attempt) is reports:
                 del self._executing[attempt]

@@ -144,6 +144,11 @@ class StepRunner:
         return self._group.machine.level
 
     @property
+    def is_draining(self) -> bool:
+        """True if this process will begin no further attempt."""
+        return self._slots.is_draining
+
+    @property
     def sealer(self) -> Sealer:
         """The sealer of the group."""
         return self._group.sealer
@@ -243,7 +248,7 @@ class StepRunner:
         if isinstance(attempt.taken, TakenSlots) and not attempt.taken.is_returned:
             attempt.taken.abandon()
             if attempt.body_end is None:  # otherwise its run waits for it
-                self._observer(StepAbandoned(run_id, attempt.name, number))
+                self._observer(StepAbandoned(run_id, attempt.name, number, attempt.info.task))
 
     async def _in_engine(
         self, call: StepCall, due: DueAttempt | None, serve: Serve
@@ -300,6 +305,7 @@ class StepRunner:
             checkpoints=None if call.is_plain else Checkpoints(call.run_level),
             cluster=self.cluster(),
             task=self._group.machine.retention.task_of(run),
+            is_last_attempt=0 < pending.rule.attempts_max <= attempt,
         )
         reports.recorded = RecordedCheckpoints(self._group, run, pending, self.run_by_size)
         reports.is_recorded = level >= UPDATES
@@ -316,6 +322,9 @@ class StepRunner:
             reports.body_end = trio.Event()
         if isinstance(taken, Loan):  # its body cannot crash this process
             taken.cleanup_ns, taken.body_end = cleanup_ns, reports.body_end
+            if pending.command.is_task:
+                # A worker also reports the end when it gives up waiting, so it must wait longer.
+                taken.cleanup_ns *= 2
             return Attempt(run, pending, name, call, info, taken, _nothing)
         call, forget = self._calls.begin_step(call, run.run_id, trial)
         return Attempt(run, pending, name, call, info, taken, forget, reports.body_end)

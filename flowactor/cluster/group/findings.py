@@ -7,6 +7,7 @@ a leader, and also when the actor itself is stuck.
 
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import datetime
 from heapq import nlargest
 from itertools import islice, takewhile
@@ -17,7 +18,7 @@ from flowactor.codec import records
 from flowactor.codec.payloads.api import decode_payload
 from flowactor.codec.sealing import Sealer
 from flowactor.codec.truncation import shortened
-from flowactor.errors import RetryAfter, UnsealError
+from flowactor.errors import InvalidInput, RetryAfter, UnsealError
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, SCHEDULE_TYPE, RunId, actor_of
 from flowactor.limits import (
     ACTOR_PAGE_ROWS,
@@ -41,7 +42,7 @@ from flowactor.protocol.group_health import named
 from flowactor.protocol.outboxes import VARIABLE, OutboxView, outboxes_in
 from flowactor.workflow import Schedule, ScheduleEvent, message_of
 from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
-from flowactor.workflow.starting.declared import schedule_of
+from flowactor.workflow.starting.declared import declares_the_same, schedule_of
 
 _THROTTLED: Final = f"{RetryAfter.__module__}.{RetryAfter.__qualname__}"
 _DETAIL_BYTES_MAX: Final = 400
@@ -59,6 +60,7 @@ def findings_of(machine: Machine, now_ns: int, sealer: Sealer | None = None) -> 
         _failing_schedules(machine, sealer),
         _blocked_schedules(machine, sealer),
         _undeclared_schedules(machine, sealer),
+        _ignored_declarations(machine),
         _stalled_queues(machine, now_ns),
         _failed_messages(machine),
     )
@@ -145,6 +147,23 @@ def _parked_runs(machine: Machine) -> Iterator[Finding]:
 def _failed_messages(machine: Machine) -> Iterator[Finding]:
     for actor_type, count in sorted(machine.actors.failed.totals().items()):
         yield Finding(Cause.FAILED_MESSAGES, actor_type, count)
+
+
+def _ignored_declarations(machine: Machine) -> Iterator[Finding]:
+    """The queues and schedules that a node declares with other settings, but the same release."""
+    apps = machine.declarations.apps.values()
+    ignored = {}
+    for ours in (each for app in apps for each in app.declarations):
+        known = machine.declarations.known.get(ours.actor, ours)
+        is_edited = known.release == ours.release and known.arguments != ours.arguments
+        if is_edited and not (ours.revision or machine.elsewhere(ours.actor)):
+            with suppress(InvalidInput):  # a newer version has written it
+                if not declares_the_same(known, ours):
+                    ignored[ours.actor] = known.release
+    for actor, release in sorted(ignored.items()):
+        kind, name = actor_of(actor)
+        noun = "schedule" if kind == SCHEDULE_TYPE else "queue"
+        yield Finding(Cause.IGNORED, f"{noun} {name}", 1, str(release + 1))
 
 
 # -- schedules ------------------------------------------------------------------------------------

@@ -38,6 +38,7 @@ from flowactor.machine.level import (
     KEY_LIMITS,
     KEYED_ACTORS,
     RETENTION,
+    REVISED_SCHEDULES,
     SEALED_VALUES,
     SUSPECTS,
     RaiseLevel,
@@ -122,8 +123,10 @@ class OwnerLeases:
         self._app_handler: Final = app.handler
         self._declarations: Final = declarations
         self._app: Final = DeclareApp(node, incarnation, release, declarations)
+        unrevised = tuple(evolve(each, revision="") for each in declarations)
+        self._unrevised_app: Final = evolve(self._app, declarations=unrevised)
         # Older code would drop the settings that it does not know, and never learn them again.
-        older = tuple(each for each in declarations if not needs_level_8(each))
+        older = tuple(each for each in unrevised if not needs_level_8(each))
         self._older_app: Final = evolve(self._app, declarations=older)
         self._undescribed_app: Final = _undescribed(self._older_app)
         self._observer: Final = observer
@@ -178,6 +181,8 @@ class OwnerLeases:
         for ours in self._declarations:
             known = machine.declarations.known.get(ours.actor, ours)
             is_pending = known.release < ours.release  # until this node is a voter
+            if ours.revision and machine.level >= REVISED_SCHEDULES:
+                continue  # it applies once the other nodes have been deployed
             is_other = known != ours and _undescribed(known) != _undescribed(ours)
             if machine.elsewhere(ours.actor) is not None:
                 continue
@@ -286,7 +291,8 @@ class OwnerLeases:
         if machine.level >= APP_ROLLBACKS:
             known = machine.declarations.apps.get(self._node)
             app = self._older_app if machine.level >= DESCRIBED_VALUES else self._undescribed_app
-            app = self._app if machine.level >= KEY_LIMITS else app
+            app = self._unrevised_app if machine.level >= KEY_LIMITS else app
+            app = self._app if machine.level >= REVISED_SCHEDULES else app
             return None if known == (None if app.is_empty else app) else app
         new = machine.declarations.new_among(self._undescribed_app.declarations)
         return Declare(new) if new else None

@@ -187,6 +187,7 @@ class RunActor:
         self._steps: Final = StepReports(steps, self._proposals, self._side)
         self._queries: Final[list[QueryRequest]] = []
         self._has_left = False
+        self._has_tried_input = False
         self._is_released = False  # this owner has promised to begin no attempt in this epoch
         self._large: LargeValuesOfRun | None = None
 
@@ -450,7 +451,17 @@ class RunActor:
         """Create an interpreter that replays the whole committed history."""
         if self._follows(run):
             self._followed = run.position
-            self._code.replay(replay_of(self._group, self.run_id, self._side))
+            request = replay_of(self._group, self.run_id, self._side)
+            if self._must_try_input(run):
+                request = evolve(request, tries_input=True)
+                self._has_tried_input = True
+            self._code.replay(request)
+
+    def _must_try_input(self, run: RunState) -> bool:
+        """A task that was parked before its first activation has no history that a replay could
+        fail at. Only its input shows whether this node has the code.
+        """
+        return self._is_task and not run.position and run.has_mismatch
 
     @property
     def waits_for_code(self) -> bool:
@@ -500,8 +511,19 @@ class RunActor:
             self._steps.settle_failures(run)
         if self._code.activating is not None:
             self._code.proceed(run)
-        elif self._proposed is None and self._code.is_ready:
+        elif self._proposed is None and not self._awaits_restart(run) and self._code.is_ready:
             self._activate(run)
+
+    def _awaits_restart(self, run: RunState) -> bool:
+        """True for a new task on a draining node that cannot hand it over. If the task scheduled
+        its step now, the restart would count that as its first attempt.
+        """
+        is_stopping = not run.position and self._steps.runner.is_draining
+        return is_stopping and self._is_task and self._group.machine.voters == (self._node,)
+
+    @property
+    def _is_task(self) -> bool:
+        return self._definition is not None and self._definition.is_task
 
     def _is_owner(self, run: RunState) -> bool:
         """Return True if this process must perform the run.
@@ -558,6 +580,10 @@ class RunActor:
         if not self._may_recover(run):
             self._proposals.settle(_RECOVER)
         elif self._code.is_open and _RECOVER not in self._proposals:
+            if self._must_try_input(run) and not self._has_tried_input:
+                self._discard_code()
+                self.wake()
+                return
             self._code.settle()
             if self._code.is_ready:  # otherwise the code's answer wakes this actor
                 recover = RecoverRun(self.run_id, run.epoch, self._node, self._incarnation)
@@ -738,7 +764,12 @@ class RunActor:
         with scope:
             due = partial(self._due, step, begun)
             outcome = await self._steps.execute(
-                call, (step, attempt), due, self.wake, command.cleanup_ns
+                call,
+                (step, attempt),
+                due,
+                self.wake,
+                command.cleanup_ns,
+                may_overlap=not command.is_task,
             )
             self._step_ended(step, attempt, scope, outcome)
 

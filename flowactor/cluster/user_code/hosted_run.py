@@ -71,6 +71,8 @@ from flowactor.workflow import (
 from flowactor.workflow.engine.earlier_calls import UndecidedCall
 from flowactor.workflow.engine.interpreter import UnhandledSignal, UnreadableValue
 from flowactor.workflow.engine.python_versions import PYTHON
+from flowactor.workflow.engine.readings import MISSING_CODE
+from flowactor.workflow.engine.replay import unread_events
 from flowactor.workflow.guards.set_order import unordered_code
 from flowactor.workflow.keyed.interpreter import ActorInterpreter
 from flowactor.workflow.searchable import context_attributes
@@ -168,7 +170,10 @@ class HostedRun:
             self._diverged = str(doubt)
             return Diverged(str(doubt), doubt.without_values)
         except UnreadableValue as error:
-            return self._diverge(error, ".\nDeploy code that can read it, and the run continues.")
+            verb = "call" if str(error).startswith(MISSING_CODE) else "read"
+            return self._diverge(
+                error, f".\nDeploy code that can {verb} it, and the run continues."
+            )
 
     def _answer(self, ticket: Ticket, request: Request) -> Answer | None:
         match request:
@@ -225,13 +230,22 @@ class HostedRun:
 
     def _replay(self, request: Replay) -> Answer:
         try:
-            self.replay(request.rows)
+            if request.tries_input:
+                self._try_input(request.rows)
+            else:
+                self.replay(request.rows)
         except UnreadableValue:
             raise
         except DeterminismViolation as violation:
             return self._diverge(violation)
         self._continues = self._opened().unfinished
         return CaughtUp(self._continues)
+
+    def _try_input(self, rows: Iterable[bytes]) -> None:
+        """Run the first activation and discard it. Raises ``UnreadableValue`` if that does."""
+        events = unread_events(opened_rows(rows, self._source.sealer))
+        self._opened().activate(self._source.info.started_ns, events)
+        self.close()
 
     def _diverge(self, mismatch: object, advice: str = "") -> Diverged:
         self.close()

@@ -45,11 +45,13 @@ class Ticket(NamedTuple):
 @frozen
 class Replay:
     """Replay the committed history, given as its encoded rows. Answered by ``CaughtUp`` or
-    ``Diverged``. ``state`` has the first rows of a keyed actor.
+    ``Diverged``. ``state`` has the first rows of a keyed actor. With ``tries_input``, the run has
+    not begun, and also diverges if its first activation would park it.
     """
 
     rows: Iterable[bytes]
     state: StatePage = Factory(StatePage)
+    tries_input: bool = False
 
 
 @fast_frozen

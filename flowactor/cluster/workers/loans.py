@@ -43,7 +43,7 @@ from flowactor.limits import (
     TEXT_BYTES_MAX,
 )
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import AWAITED_CLEANUP, STEP_CHECKPOINTS
+from flowactor.machine.level import AWAITED_CLEANUP, STEP_CHECKPOINTS, TASKS
 from flowactor.protocol.workers import (
     JSON,
     Begin,
@@ -258,7 +258,7 @@ class Loan:
     ) -> Begin:
         (scope, _, occurrence), (arguments, details) = info.step, values
         is_undecided = self.trace.endswith("-") and taker.join.values == JSON
-        return Begin(
+        begin = Begin(
             number=self._number,
             adopt=self.is_adoption,
             step=call.name,
@@ -282,6 +282,15 @@ class Loan:
             run_level=call.run_level,
             original_run_id=info.original_run_id,
             cleanup_ms=self._cleanup_ms(taker),
+        )
+        if taker.join.values == JSON or taker.level < TASKS:
+            return begin
+        return evolve(
+            begin,
+            label=call.on,
+            in_process=call.in_process,
+            is_last_attempt=info.is_last_attempt,
+            task=info.task,
         )
 
     # -- what the worker says ---------------------------------------------------------------------

@@ -34,6 +34,7 @@ from flowactor.limits import (
 )
 from flowactor.machine.failure_members import members_of
 from flowactor.machine.failures import Failure
+from flowactor.machine.level import TASKS
 from flowactor.protocol.workers import Raised, Report, SaveCheckpoint
 from flowactor.steps import Outcome
 from flowactor.workflow import StepCall, encode_failure
@@ -199,7 +200,7 @@ def _checked_chain(failure: Failure, level: int, depth: int) -> Failure:
         or any(abs(frame.line) > _LINE_MAX for frame in failure.traceback)
     ):
         raise MalformedDataError("an error with too many causes, or with a number out of range")
-    if failure.was_cut_off:  # with both, nodes of different versions would disagree on the delay
+    if failure.was_cut_off and level < TASKS:  # older nodes would disagree on the delay
         failure = evolve(failure, retry_after_ns=None)
     if failure.cause is not None:
         failure = evolve(failure, cause=_checked_chain(failure.cause, level, depth + 1))

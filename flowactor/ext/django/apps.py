@@ -23,6 +23,7 @@ class FlowactorConfig(AppConfig):
     def ready(self) -> None:
         """Let ``manage.py check`` validate the settings."""
         checks.register(_check_settings)
+        checks.register(_check_task_options)
 
 
 def _check_settings(**_: object) -> list[checks.CheckMessage]:
@@ -31,6 +32,18 @@ def _check_settings(**_: object) -> list[checks.CheckMessage]:
     except ImproperlyConfigured as error:
         return [checks.Error(str(error), id="flowactor.E001")]
     return list(_check_pools(config))
+
+
+def _check_task_options(**_: object) -> list[checks.CheckMessage]:
+    try:
+        config = conf.load()
+    except ImproperlyConfigured:
+        return []  # ``_check_settings`` reports it
+    if not config.has_tasks:
+        return []
+    from flowactor.ext.django.task_checks import check_tasks
+
+    return list(check_tasks(config))
 
 
 def _check_pools(config: conf.Config) -> Iterator[checks.CheckMessage]:

@@ -3,7 +3,6 @@
 import warnings
 from collections.abc import Iterable
 from datetime import datetime
-from importlib.util import find_spec
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -15,6 +14,7 @@ from flowactor.ext import databases, outbox
 from flowactor.ext.django import conf
 from flowactor.ext.django.hook import OwnConnections
 from flowactor.ext.django.tables import Tables
+from flowactor.extending import adapt_calls
 
 
 def make_app(
@@ -46,12 +46,15 @@ def make_app(
         relay, schedule = outbox.relay_of(name, tables.use, config.keep, "asyncio", tables.listen)
         workflows.append(relay)
         schedules.append(schedule)
-    if config.queues and (find_spec("django.tasks") or find_spec("django_tasks")):
-        from flowactor.ext.django.jobs import task_workflow
+    if config.has_tasks:
+        from flowactor.ext.django.task_schedules import task_schedules
+        from flowactor.ext.django.task_workflow import task_workflow
 
         replaced = {getattr(queue, "name", None) for queue in queues}
         queues += [queue for queue in config.queues if queue.name not in replaced]
         workflows.append(task_workflow(config))
+        schedules += task_schedules(config)
+        config.tasks.import_errors()
     app = fa.App(
         workflows,
         queues=queues,
@@ -61,6 +64,19 @@ def make_app(
     )
     _warn_of_utc(app.schedules)
     return app
+
+
+@adapt_calls
+def _call_of_task(target: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> fa.Call | None:
+    """Let ``fa.call`` and ``fa.Schedule`` accept a task. The project may lack a tasks framework, so
+    nothing is imported for other targets.
+    """
+    task: Any = target
+    if not (hasattr(task, "enqueue") and hasattr(task, "module_path")):
+        return None
+    from flowactor.ext.django.task_schedules import task_call
+
+    return task_call(task, args, kwargs)
 
 
 def _warn_of_utc(schedules: Iterable[fa.Schedule]) -> None:

@@ -8,16 +8,16 @@ project uses tasks.
 import re
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, Final, ParamSpec, TypeVar, cast
 
 import attrs
-from django.conf import settings
 from django.utils import timezone
 
 import flowactor as fa
 from flowactor.ext import outbox
-from flowactor.ext.django import conf
+from flowactor.ext.django import conf, routing
 from flowactor.ext.django.framework import (
     BaseTaskBackend,
     InvalidTask,
@@ -26,10 +26,19 @@ from flowactor.ext.django.framework import (
     TaskResult,
     TaskResultDoesNotExist,
     TaskResultStatus,
-    normalize_json,
     signals,
 )
-from flowactor.ext.django.jobs import Job, Progress, find_task, result_of, run_task
+from flowactor.ext.django.jobs import (
+    NOT_ENQUEUED,
+    Job,
+    Progress,
+    call_of,
+    find_task,
+    job_of,
+    project_time,
+    result_of,
+    run_task,
+)
 from flowactor.ext.django.starts import start_row
 from flowactor.ext.django.tables import Tables
 from flowactor.extending import members_of
@@ -37,7 +46,8 @@ from flowactor.extending import members_of
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_RESULT_ID: Final = re.compile(r"[0-9a-f]{32}")
+_RESULT_ID: Final = re.compile(r"[!-~]{1,200}")
+"""``enqueue`` chooses 32 hexadecimal digits, but schedules and callers of ``start`` do not."""
 _ATTEMPTS: Final = ("step_scheduled", "attempt_started")
 """The history events with which an attempt begins."""
 
@@ -61,31 +71,18 @@ class Backend(BaseTaskBackend):
             find_task(task.module_path)
         except LookupError as error:
             raise InvalidTask(f"a node could not find this task by its name: {error}") from None
-        job = Job(
-            task.module_path,
-            cast("list[Any]", normalize_json(args)),
-            cast("dict[str, Any]", normalize_json(kwargs)),
-            self.alias,
-            task.queue_name,
-            int(task.priority),
-            task.run_after,
-            timezone.now(),
-        )
-        # "QUEUES": [] allows any name, but nodes have to declare their queues.
-        is_declared = any(queue.name == job.queue for queue in conf.load().queues)
-        call = fa.call(
-            run_task.run,
-            job,
-            queue=job.queue if is_declared else "default",
-            priority=job.priority,
-            attributes={"task": job.task},
-            retention=conf.load().retention,
-        )
+        job = replace(job_of(task, args, kwargs, timezone.now()), backend=self.alias)
+        call = call_of(job, task)
         result_id = outbox.new_key(call)
         not_before = 0.0 if job.run_after is None else job.run_after.timestamp()
-        start_row(
-            attrs.evolve(outbox.Start.of(call, result_id), key=result_id, not_before=not_before)
-        )
+        row = attrs.evolve(outbox.Start.of(call, result_id), key=result_id, not_before=not_before)
+        try:
+            start_row(row)
+        except (fa.NotFound, fa.UnknownWorkflowType):
+            # The nodes still run a release without this queue, or without any tasks.
+            if not (databases := conf.load().databases):
+                raise
+            routing.tables_of(databases[0]).add("starts", attrs.asdict(row))
         result: Any = result_of(job, result_id, Progress())
         signals.task_enqueued.send(type(self), task_result=result)
         return cast("TaskResult[P, R]", result)
@@ -103,7 +100,7 @@ class Backend(BaseTaskBackend):
         try:
             job, progress = _in_outbox(result_id) or _in_cluster(result_id)
             return result_of(job, result_id, progress)
-        except (fa.NotFound, LookupError) as error:
+        except (fa.NotFound, fa.InvalidInput, LookupError) as error:
             raise TaskResultDoesNotExist(result_id) from error
 
 
@@ -127,6 +124,8 @@ def _in_cluster(result_id: str) -> tuple[Job, Progress]:
     events = run.history()
     inputs = [event.value_as(tuple[Job])[0] for event in events if event.kind == "input"]
     job, progress = inputs[0], Progress()
+    if job.enqueued_at == NOT_ENQUEUED:
+        job = replace(job, enqueued_at=_time(view.started_ns, job))
     if attempts := [event for event in events if event.kind in _ATTEMPTS]:
         progress.status = TaskResultStatus.RUNNING
         progress.started_at = _time(attempts[0].stamp_ns, job)
@@ -144,7 +143,7 @@ def _in_cluster(result_id: str) -> tuple[Job, Progress]:
 def _time(stamp_ns: int, job: Job) -> datetime:
     """Convert a time of the cluster, whose clock may be behind the clock of the caller."""
     time = datetime.fromtimestamp(max(stamp_ns / 1e9, job.enqueued_at.timestamp()), UTC)
-    return time if settings.USE_TZ else timezone.make_naive(time, timezone.get_default_timezone())
+    return project_time(time)
 
 
 def _error(run: "fa.sync.WorkflowHandle[Any]", error: fa.RunError) -> TaskError:

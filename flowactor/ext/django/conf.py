@@ -5,12 +5,13 @@ import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import timedelta
+from importlib.util import find_spec
 from inspect import currentframe
 from itertools import takewhile
 from os import PathLike, fspath
 from traceback import walk_stack
 from types import FrameType
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import attrs
 from django.conf import settings
@@ -23,6 +24,7 @@ from django.utils.module_loading import import_string
 import flowactor as fa
 from flowactor.ext import home, outbox
 from flowactor.ext.django import under_test
+from flowactor.ext.django.task_options import SHARED_KINDS, TaskSettings, checked_settings
 from flowactor.extending import on_change
 
 PACKAGE: Final = "flowactor.ext.django"
@@ -44,28 +46,14 @@ _KINDS: Final[dict[str, tuple[Any, str]]] = {
     "keep": (int | float | timedelta, "seconds or a timedelta"),
     "timeout": (int | float | timedelta, "seconds or a timedelta"),
     "concurrency": (int | Mapping, "a whole number, or a dict with a number for each queue"),
-    "retry": (fa.RetryPolicy | Mapping, "a fa.RetryPolicy, or a dict with one for each queue"),
-    "start_to_close": (
-        int | float | timedelta | Mapping,
-        "seconds, a timedelta, or a dict with these for each queue",
-    ),
+    **{
+        name: (kind | Mapping, f"{description}, or a dict with a value for each queue")
+        for name, (kind, description) in SHARED_KINDS.items()
+    },
+    "tasks": (Mapping, "a dict with the options of tasks, by path or pattern"),
     "retention": (fa.Retention, "a fa.Retention"),
 }
 """The type of each option, and its description for error messages."""
-
-
-T = TypeVar("T")
-
-
-@attrs.frozen
-class ByQueue(Generic[T]):
-    """An option with one value for all queues, or with values for some of them."""
-
-    given: T | Mapping[str, T] | None = None
-
-    def of(self, queue: str) -> T | None:
-        """Return the value for a queue, if it has one."""
-        return self.given.get(queue) if isinstance(self.given, Mapping) else self.given
 
 
 @attrs.frozen
@@ -88,11 +76,15 @@ class Config:
     release: int = 0
     keep: float | timedelta = outbox.KEEP
     timeout: float | timedelta = TIMEOUT_SECONDS
-    retry: ByQueue[fa.RetryPolicy] = attrs.Factory(ByQueue)
-    start_to_close: ByQueue[float | timedelta] = attrs.Factory(ByQueue)
+    tasks: TaskSettings = attrs.Factory(TaskSettings)
     retention: fa.Retention = attrs.Factory(
         lambda: fa.Retention(completed=timedelta(days=7), failed=timedelta(days=30))
     )
+
+    @property
+    def has_tasks(self) -> bool:
+        """True if the project uses our backend, and has a tasks framework."""
+        return bool(self.queues and (find_spec("django.tasks") or find_spec("django_tasks")))
 
 
 @functools.cache
@@ -115,8 +107,9 @@ def load() -> Config:
             options[name] = fspath(options[name])
     try:
         queues = _queues(options.pop("concurrency", CONCURRENCY))
-        for name in options.keys() & {"retry", "start_to_close"}:
-            options[name] = _by_queue(name, options[name], queues)
+        shared = {name: options.pop(name) for name in SHARED_KINDS if name in options}
+        is_queue = functools.partial(_is_queue, queues)
+        options["tasks"] = checked_settings(shared, options.get("tasks", {}), is_queue)
         config = Config(_databases(options.pop("databases", None)), queues, **options)
         outbox.seconds_of("keep", config.keep, may_be_infinite=True)
         if not outbox.seconds_of("timeout", config.timeout):
@@ -207,7 +200,8 @@ def _checked(where: str, given: object) -> Mapping[str, Any]:
                 f"{where} has the unknown option {name!r}. The options are: {', '.join(_KINDS)}"
             )
         kind, description = _KINDS[name]
-        if not isinstance(value, kind) or (isinstance(value, bool) and kind is not bool):
+        is_misplaced_bool = isinstance(value, bool) and issubclass(int, kind)
+        if not isinstance(value, kind) or is_misplaced_bool:
             raise ImproperlyConfigured(
                 f"{where}[{name!r}] must be {description}, but its type is {type(value).__name__}"
             )
@@ -228,17 +222,9 @@ def _queues(concurrency: int | Mapping[str, int]) -> tuple[fa.Queue, ...]:
     )
 
 
-def _by_queue(name: str, given: Any, queues: tuple[fa.Queue, ...]) -> ByQueue[Any]:
+def _is_queue(queues: tuple[fa.Queue, ...], name: str) -> bool:
     is_any_allowed = any(map(_allows_any_queue, _backends().values()))
-    for queue, value in given.items() if isinstance(given, Mapping) else [(None, given)]:
-        where = f"the option {name!r}" + ("" if queue is None else f" of the queue {queue!r}")
-        if not (queue is None or is_any_allowed or any(x.name == queue for x in queues)):
-            raise ImproperlyConfigured(f"{where} has no effect: add the queue to QUEUES in TASKS")
-        if name == "retry" and not isinstance(value, fa.RetryPolicy):
-            raise ImproperlyConfigured(f"{where} must be a fa.RetryPolicy, not {value!r:.80}")
-        if name == "start_to_close" and not outbox.seconds_of(where, value, may_be_infinite=True):
-            raise ImproperlyConfigured(f"{where} must be more than 0")
-    return ByQueue(given)
+    return is_any_allowed or any(queue.name == name for queue in queues)
 
 
 def _allows_any_queue(backend: Mapping[str, Any]) -> bool:

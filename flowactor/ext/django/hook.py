@@ -15,12 +15,15 @@ from contextlib import (
     asynccontextmanager,
     contextmanager,
     nullcontext,
+    suppress,
 )
+from typing import Any
 
 import django
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
 from django import db
 from django.apps import apps
+from django.db.backends.signals import connection_created
 
 import flowactor as fa
 from flowactor.ext.django import under_test
@@ -62,11 +65,19 @@ def _in_new_process(test_databases: dict[str, str]) -> OwnConnections:
     for alias, name in test_databases.items():
         db.connections.settings[alias]["NAME"] = name
     set_up()
+    connection_created.connect(_stop_queries_when_killed)
     if test_databases and not under_test.is_testing():
         from django.test.utils import setup_test_environment
 
         setup_test_environment()
     return OwnConnections()
+
+
+def _stop_queries_when_killed(connection: Any, **_: object) -> None:
+    """By default, PostgreSQL finishes the query of a killed process, and keeps its locks."""
+    if connection.vendor == "postgresql" and connection.autocommit:
+        with suppress(db.DatabaseError), connection.cursor() as cursor:  # not every server can
+            cursor.execute("SET client_connection_check_interval = '1s'")
 
 
 @contextmanager

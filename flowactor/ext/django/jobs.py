@@ -1,15 +1,18 @@
-"""Executes a Django task as a run with a single step."""
+"""A call of a Django task, which is the input of its run, and the step that executes it."""
 
 import socket
 import traceback
-from dataclasses import dataclass, field
-from datetime import datetime
-from typing import Any, Final
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, fields
+from datetime import UTC, datetime
+from typing import Any, Final, NoReturn, cast
 
+from django.conf import settings
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
 import flowactor as fa
+from flowactor.ext import outbox
 from flowactor.ext.django import conf
 from flowactor.ext.django.framework import (
     Task,
@@ -20,10 +23,23 @@ from flowactor.ext.django.framework import (
     normalize_json,
     signals,
 )
-from flowactor.extending import as_job, decide_retry, encode_value, is_retryable
+from flowactor.ext.django.task_arguments import (
+    fitted_at_enqueue,
+    is_refusal_of_arguments,
+    misfit,
+    noting_misfit,
+)
+from flowactor.ext.django.task_options import TaskOptions
+from flowactor.extending import decide_retry, encode_value, is_retryable
 
-_ON_REQUEST: Final = fa.RetryPolicy(non_retryable_error_types=(Exception, fa.StepTimedOut))
-"""For a queue without a policy. The step makes an exception for ``RetryAfter``."""
+NOT_ENQUEUED: Final = datetime(1970, 1, 1, tzinfo=UTC)
+"""The ``enqueued_at`` in a call that is stored, as by a schedule. Its run has the real time."""
+_CODE_WAIT_SECONDS_MAX: Final = 60
+"""The longest wait before a task is offered again to workers that could not call it."""
+
+
+class TaskExpired(fa.NonRetryableError):
+    """A task was not executed, because it had waited for longer than its option ``expires``."""
 
 
 @dataclass(frozen=True)
@@ -61,23 +77,98 @@ def find_task(path: str) -> "Task[..., Any]":
     """
     try:
         task = import_string(path)
-    except ImportError as error:
+    except Exception as error:  # the module of a bad deploy may raise anything
         raise LookupError(f"the task {path} cannot be imported: {error}") from error
     if not isinstance(task, Task):
         raise LookupError(f"{path} is not a task: decorate the function with @task")  # noqa: TRY004
     return task
 
 
+def job_of(
+    task: "Task[..., Any]", args: Sequence[Any], kwargs: Mapping[str, Any], enqueued_at: datetime
+) -> Job:
+    """Describe a call of a task. Raises like Django's backends if the arguments are not JSON."""
+    queue = task.queue_name
+    routed = conf.load().tasks.of(task.module_path, queue).queue
+    if routed and queue == find_task(task.module_path).queue_name:  # ``using`` takes precedence
+        queue = routed
+    return Job(
+        task.module_path,
+        cast("list[Any]", normalize_json(args)),
+        cast("dict[str, Any]", normalize_json(kwargs)),
+        task.backend,
+        queue,
+        int(task.priority),
+        task.run_after,
+        enqueued_at,
+    )
+
+
+def call_of(job: Job, task: "Task[..., Any]") -> fa.Call:
+    """Describe the start of a job's run."""
+    config = conf.load()
+    # "QUEUES": [] allows any name, but nodes have to declare their queues.
+    is_declared = any(queue.name == job.queue for queue in config.queues)
+    with noting_misfit(task, job.args, job.kwargs):
+        return fa.call(
+            run_task.run,
+            job,
+            queue=job.queue if is_declared else "default",
+            priority=job.priority,
+            attributes={"task": job.task},
+            retention=config.retention,
+        )
+
+
+def callable_task(job: Job, *, checks_arguments: bool) -> "Task[..., Any]":
+    """Import a job's task.
+
+    Raises:
+        LookupError: the code of this process cannot call it.
+    """
+    task = find_task(job.task)
+    if checks_arguments and (problem := misfit(task, job.args, job.kwargs)):
+        raise LookupError(f"the stored arguments do not fit {job.task}: {problem}")
+    return task
+
+
+def options_of(job: Job, task: "Task[..., Any]", config: conf.Config) -> TaskOptions:
+    """Return a job's options. If its queue has been renamed, the task's present queue counts."""
+    options = config.tasks.of(task.module_path, job.queue)
+    is_declared = any(queue.name == job.queue for queue in config.queues)
+    if is_declared or not task.get_backend().queues:
+        return options
+    return config.tasks.of(task.module_path, options.queue or task.queue_name)
+
+
+def project_time(time: datetime) -> datetime:
+    """Make a time naive if the project's times are."""
+    if settings.USE_TZ or timezone.is_naive(time):
+        return time
+    return timezone.make_naive(time, timezone.get_default_timezone())
+
+
+def _as_enqueued(job: Job) -> "Task[..., Any]":
+    """``Task.using`` would refuse a queue or a backend that has since left the settings."""
+    declared = find_task(job.task)
+    backend = job.backend if job.backend in settings.TASKS else declared.backend
+    values = {each.name: getattr(declared, each.name) for each in fields(declared)}
+    values.update(
+        priority=job.priority, queue_name=job.queue, run_after=job.run_after, backend=backend
+    )
+    task = object.__new__(type(declared))
+    for name, value in values.items():
+        object.__setattr__(task, name, value)
+    return task
+
+
 def result_of(job: Job, result_id: str, progress: Progress) -> "TaskResult[..., Any]":
     """Describe a job to Django. Raises like ``find_task``."""
-    task = find_task(job.task).using(
-        priority=job.priority, queue_name=job.queue, run_after=job.run_after, backend=job.backend
-    )
     result = TaskResult(
-        task=task,
+        task=_as_enqueued(job),
         id=result_id,
         status=progress.status,
-        enqueued_at=job.enqueued_at,
+        enqueued_at=project_time(job.enqueued_at),
         started_at=progress.started_at,
         last_attempted_at=progress.last_attempted_at,
         finished_at=progress.finished_at,
@@ -93,12 +184,19 @@ def result_of(job: Job, result_id: str, progress: Progress) -> "TaskResult[..., 
 
 @fa.step(name="django_task", retry=fa.RetryPolicy(maximum_attempts=1))
 def run_task(job: Job) -> Any:
-    """Call the task. It is retried if it asks for that, or if its queue has a policy."""
-    info, now = fa.step_info(), timezone.now()
+    """Call the task. It is retried if it asks for that, or if its options say so."""
+    checks_arguments = fitted_at_enqueue(job.task)
+    try:
+        task = callable_task(job, checks_arguments=checks_arguments)
+    except LookupError as error:
+        _wait_for_code(error)
+    options = options_of(job, task, conf.load())
+    info = fa.step_info()
+    now = timezone.now()
     attempts = [socket.gethostname()] * info.attempt
     progress = Progress(TaskResultStatus.RUNNING, now, now, worker_ids=attempts)
     running = result_of(job, info.workflow_id, progress)
-    task, sender = running.task, type(running.task.get_backend())
+    sender = type(running.task.get_backend())
 
     def finish(status: TaskResultStatus) -> None:
         """A receiver that fails is logged, and does not change the outcome of the task."""
@@ -110,6 +208,7 @@ def run_task(job: Job) -> Any:
         )
 
     try:
+        _check_expiry(job, options, now)
         signals.task_started.send(sender, task_result=running)
         context = [TaskContext(task_result=running)] if task.takes_context else []
         value = normalize_json(task.call(*context, *job.args, **job.kwargs))
@@ -117,11 +216,11 @@ def run_task(job: Job) -> Any:
         encode_value(value, Any, f"result of task {job.task}")
         progress.value = value
     except BaseException as error:
-        policy = conf.load().retry.of(job.queue)
-        if policy is None:
-            is_retried = isinstance(error, fa.RetryAfter)
-        else:
-            is_retried = is_retryable(error) and not 0 < policy.maximum_attempts <= info.attempt
+        if checks_arguments and is_refusal_of_arguments(error, task, job.args, job.kwargs):
+            _wait_for_code(error)
+        is_retried = (
+            options.retries(type(error)) and is_retryable(error) and not info.is_last_attempt
+        )
         decide_retry(is_retried=is_retried)
         if is_retried:
             raise
@@ -134,13 +233,21 @@ def run_task(job: Job) -> Any:
     return progress.value
 
 
-def task_workflow(config: conf.Config) -> object:
-    """Return the workflow ``run_task.run``, with the retry policies and timeouts of the queues."""
+def _check_expiry(job: Job, options: TaskOptions, now: datetime) -> None:
+    if options.expires is None:
+        return
+    due = max(job.enqueued_at.timestamp(), (job.run_after or job.enqueued_at).timestamp())
+    waited = now.timestamp() - due
+    limit = outbox.seconds_of("expires", options.expires, may_be_infinite=True)
+    if waited > limit:
+        raise TaskExpired(
+            f"the task {job.task} has expired: it was due {waited:.1f} s ago, and its option"
+            f" 'expires' is {limit:g} s"
+        )
 
-    @fa.workflow(name=run_task.name)
-    async def django_task(job: Job) -> Any:
-        retry = config.retry.of(job.queue) or _ON_REQUEST
-        seconds = config.start_to_close.of(job.queue)
-        return await run_task.options(retry=retry, start_to_close=seconds)(job)
 
-    return as_job(django_task, is_task=True)
+def _wait_for_code(error: BaseException) -> NoReturn:
+    """Give the attempt back without using it up. A worker may have older code than the node."""
+    decide_retry(is_retried=True, is_counted=False)
+    seconds = min(fa.step_info().attempt, _CODE_WAIT_SECONDS_MAX)
+    raise fa.RetryAfter(seconds, f"waiting for code that can call the task: {error}") from error

@@ -6,6 +6,10 @@ choose the queue's shard. The group that serves an actor forwards the declaratio
 A declaration replaces one of a lower release immediately. Since level 6, a lower release applies
 again once no live node runs the higher one, which is what happens in a rollback of the app. Only
 voters count, because the report of a learner may arrive after the learner has left the group.
+
+Since level 10, a schedule with a *revision* also changes within a release. It is replaced once no
+node that takes runs has the known revision, and deleted once no voter declares it. So it changes
+once, at the end of a rolling deploy or a rollback.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -138,7 +142,14 @@ class Declarations:
         newest = max(app.release for app in apps)
         for actor, known in sorted(self.known.items()):
             wanted = running.get(actor)
-            if wanted is not None and known.release != LAST_RELEASE:
+            if known.revision and actor not in declared:
+                if not known.withdrawn:
+                    self._store(evolve(known, withdrawn=True))
+                    self._tell([(actor, _NO_ARGUMENTS)], "retire")
+            elif wanted is not None and self._is_revised(known, wanted):
+                self._store(wanted)
+                self._tell(_shards(wanted), "revise")
+            elif wanted is not None and known.release != LAST_RELEASE:
                 if known.withdrawn or wanted.release != known.release:
                     self._store(wanted)
                     shards = max(wanted.shards, known.shards)
@@ -146,6 +157,20 @@ class Declarations:
             elif actor not in declared and known.release < newest and not known.withdrawn:
                 self._store(evolve(known, withdrawn=True))
                 self._tell([(shard, _NO_ARGUMENTS) for shard, _ in _shards(known)], "withdraw")
+
+    def _is_revised(self, known: Declaration, wanted: Declaration) -> bool:
+        if not (known.revision or wanted.revision) or known.release == LAST_RELEASE:
+            return False
+        return known.withdrawn or not any(
+            (each.actor, each.revision) == (known.actor, known.revision)
+            for app in self._serving_apps()
+            for each in app.declarations
+        )
+
+    def _serving_apps(self) -> list[DeclareApp]:
+        """The apps of the nodes that take runs."""
+        nodes = ((self._live.nodes[app.node], app) for app in self._voters_apps())
+        return [app for node, app in nodes if node.alive and not node.draining]
 
     def _voters_apps(self) -> list[DeclareApp]:
         return [self.apps[node] for node in self._owners.voters if node in self.apps]
@@ -157,9 +182,7 @@ class Declarations:
 
     def _running(self) -> dict[str, Declaration]:
         """For each actor, the declaration with the highest release on a node that takes runs."""
-        nodes = ((self._live.nodes[app.node], app) for app in self._voters_apps())
-        apps = [app for node, app in nodes if node.alive and not node.draining]
-        apps.sort(key=lambda app: (app.release, -app.node))
+        apps = sorted(self._serving_apps(), key=lambda app: (app.release, -app.node))
         return {each.actor: each for app in apps for each in app.declarations}
 
     def _store(self, declaration: Declaration) -> None:
@@ -183,7 +206,13 @@ class Declarations:
         """
         running = {shard for each in self._running().values() for shard in _shards(each)}
         for shard in shards:
-            self._tell([shard], "redeclare" if shard in running else "declare")
+            known = self.known.get(shard[0])
+            if known is None or not known.revision:
+                self._tell([shard], "redeclare" if shard in running else "declare")
+            elif known.withdrawn:
+                self._tell([(known.actor, _NO_ARGUMENTS)], "retire")
+            else:
+                self._tell([shard], "confirm")
 
     def _tell(self, shards: Sequence[tuple[str, bytes]], signal: str) -> None:
         """Send a signal to those shards that this group serves."""

@@ -12,6 +12,9 @@ class Declaration:
     """A queue or schedule. Each shard of ``actor`` gets the signal ``declare(*arguments)``.
 
     The group marks it as ``withdrawn`` once a later release, which lacks it, runs on all nodes.
+
+    A schedule that follows deploys has a ``revision``, which is a hash of its settings. It needs no
+    later release to be replaced or withdrawn, and it is deleted when it is withdrawn.
     """
 
     actor: str
@@ -19,3 +22,4 @@ class Declaration:
     arguments: Payload
     shards: int = 1
     withdrawn: bool = since(6, default=False)
+    revision: str = since(10, default="")

@@ -74,8 +74,15 @@ async def show_schedules(visit: Visit) -> Response:
     """All schedules, or those whose names begin with a prefix."""
     prefix, may_act = visit.asked("prefix").strip(), visit.user.may(Role.OPERATOR)
     views = await visit.client.schedules.list(prefix=prefix)
+    problems = (await visit.client.cluster.view(everywhere=True)).problems
+    undeclared = {each.name for each in problems if each.kind == "schedule_undeclared"}
     return visit.page(
-        "schedules.html", schedules=views, prefix=prefix, bounds=bounds, may_act=may_act
+        "schedules.html",
+        undeclared=undeclared,
+        schedules=views,
+        prefix=prefix,
+        bounds=bounds,
+        may_act=may_act,
     )
 
 

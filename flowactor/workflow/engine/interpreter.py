@@ -90,6 +90,7 @@ from flowactor.workflow.engine.failures import encode_failure
 from flowactor.workflow.engine.prechecks import PRECHECK, precheck
 from flowactor.workflow.engine.read_only import read_only_view
 from flowactor.workflow.engine.readings import (
+    MISSING_CODE,
     mark,
     marked,
     park,
@@ -142,7 +143,9 @@ class UnreadableValue(DeterminismViolation):
     """A recorded value does not fit its class any more, or could have another meaning."""
 
     def __init__(self, problem: str) -> None:
-        super().__init__(f"this code cannot read a value that the run has recorded: {problem}")
+        if not problem.startswith(MISSING_CODE):
+            problem = f"this code cannot read a value that the run has recorded: {problem}"
+        super().__init__(problem)
 
 
 @define

@@ -36,6 +36,8 @@ from flowactor.workflow.engine.failures import decode_failure
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.signatures import Signature
 
+MISSING_CODE: Final = "this code cannot call the task"
+"""Begins a problem for ``park`` that is not about a recorded value."""
 _ATOMS: Final = frozenset({str, int, float, bool, bytes, type(None)})
 
 

@@ -1,7 +1,7 @@
 """``Call``: a start that is described, not made. And the options that every start takes."""
 
-from collections.abc import Collection, Mapping
-from typing import Any, TypedDict
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, Final, Protocol, TypedDict
 
 from attrs import evolve, field, frozen
 
@@ -157,3 +157,32 @@ class Call:
             checked_count("timeout", start.timeout_ns, 0, REQUEST_NUMBER_MAX),
             None if place is None else place_of(place.queue, place.key, place.priority),
         )
+
+
+class Enqueueable(Protocol):
+    """A task of another framework, such as Django's. Its integration uses ``adapt_calls``."""
+
+    @property
+    def enqueue(self) -> Callable[..., object]: ...
+
+
+CallAdapter = Callable[[object, tuple[Any, ...], dict[str, Any]], Call | None]
+_ADAPTERS: Final[list[CallAdapter]] = []
+
+
+def adapt_calls(adapter: CallAdapter) -> CallAdapter:
+    """A decorator that lets ``fa.call`` and ``fa.Schedule`` accept another framework's tasks.
+
+    The function gets the target, its arguments and its keyword arguments. It returns the call of
+    the workflow that executes the target, or None if it does not know the target.
+    """
+    _ADAPTERS.append(adapter)
+    return adapter
+
+
+def adapted_call(target: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call | None:
+    """Return the call that an adapter makes of the target, if any does."""
+    for adapter in _ADAPTERS:
+        if call := adapter(target, args, kwargs):
+            return call
+    return None

@@ -1,6 +1,7 @@
 """Turns the queues and schedules of an app into what its nodes declare."""
 
 from collections.abc import Iterable, Iterator
+from hashlib import blake2b
 from typing import TypeVar
 
 from flowactor.codec.old_wording import worded
@@ -40,7 +41,8 @@ def declarations_of(
         yield Declaration(f"{QUEUE_TYPE}/{queue.name}", release, arguments, queue.shards)
     for schedule in schedules:
         arguments = Signature(_schedule, "schedule").encode((schedule, release), {})
-        yield Declaration(f"{SCHEDULE_TYPE}/{schedule.name}", release, arguments)
+        revision = blake2b(arguments, digest_size=8).hexdigest() if schedule.follows_deploys else ""
+        yield Declaration(f"{SCHEDULE_TYPE}/{schedule.name}", release, arguments, revision=revision)
 
 
 def schedule_of(declaration: Declaration) -> Schedule:

@@ -16,7 +16,7 @@ from flowactor.machine.level import ONE_CRON
 from flowactor.machine.retention.attributes import decode_attributes
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.scopes import Span
-from flowactor.workflow.starting.calls import Call
+from flowactor.workflow.starting.calls import Call, Enqueueable, adapted_call
 from flowactor.workflow.starting.checks import checked_count, checked_label, checked_seconds
 from flowactor.workflow.starting.cron import Cron, checked_cron, zone_named
 
@@ -29,8 +29,8 @@ YEARS: Final = range(1900, 9999)
 """Far enough from the ends of the calendar for any time zone."""
 
 
-def _start(start: Call | bytes) -> bytes:
-    given: object = start
+def _start(start: Call | bytes | Enqueueable) -> bytes:
+    given: object = adapted_call(start, (), {}) or start
     if not isinstance(given, Call | bytes):
         raise InvalidInput(f"Schedule: write fa.call(Workflow.run, arguments), not {given!r:.80}")
     return given.to_bytes(described=True) if isinstance(given, Call) else given
@@ -132,7 +132,7 @@ class Schedule(_Unstored):
 
     Attributes:
         start: the workflow to start, given as ``fa.call(Report.run, "eu")``. The ``call`` property
-            returns it in that form.
+            returns it in that form. A Django task without arguments needs no ``fa.call``.
         cron: one or more cron expressions, in the local time of ``timezone``. Syntax from other
             tools is stored in standard form, so ``SAT-SUN`` becomes ``SAT,SUN``.
         every: an interval to use instead of ``cron``. Runs are due at its multiples since 1970, in
@@ -201,8 +201,18 @@ class Schedule(_Unstored):
     @property
     def is_polling(self) -> bool:
         """True if the call has the attribute ``polling``, so that tests do not follow its times."""
+        return self._attribute("polling") is True
+
+    @property
+    def follows_deploys(self) -> bool:
+        """True if the call has the attribute ``follows_deploys``. Any deploy can then change or
+        remove the schedule, even without a higher release.
+        """
+        return self._attribute("follows_deploys") is True
+
+    def _attribute(self, name: str) -> object:
         filing = self.call.filing
-        return filing is not None and decode_attributes(filing.attributes).get("polling") is True
+        return None if filing is None else decode_attributes(filing.attributes).get(name)
 
     @property
     def has_default_timezone(self) -> bool:

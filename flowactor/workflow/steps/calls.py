@@ -207,8 +207,9 @@ class StepInfo:
     and ``stopped_at`` is where the body was when it timed out. The body runs inside ``around()``,
     which opens its tracing span. ``client()`` returns the client for ``step_client``; it is None in
     a worker process. ``cluster`` is the origin and the id of the cluster, if a node runs the step.
-    An entry in ``retry_decision`` overrules ``non_retryable`` for this attempt. ``task`` names the
-    run's Django task in the node's metrics and spans.
+    ``task`` names the run's Django task in the node's metrics and spans.
+    ``retry_decision`` has the arguments of ``extending.decide_retry``, if the body has called it.
+    ``is_last_attempt`` means that a failure now would exhaust the policy's ``maximum_attempts``.
     """
 
     workflow_id: str
@@ -231,6 +232,7 @@ class StepInfo:
     cluster: tuple[str, str] | None = field(default=None, repr=False, eq=False, kw_only=True)
     task: str = field(default="", repr=False, eq=False, kw_only=True)
     retry_decision: list[bool] = field(factory=list, repr=False, eq=False, kw_only=True)
+    is_last_attempt: bool = field(default=False, repr=False, eq=False, kw_only=True)
 
     @property
     def original_key(self) -> str:

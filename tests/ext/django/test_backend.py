@@ -155,8 +155,9 @@ def test_only_tasks_are_called(client):
         task(tasks.not_a_task).enqueue()
     path = f"{tasks.__name__}.not_a_task"
     job = Job(path, [], {}, "default", "default", 0, None, timezone.now())
-    with pytest.raises(fa.WorkflowFailed, match="is not a task"):
-        client.execute(run_task.run, job)
+    run = client.start(run_task.run, job)
+    until(lambda: "is not a task" in run.describe().reason)  # a deploy may still make it one
+    run.terminate()
     assert not Entry.objects.filter(case="called")
 
 
@@ -197,7 +198,7 @@ def test_an_empty_list_allows_any_queue(client):
         ("retried", ["broken", "later"], 3, None),
         ("retried", ["later"] * 3, 3, fa.RetryAfter),
         ("retried", ["final"], 1, fa.NonRetryableError),
-        ("retried", ["hang"], 2, None),
+        ("retried", ["slow"], 2, None),
         ("timed", ["hang"], 1, fa.StepTimedOut),
     ],
 )

@@ -31,12 +31,13 @@ class Deployment:
     Attributes:
         jobs: all tasks that were enqueued.
         stop_seconds: how long each stop of a node took.
+        web_release: the release that the web process runs.
     """
 
     def __init__(self, folder, database):
         self.addresses = free_addresses(3)
         self.jobs, self.stop_seconds = [], []
-        self.release = 0
+        self.release = self.web_release = 0
         self._folder = folder
         self._nodes = {}
         self._web = None
@@ -60,9 +61,14 @@ class Deployment:
         self._replace_web()
 
     def deploy(self, choose):
-        """Roll out a new release, to the nodes and the web process in a random order."""
+        """Roll out a new release, to the nodes and the web process in a random order. The first
+        deploy begins with the web process, whose new tasks no node can call yet.
+        """
         self._write_release()
-        for address in choose.sample([*self.addresses, "web"], 4):
+        order = choose.sample([*self.addresses, "web"], 4)
+        if self.release == 2:
+            order.sort(key=lambda address: address != "web")
+        for address in order:
             if address == "web":
                 self._replace_web()
             else:
@@ -77,10 +83,12 @@ class Deployment:
         assert self._nodes[address].wait(PATIENCE_SECONDS) == 0, self.log()[-3000:]
         self.stop_seconds.append(time.monotonic() - began)
 
-    def enqueue(self, task, *arguments, in_transaction=False):
+    def enqueue(self, task, *arguments, in_transaction=False, **keywords):
         with self._web_lock:
             number = len(self.jobs)
-            self._web.stdin.write(json.dumps([task, [number, *arguments], in_transaction]) + "\n")
+            self._web.stdin.write(
+                json.dumps([task, [number, *arguments], keywords, in_transaction]) + "\n"
+            )
             self._web.stdin.flush()
             job = Job(number, task, self._web.stdout.readline().strip())
             assert job.id, self.log()[-3000:]
@@ -103,7 +111,13 @@ class Deployment:
         self.release += 1
         jobs = shutil.copytree(PROJECT, self._folder / f"release-{self.release}") / "jobs.py"
         edited = "\n" * self.release + f"RELEASE = {self.release}"
-        jobs.write_text(jobs.read_text().replace("RELEASE = 0", edited))
+        code = jobs.read_text().replace("RELEASE = 0", edited)
+        for number in range(1, self.release + 1):
+            code = code.replace("option_0=None", f"option_0=None, option_{number}=None")
+            code += f'\n@task(queue_name="mails-0")\ndef greet_{number}(job):\n    note(job)\n'
+        jobs.write_text(code)
+        for file in (jobs, jobs.with_name("settings.py")):
+            file.write_text(file.read_text().replace("mails-0", f"mails-{self.release}"))
 
     def _start_node(self, address):
         data = self._folder / f"data-{self.addresses.index(address)}"
@@ -114,6 +128,7 @@ class Deployment:
         new = self._spawn("web.py", stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         with self._web_lock:
             old, self._web = self._web, new
+            self.web_release = self.release
         if old is not None:
             old.communicate(timeout=PATIENCE_SECONDS)
 

@@ -1,7 +1,8 @@
 """An ordinary week of a Django site, played in minutes with real processes and default settings.
 
-Nothing crashes. On workdays, the site is deployed again and again under a generated load. On the
-weekend, the same processes keep running, so that a leak can show. This must hold:
+Nothing crashes. On workdays, the site is deployed again and again under a generated load. Each
+deploy adds a task and a parameter, and renames a queue. On the weekend, the same processes keep
+running, so that a leak can show. This must hold:
 
 - Every short job runs exactly once.
 - Every job that hangs runs once, and ends with its timeout.
@@ -50,8 +51,14 @@ def under_load(site, choose):
     def enqueue_jobs():
         while not is_over.wait(choose.expovariate(4)):
             in_transaction = choose.random() < 0.5
-            if choose.random() < 0.1:
+            kind = choose.random()
+            if kind < 0.1:
                 site.enqueue("import_feed", in_transaction=in_transaction)
+            elif kind < 0.3:
+                site.enqueue(f"greet_{site.web_release}", in_transaction=in_transaction)
+            elif kind < 0.5:
+                newest = {f"option_{site.web_release}": True}
+                site.enqueue("tag", in_transaction=in_transaction, **newest)
             else:
                 site.enqueue("send_receipt", choose.uniform(0, 2), in_transaction=in_transaction)
 
@@ -90,7 +97,7 @@ def play_workdays(site, client, deploys):
 
 def check_jobs(site, client):
     for job in site.jobs:
-        if job.task in {"send_receipt", "import_feed"}:
+        if job.task not in {"upload", "call_webhook"}:
             assert final_view(client, job).status is fa.RunStatus.COMPLETED
     executions = site.executions()
     counts = Counter(each["job"] for each in executions)

@@ -48,8 +48,7 @@ def introspect(context):
 def flaky(context, *, errors):
     """Each attempt fails with the next of ``errors``."""
     for kind in errors[context.attempt - 1 :][:1]:
-        if kind == "hang":
-            GO.wait(60)
+        GO.wait({"hang": 60, "slow": 1.5}.get(kind, 0))
         raise {
             "later": fa.RetryAfter(0.01),
             "final": fa.NonRetryableError("never"),

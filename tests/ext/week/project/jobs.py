@@ -62,3 +62,15 @@ def call_webhook(job):
     """Fails all week."""
     note(job)
     raise ConnectionError("the customer's server is down")
+
+
+@task(queue_name="mails-0")
+def greet_0(job):
+    """Each deploy adds a task like this one, and renames their queue."""
+    note(job)
+
+
+@task()
+def tag(job, *, option_0=None):
+    """Each deploy adds a parameter."""
+    note(job)

@@ -14,7 +14,7 @@ DATABASES = {"default": json.loads(os.environ["WEEK_DATABASE"])}
 TASKS = {
     "default": {
         "BACKEND": "flowactor.ext.django.Backend",
-        "QUEUES": ["default", "uploads", "webhooks"],
+        "QUEUES": ["default", "uploads", "webhooks", "mails-0"],
         "OPTIONS": {
             "connect": os.environ["WEEK_NODES"],
             "retry": {"webhooks": fa.RetryPolicy()},

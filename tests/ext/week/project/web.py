@@ -14,8 +14,8 @@ if __name__ == "__main__":
     django.setup()
     jobs = importlib.import_module("jobs")
     for line in sys.stdin:
-        name, arguments, in_transaction = json.loads(line)
+        name, arguments, keywords, in_transaction = json.loads(line)
         with transaction.atomic() if in_transaction else nullcontext():
-            result = getattr(jobs, name).enqueue(*arguments)
+            result = getattr(jobs, name).enqueue(*arguments, **keywords)
         sys.stdout.write(f"{result.id}\n")
         sys.stdout.flush()

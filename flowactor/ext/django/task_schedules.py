@@ -1,0 +1,100 @@
+"""Periodic tasks: turns the option ``schedule`` into schedules, and a task into a ``Call``."""
+
+import hashlib
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+import attrs
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+
+import flowactor as fa
+from flowactor.ext.django import conf
+from flowactor.ext.django.framework import Task
+from flowactor.ext.django.jobs import NOT_ENQUEUED, call_of, find_task, job_of
+from flowactor.ext.django.task_arguments import misfit
+
+_NAME_LENGTH_MAX: Final = 64
+_KEYS: Final = (
+    *(each.name for each in attrs.fields(fa.Schedule) if each.kw_only),
+    "name",
+    "args",
+    "kwargs",
+)
+
+
+def task_call(task: "Task[..., Any]", args: Sequence[Any], kwargs: Mapping[str, Any]) -> fa.Call:
+    """Implement ``fa.call`` for a task. The call is the same whenever it is made.
+
+    Raises:
+        InvalidInput: the arguments do not fit, or are not JSON.
+    """
+    if problem := misfit(task, args, kwargs):
+        raise fa.InvalidInput(f"the arguments do not fit the task {task.module_path}: {problem}")
+    if task.run_after is not None:
+        raise fa.InvalidInput(
+            f"fa.call cannot apply the run_after of {task.module_path}: pass delay= to the start"
+        )
+    try:
+        job = job_of(task, args, kwargs, NOT_ENQUEUED)
+    except (TypeError, ValueError) as error:
+        raise fa.InvalidInput(
+            f"the arguments of {task.module_path} must be JSON: {error}"
+        ) from None
+    return call_of(job, task)
+
+
+def task_schedules(config: conf.Config) -> list[fa.Schedule]:
+    """Return the schedules in the settings. This imports their tasks.
+
+    Raises:
+        ImproperlyConfigured: a schedule is invalid, or its task does not exist.
+    """
+    schedules: dict[str, fa.Schedule] = {}
+    for path, given in _given_schedules(config):
+        where = f"the option 'schedule' of the task {path!r}"
+        try:
+            schedule = _schedule(path, given)
+        except (LookupError, fa.InvalidInput) as error:
+            raise ImproperlyConfigured(f"{where}: {error}") from error
+        if schedules.setdefault(schedule.name, schedule) is not schedule:
+            raise ImproperlyConfigured(
+                f"{where}: two schedules are called {schedule.name!r}. Give each its own 'name'"
+            )
+    return list(schedules.values())
+
+
+def _given_schedules(config: conf.Config) -> Iterator[tuple[str, object]]:
+    for path, entry in config.tasks.entries.items():
+        given = entry.get("schedule")
+        if isinstance(given, Mapping):
+            yield path, given
+        else:
+            yield from ((path, each) for each in given or ())
+
+
+def _schedule(path: str, given: object) -> fa.Schedule:
+    if not isinstance(given, Mapping) or given.keys() - set(_KEYS):
+        raise fa.InvalidInput(
+            f"{given!r:.80} must be a dict with some of these keys: {', '.join(_KEYS)}"
+        )
+    options = dict(given)
+    name = options.pop("name", _default_name(path))
+    args = options.pop("args", ())
+    kwargs = options.pop("kwargs", {})
+    if not (isinstance(args, list | tuple) and isinstance(kwargs, Mapping)):
+        raise fa.InvalidInput("'args' must be a list, and 'kwargs' a dict")
+    if "cron" in options:
+        options.setdefault("timezone", settings.TIME_ZONE or "UTC")
+    call = task_call(find_task(path), args, kwargs)
+    return fa.Schedule(
+        name, call.with_options({"attributes": {"follows_deploys": True}}), **options
+    )
+
+
+def _default_name(path: str) -> str:
+    """The task's path. If that is too long, a hash replaces its beginning."""
+    if len(path) <= _NAME_LENGTH_MAX:
+        return path
+    prefix = f"{hashlib.sha256(path.encode()).hexdigest()[:8]}-"
+    return prefix + path[len(prefix) - _NAME_LENGTH_MAX :]

@@ -1,0 +1,105 @@
+"""The workflow of all Django tasks. It calls ``run_task`` once, with the options of the task.
+
+All tasks share the workflow type and the step name ``django_task``. Settings change only the step's
+options, which a replay ignores, so they can be edited while tasks are waiting.
+
+If a node cannot call a task, it parks the run, and the first node that can call the task recovers
+it. This uses neither a queue slot nor an attempt.
+
+**Why not a workflow type for each task.** Nodes announce their types at startup, whereas a task can
+live in any module. A type would also say nothing about a new parameter.
+"""
+
+import dataclasses
+import functools
+from datetime import UTC, datetime
+from typing import Any
+
+import attrs
+
+import flowactor as fa
+from flowactor.ext.django import conf, under_test
+from flowactor.ext.django.jobs import (
+    NOT_ENQUEUED,
+    Job,
+    callable_task,
+    options_of,
+    run_task,
+)
+from flowactor.ext.django.task_arguments import fitted_at_enqueue
+from flowactor.ext.django.task_options import TaskOptions
+from flowactor.extending import as_job, require_code
+
+
+def task_workflow(config: conf.Config) -> object:
+    """Return the workflow that nodes register in place of ``run_task.run``.
+
+    Raises:
+        ConfigurationError: a worker's label is invalid.
+    """
+    steps: dict[tuple[str, str, bool], fa.Step[[Job], Any]] = {}
+
+    def step_for(job: Job, *, checks_arguments: bool) -> fa.Step[[Job], Any]:
+        task = callable_task(job, checks_arguments=checks_arguments)
+        # Another process would see neither a test's transaction nor its mocks.
+        may_use_process = not under_test.NODES
+        key = (job.task, job.queue, may_use_process)
+        if key not in steps:
+            options = options_of(job, task, config)
+            steps[key] = _step(options if may_use_process else attrs.evolve(options, process=False))
+        return steps[key]
+
+    @fa.workflow(name=run_task.name)
+    async def django_task(job: Job) -> Any:
+        find = functools.partial(step_for, job, checks_arguments=fitted_at_enqueue(job.task))
+        step = require_code(find) or run_task
+        if job.enqueued_at == NOT_ENQUEUED:
+            started = datetime.fromtimestamp(fa.workflow_info().started_ns / 1e9, UTC)
+            job = dataclasses.replace(job, enqueued_at=fa.scheduled_time() or started)
+        return await step(job)
+
+    for_workers = [
+        _placed_step(label, process=process)
+        for label in sorted(set(config.tasks.values_of("on")))
+        for process in (False, True)
+    ]
+    return as_job(django_task, is_task=True, steps=for_workers)
+
+
+def _step(options: TaskOptions) -> fa.Step[[Job], Any]:
+    # A timeout cannot stop a thread, so the next attempt has to wait for its end.
+    could_overlap = (
+        options.start_to_close is not None
+        and not options.process
+        and options.retries(fa.StepTimedOut)
+        and _recorded_policy(options).maximum_attempts != 1
+    )
+    return _placed_step(options.on, process=bool(options.process)).options(
+        retry=_recorded_policy(options),
+        start_to_close=options.start_to_close,
+        on_cancel="wait" if could_overlap else "abandon",
+    )
+
+
+def _placed_step(label: str | None, *, process: bool) -> fa.Step[[Job], Any]:
+    """``Step.options`` cannot change where a step runs, so each place has its own step."""
+    step: fa.Step[[Job], Any] = run_task
+    if process:
+        step = fa.step(name=run_task.name, on=label, process=True)(run_task.function)
+    elif label is not None:
+        step = fa.step(name=run_task.name, on=label)(run_task.function)
+    return step
+
+
+def _recorded_policy(options: TaskOptions) -> fa.RetryPolicy:
+    """``run_task`` decides about the errors that a task raises. It never sees a timeout or the
+    death of its process, so the policy must name these if they are not to be retried.
+    """
+    unseen: list[type[Exception]] = [fa.StepTimedOut]
+    if options.process:
+        unseen.append(fa.Unavailable)
+    final = [error for error in unseen if not options.retries(error)]
+    policy = options.policy or fa.RetryPolicy()
+    return attrs.evolve(
+        policy, non_retryable_error_types=[*policy.non_retryable_error_types, *final]
+    )

@@ -1,0 +1,226 @@
+"""The options of single tasks, their system checks, and periodic tasks."""
+
+import functools
+import threading
+from contextlib import ExitStack
+from datetime import timedelta
+
+import pytest
+from django.apps import apps
+from django.core import checks
+from django.db import transaction
+from django.test import override_settings
+from django.utils import timezone
+
+import flowactor as fa
+from flowactor.ext.django import conf, make_app, once
+from flowactor.ext.django.framework import TaskResultStatus as Status
+from flowactor.ext.django.framework import task
+from flowactor.ext.django.jobs import TaskExpired
+from flowactor.ext.django.testing import local_node
+from flowactor.observability.events import StepAbandoned
+from flowactor.workflow.steps import definition
+from tests.ext.conftest import HOST
+from tests.ext.django.conftest import until
+from tests.ext.django.shop import tasks
+
+FLAKY = tasks.flaky.module_path
+TWICE = fa.RetryPolicy(initial_interval=0.01, maximum_attempts=2)
+EVENTS = []
+WAKE = threading.Event()
+
+
+@task
+def sleep(seconds):
+    EVENTS.append("began")
+    WAKE.wait(seconds)
+    EVENTS.append("ended")
+
+
+def with_tenant(function):
+    @functools.wraps(function)
+    def wrapper(*args, tenant="", **kwargs):
+        return function(tenant.upper(), *args, **kwargs)
+
+    return wrapper
+
+
+@task
+@with_tenant
+def greet(schema, name, *, title=""):
+    return [schema, title, name]
+
+
+@task
+@with_tenant
+def old_greet(schema, name):
+    return [schema, name]
+
+
+@task
+@once
+@transaction.atomic
+def old_write(case):
+    return case
+
+
+@pytest.fixture
+def stack(databases):
+    EVENTS.clear()
+    WAKE.clear()
+    empty_the_outbox()
+    with ExitStack() as opened:
+        yield opened
+    empty_the_outbox()
+
+
+def empty_the_outbox():
+    """Each test has its own cluster, which must not find the lease or the rows of another."""
+    for model in apps.get_app_config("flowactor").get_models():
+        model.objects.all().delete()
+
+
+def with_tasks(entries, **options):
+    return override_settings(FLOWACTOR={"tasks": entries, "databases": ["default"], **options})
+
+
+def node_with(stack, entries, **app_options):
+    stack.enter_context(with_tasks(entries))
+    return stack.enter_context(local_node(make_app(**app_options)))
+
+
+def real_node_with(stack, tmp_path, entries, **config):
+    """Return a node and its app. Unlike ``local_node``, it leaves labels to workers."""
+    with with_tasks(entries):
+        app = make_app()
+    config = fa.NodeConfig(data=tmp_path, listen=f"{HOST}:0", bootstrap=True, **config)
+    node = stack.enter_context(fa.sync.Node(app, config))
+    stack.enter_context(with_tasks(entries, connect=node.address))
+    return node, app
+
+
+def outcome(result):
+    until(lambda: result.refresh() or result.is_finished)
+    return result.errors[0].exception_class if result.errors else result.return_value
+
+
+def test_the_most_specific_entry_wins_for_each_option():
+    """The order in the settings does not matter, and None restores the default."""
+    entries = {"a.b.c": {"on": None}, "a.b.*": {"expires": 2}, "*": {"expires": 1, "on": "x"}}
+    with with_tasks(entries):
+        found = [conf.load().tasks.of(path, "timed") for path in ("a.b.c", "a.b.d", "z.z")]
+    assert [(x.on, x.expires, x.start_to_close) for x in found] == [
+        (None, 2, 1),
+        ("x", 2, 1),
+        ("x", 1, 1),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("entries", "problem"),
+    [
+        ({FLAKY: {}, "tests.ext.django.shop.*": {}, "*.flaky": {}}, None),
+        ({f"{FLAKY}y": {}}, "matches no task"),
+        ({"tests.ext.django.shop.video*": {}}, "matches no task"),
+        ({"nowhere.*": {}}, "matches no task"),
+        ({FLAKY: 3}, "invalid entry"),
+        ({FLAKY: {"retries": 3}}, "unknown"),
+        ({FLAKY: {"expires": True}}, "seconds or a timedelta"),
+        ({FLAKY: {"retry_on": ["no.Such"]}}, "cannot be imported"),
+        ({FLAKY: {"retry_on": [int]}}, "not an exception"),
+        ({FLAKY: {"on": ""}}, "label"),
+        ({FLAKY: {"queue": "other"}}, "QUEUES"),
+        ({"*": {"schedule": {"every": 1}}}, "not a pattern"),
+        ({FLAKY: {"schedule": {"each": 1}}}, "these keys"),
+        ({FLAKY: {"schedule": {"every": 1}}}, "do not fit"),
+        ({tasks.fail.module_path: {"schedule": [{"every": 1}, {"every": 2}]}}, "own 'name'"),
+    ],
+)
+def test_the_system_check_finds_mistakes(entries, problem):
+    """Each gets one message."""
+    with with_tasks(entries):
+        found = [x.msg for x in checks.run_checks() if x.id in ("flowactor.E001", "flowactor.W010")]
+    assert [problem in message for message in found] == ([True] if problem else [])
+
+
+def test_only_the_listed_errors_are_retried(stack):
+    """``RetryAfter`` need not be listed, and there are four attempts by default."""
+    node = node_with(stack, {FLAKY: {"retry_on": ["builtins.ValueError"], "queue": "single"}})
+    results = [tasks.flaky.enqueue(errors=x) for x in (["bad", "later"], ["group"], ["bad"] * 9)]
+    node.run(60)
+    assert [(outcome(x), x.attempts) for x in results] == [
+        (None, 3),
+        (ExceptionGroup, 1),
+        (ValueError, 4),
+    ]
+    assert node.client.search("queue=single").count() == 3
+
+
+def test_an_expired_task_is_not_called(stack):
+    """Nor is it retried. The time of a delayed task counts from its ``run_after``."""
+    node = node_with(stack, {sleep.module_path: {"expires": 1e-6, "retry": TWICE}})
+    late = sleep.enqueue(0)
+    delayed = sleep.using(run_after=timezone.now() + timedelta(hours=1)).enqueue(0)
+    node.run(hours=2)
+    assert (outcome(late), late.attempts, outcome(delayed)) == (TaskExpired, 1, None)
+    assert EVENTS == ["began", "ended"]
+
+
+def test_a_periodic_task_is_an_ordinary_task(stack):
+    """It has retries, a retention and a result, whether the settings or the app schedule it."""
+    schedule = {"cron": "0 * * * *", "runs": 1, "kwargs": {"errors": ["bad"]}}
+    entries = {FLAKY: {"schedule": schedule, "retry": TWICE, "expires": 600}}
+    node = node_with(stack, entries, schedules=[fa.Schedule("own", tasks.fail, every=60, runs=1)])
+    node.run(hours=2)
+    [run] = node.client.search(f"task={FLAKY}")
+    result = tasks.flaky.get_result(run.workflow_id)
+    assert (result.status, result.attempts) == (Status.SUCCESSFUL, 2)
+    assert result.finished_at - result.enqueued_at < timedelta(hours=1)
+    assert node.client.get_handle(result.id).describe().expires_ns
+    assert node.client.search("schedule=own status=failed").count() == 1
+
+
+def test_a_wrong_call_fails_but_a_newer_call_waits(stack, monkeypatch):
+    """This also holds behind decorators, which may add and consume arguments."""
+    node = node_with(stack, {"*": {"retry": fa.RetryPolicy(maximum_attempts=1)}})
+    wrong = [tasks.write.enqueue(), greet.enqueue("ann", typo=1), greet.enqueue()]
+    right = greet.enqueue("ann", tenant="acme")
+    parked = tasks.write.enqueue("new", suffix="!")
+    retried = greet.enqueue("bob", title="Dr")
+    with monkeypatch.context() as old_code:
+        old_code.setattr(tasks, "write", old_write)
+        old_code.setitem(globals(), "greet", old_greet)
+        node.run(5)
+    assert "suffix" in node.client.get_handle(parked.id).describe().reason
+    node.run(60)
+    assert list(map(outcome, wrong)) == [TypeError] * 3
+    assert (outcome(right), outcome(retried)) == (["ACME", "ann"], ["", "Dr", "bob"])
+
+
+@pytest.mark.parametrize("label", [None, "heavy"])
+@pytest.mark.parametrize(("patience", "seconds", "attempts"), [(60, 0.3, 2), (1, 60, 1)])
+def test_a_thread_is_not_retried_beside_itself(
+    stack, tmp_path, monkeypatch, label, patience, seconds, attempts
+):
+    """The retry waits for the thread, and is given up if that takes too long."""
+    monkeypatch.setattr(definition, "CANCEL_TIMEOUT_SECONDS", patience)
+    node, app = real_node_with(
+        stack, tmp_path, {"*": {"start_to_close": 0.1, "retry": TWICE, "on": label}}
+    )
+    if label:
+        stack.enter_context(fa.sync.Worker(app, node.address))
+    assert outcome(sleep.enqueue(seconds)) is fa.StepTimedOut
+    WAKE.set()
+    until(lambda: EVENTS[-1] == "ended")
+    assert ["began", "ended"] * attempts == EVENTS
+
+
+def test_an_abandoned_thread_is_logged_with_its_task(stack, tmp_path):
+    """The name of its step is the same for all tasks."""
+    events = []
+    real_node_with(stack, tmp_path, {"*": {"start_to_close": 0.1}}, on_event=events.append)
+    sleep.enqueue(60)
+    assert until(lambda: [x.task for x in events if isinstance(x, StepAbandoned)]) == [
+        sleep.module_path
+    ]
+    WAKE.set()

@@ -1,0 +1,95 @@
+"""Tasks and their schedules during deploys, without Django."""
+
+import pytest
+import trio
+
+import flowactor as fa
+from flowactor.extending import as_job, require_code
+from flowactor.limits import TASK_DEPLOY_SECONDS
+from flowactor.testing.deployment import check_deployment
+from tests.cluster.harness import cluster
+
+pytestmark = pytest.mark.long
+
+
+@fa.step
+async def attempt_number() -> int:
+    return fa.step_info().attempt
+
+
+@fa.step
+async def alert(failed: fa.FailedRun) -> None:
+    pass
+
+
+def app_with(*known, every=None):
+    """An app that has the code of the ``known`` tasks."""
+
+    @fa.workflow
+    async def django_task(name: str) -> int:
+        require_code(lambda: dict.fromkeys(known)[name])
+        return await attempt_number()
+
+    call = fa.call(django_task, "old", attributes={"follows_deploys": True})
+    return fa.App(
+        [as_job(django_task, is_task=True)],
+        queues=[fa.Queue("q", concurrency=1)],
+        schedules=[fa.Schedule("periodic", call, every=every)] if every else [],
+        on_failure=alert,
+    )
+
+
+async def deploy(c, node, app):
+    await c.stop(node)
+    await c.start(node, app=app)
+    await c.settle()
+    await trio.sleep(2)
+
+
+async def test_only_a_node_with_the_code_recovers_a_task(tmp_path, autojump_clock):
+    """Until then, the task uses no slot and no attempt, and is reported after a grace period."""
+    async with cluster(tmp_path, app_with("old"), 3, seconds=2000) as c:
+        client = c.client(1)
+        new = await client.start("django_task", "new", queue="q")
+        await client.execute("django_task", "old", queue="q")
+        await deploy(c, 2, app_with("old"))
+        assert await client.search("type=alert").count() == 0
+        await trio.sleep(TASK_DEPLOY_SECONDS)
+        assert await client.search("type=alert").count() == 1
+        await deploy(c, 3, app_with("old", "new"))
+        assert await new.result() == 1
+        assert sum("parked" in event.kind for event in await new.history()) == 1
+
+
+async def test_check_finds_the_tasks_that_would_wait_for_code(tmp_path, autojump_clock):
+    """A schedule that the deploy itself removes is not a problem."""
+    async with cluster(tmp_path, app_with("old", every=10**6), 1) as c:
+        client = c.client(1)
+        await client.start("django_task", "old", id="delayed", queue="q", delay=100)
+        await client.schedules.put(fa.Schedule("own", fa.call("django_task", "old"), every=10**6))
+        assert (await check_deployment(app_with("old"), client)).is_safe
+        report = await check_deployment(app_with(), client)
+    assert [each.name for each in report.would_park] == ["delayed"]
+    assert list(report.unreadable) == ["schedule own"]
+
+
+async def test_a_single_draining_node_uses_up_no_attempt(tmp_path, autojump_clock):
+    """A task that arrives during the drain has its first attempt after the restart."""
+    async with cluster(tmp_path, app_with("old"), 1) as c:
+        await c.node(1).drain()
+        await c.client(1).start("django_task", "old", id="late", queue="q")
+        await trio.sleep(1)
+        await deploy(c, 1, app_with("old"))
+        assert await c.client(1).get_handle("late").result() == 1
+
+
+async def test_a_schedule_follows_rolling_deploys(tmp_path, autojump_clock):
+    """It is edited, removed and brought back without a higher release."""
+    async with cluster(tmp_path, app_with("old", every=100), 3, seconds=1000) as c:
+        seen = []
+        for every in (200, None, 100):
+            for node in (1, 2, 3):
+                await deploy(c, node, app_with("old", every=every))
+                seen.append([x.schedule.every for x in await c.client(node).schedules.list()])
+            assert not (await c.client(1).status()).problems
+    assert seen == [[100], [100], [200], [200], [200], [], [100], [100], [100]]
