@@ -6,10 +6,12 @@ passes it on. If nobody reads it, the rest is lost, and the node keeps running.
 
 import atexit
 import io
+import math
 import os
 import select
 import sys
 import threading
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -17,7 +19,15 @@ from typing import Any, Final
 
 from flowactor._support.fork_safety import FORKS
 from flowactor._support.thread_errors import keep_running
+from flowactor._support.timed_queue import sleep
+from flowactor.concurrency.gil.system import monotonic
 from flowactor.limits import OUTPUT_BYTES_MAX, OUTPUT_FLUSH_SECONDS
+
+_PROMPT_WRITES_PER_SECOND: Final = 50
+_COLLECTING_SECONDS: Final = 0.02
+"""Waking the thread for each line takes the GIL away from the node several times. So once output is
+frequent, as with a backlog of Django tasks, the thread lets it collect for this long.
+"""
 
 
 class BackgroundFile(io.RawIOBase):
@@ -89,6 +99,7 @@ class BackgroundFile(io.RawIOBase):
             self._changed.wait_for(lambda: not (self._waiting or self._is_writing), seconds)
 
     def _run(self) -> None:
+        recent_writes = deque([-math.inf], maxlen=_PROMPT_WRITES_PER_SECOND)
         while True:
             with self._changed:
                 self._is_writing = False
@@ -101,6 +112,10 @@ class BackgroundFile(io.RawIOBase):
             finally:
                 with self._changed:
                     self._size -= len(data)
+            recent_writes.append(monotonic())
+            is_frequent = recent_writes[-1] - recent_writes[0] < 1
+            if is_frequent and len(data) < io.DEFAULT_BUFFER_SIZE and not self._flushes:
+                sleep(_COLLECTING_SECONDS)
 
     def _converted(self, data: bytes) -> bytes:
         assert self._convert is not None
