@@ -221,7 +221,7 @@ def _print(output: Output, views: Iterable[ScheduleView]) -> None:
     rows = [
         (
             view.name,
-            view.schedule.call.name,
+            view.schedule.call.task or view.schedule.call.name,
             view.schedule.when,
             starting.time_text(view.next) or "-",
             *(getattr(view, name) for name in counts),

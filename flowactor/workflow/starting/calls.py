@@ -14,7 +14,7 @@ from flowactor.errors import InvalidInput
 from flowactor.identity import BUILT_IN_TYPES
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.messages.kinds import StartChild
-from flowactor.machine.retention.attributes import Attribute, Filing, check_filing
+from flowactor.machine.retention.attributes import Attribute, Filing, check_filing, task_name
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.workflow.attributes import Retention, encode_start_options
 from flowactor.workflow.contexts import attach_context
@@ -79,6 +79,11 @@ class Call:
     place: QueuePlace | None = None
     start_key: str = field(default="", repr=False)
     """See ``extending.repeatable``."""
+
+    @property
+    def task(self) -> str:
+        """The import path of its Django task, or an empty string if it calls something else."""
+        return task_name(self.name, self.filing)
 
     def with_options(self, options: Mapping[str, Any]) -> "Call":
         """Return a copy of the call with the given ``RunOptions``. Raises ``InvalidInput`` if an
