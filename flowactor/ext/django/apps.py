@@ -1,5 +1,6 @@
 """The Django app that owns the bookkeeping tables, and its system checks."""
 
+import sys
 from collections.abc import Iterator
 from typing import Final
 
@@ -12,6 +13,8 @@ from flowactor.ext.django import conf
 
 _POOL_SIZE: Final = 4
 """The default of psycopg's ``min_size``, which is in turn the default of ``max_size``."""
+SETUP_MODULES: Final[set[str]] = set()
+"""The modules that had been imported when the models were ready. See ``task_values``."""
 
 
 class FlowactorConfig(AppConfig):
@@ -22,6 +25,7 @@ class FlowactorConfig(AppConfig):
 
     def ready(self) -> None:
         """Let ``manage.py check`` validate the settings."""
+        SETUP_MODULES.update(set(sys.modules) - {"__main__"})
         checks.register(_check_settings)
         checks.register(_check_task_options)
 
@@ -31,7 +35,7 @@ def _check_settings(**_: object) -> list[checks.CheckMessage]:
         config = conf.load()
     except ImproperlyConfigured as error:
         return [checks.Error(str(error), id="flowactor.E001")]
-    return list(_check_pools(config))
+    return [*_check_pools(config), *_check_sqlite(config)]
 
 
 def _check_task_options(**_: object) -> list[checks.CheckMessage]:
@@ -62,3 +66,21 @@ def _check_pools(config: conf.Config) -> Iterator[checks.CheckMessage]:
                     " the number of other steps that run at once. The outbox uses one connection.",
                     id="flowactor.W001",
                 )
+
+
+def _check_sqlite(config: conf.Config) -> Iterator[checks.CheckMessage]:
+    """A deferred transaction that has read cannot wait for the write lock, whatever its timeout.
+    A concurrency of 1 would not help, because views and the outbox write too.
+    """
+    for alias, database in settings.DATABASES.items() if config.has_tasks else ():
+        is_sqlite = database.get("ENGINE", "").endswith(("sqlite3", "spatialite"))
+        is_file = database.get("NAME") != ":memory:"
+        mode = database.get("OPTIONS", {}).get("transaction_mode") or "DEFERRED"
+        if is_sqlite and is_file and str(mode).upper() == "DEFERRED":
+            yield checks.Warning(
+                f"Tasks and views use the SQLite database {alias!r} at the same time. A transaction"
+                " that reads before it writes can then fail with 'database is locked'.",
+                hint='Add "OPTIONS": {"transaction_mode": "IMMEDIATE", "timeout": 30} to'
+                f" DATABASES[{alias!r}], so that transactions wait for each other.",
+                id="flowactor.W002",
+            )

@@ -26,7 +26,6 @@ from flowactor.ext.django.framework import (
     TaskResult,
     TaskResultDoesNotExist,
     TaskResultStatus,
-    signals,
 )
 from flowactor.ext.django.jobs import (
     NOT_ENQUEUED,
@@ -41,6 +40,7 @@ from flowactor.ext.django.jobs import (
 )
 from flowactor.ext.django.starts import start_row
 from flowactor.ext.django.tables import Tables
+from flowactor.ext.django.task_signals import signals_named
 from flowactor.extending import members_of
 
 P = ParamSpec("P")
@@ -48,8 +48,15 @@ R = TypeVar("R")
 
 _RESULT_ID: Final = re.compile(r"[!-~]{1,200}")
 """``enqueue`` chooses 32 hexadecimal digits, but schedules and callers of ``start`` do not."""
+_DELAY_SECONDS_MAX: Final = 70 * 365 * 86_400
+"""A ``run_after`` in the year 9999 stands for "never", but the cluster would refuse that delay."""
 _ATTEMPTS: Final = ("step_scheduled", "attempt_started")
 """The history events with which an attempt begins."""
+_WRAPPERS: Final = {
+    "flowactor.errors.NonRetryableError": f"step {run_task.name} raised ",
+    "builtins.RuntimeError": "coroutine raised StopIteration",
+}
+"""The errors that only wrap their cause, with the beginnings of their messages."""
 
 
 class Backend(BaseTaskBackend):
@@ -71,10 +78,11 @@ class Backend(BaseTaskBackend):
             find_task(task.module_path)
         except LookupError as error:
             raise InvalidTask(f"a node could not find this task by its name: {error}") from None
-        job = replace(job_of(task, args, kwargs, timezone.now()), backend=self.alias)
+        job = replace(job_of(task, args, kwargs, timezone.now()), backend=str.__str__(self.alias))
         call = call_of(job, task)
         result_id = outbox.new_key(call)
         not_before = 0.0 if job.run_after is None else job.run_after.timestamp()
+        not_before = min(not_before, job.enqueued_at.timestamp() + _DELAY_SECONDS_MAX)
         row = attrs.evolve(outbox.Start.of(call, result_id), key=result_id, not_before=not_before)
         try:
             start_row(row)
@@ -84,7 +92,8 @@ class Backend(BaseTaskBackend):
                 raise
             routing.tables_of(databases[0]).add("starts", attrs.asdict(row))
         result: Any = result_of(job, result_id, Progress())
-        signals.task_enqueued.send(type(self), task_result=result)
+        for signal in signals_named("task_enqueued"):
+            signal.send(type(self), task_result=result)
         return cast("TaskResult[P, R]", result)
 
     def get_result(self, result_id: str) -> "TaskResult[..., Any]":
@@ -123,7 +132,8 @@ def _in_cluster(result_id: str) -> tuple[Job, Progress]:
     run = conf.get_client().get_handle(result_id, view.run_id)
     events = run.history()
     inputs = [event.value_as(tuple[Job])[0] for event in events if event.kind == "input"]
-    job, progress = inputs[0], Progress()
+    job = inputs[-1]  # a debounce replaces the input
+    progress = Progress()
     if job.enqueued_at == NOT_ENQUEUED:
         job = replace(job, enqueued_at=_time(view.started_ns, job))
     if attempts := [event for event in events if event.kind in _ATTEMPTS]:
@@ -149,10 +159,31 @@ def _time(stamp_ns: int, job: Job) -> datetime:
 def _error(run: "fa.sync.WorkflowHandle[Any]", error: fa.RunError) -> TaskError:
     """Describe the task's exception, or the cancellation or termination by an operator."""
     if (failure := run.wait().failure) is not None:
+        failure = _as_raised(failure)
         text = "".join(_traceback_lines(failure))
         return TaskError(exception_class_path=failure.error_type, traceback=text)
     name = type(error).__name__
     return TaskError(exception_class_path=f"flowactor.{name}", traceback=f"{name}: {error}\n")
+
+
+def _as_raised(failure: Any) -> Any:
+    """Undo what has happened to the task's exception on its way through the step and the workflow.
+
+    A step wraps errors such as ``SystemExit``, and a coroutine wraps ``StopIteration``. The
+    workflow gets ``StepFailed`` in place of a class that it cannot raise.
+    """
+    wrapper = _WRAPPERS.get(failure.error_type)
+    if wrapper and failure.cause is not None and failure.message.startswith(wrapper):
+        failure = failure.cause
+    return _with_original_classes(failure)
+
+
+def _with_original_classes(failure: Any) -> Any:
+    error_type = failure.error_type
+    if error_type == "flowactor.errors.StepFailed" and failure.details:
+        error_type = fa.decode_value(failure.details).get("error_type") or error_type
+    cause = failure.cause and _with_original_classes(failure.cause)
+    return attrs.evolve(failure, error_type=error_type, cause=cause)
 
 
 def _traceback_lines(failure: Any) -> Iterator[str]:
@@ -162,7 +193,8 @@ def _traceback_lines(failure: Any) -> Iterator[str]:
     yield "Traceback (most recent call last):\n"
     for frame in failure.traceback:
         yield f'  File "{frame.file}", line {frame.line}, in {frame.function}\n    {frame.text}\n'
-    yield f"{failure.error_type.removeprefix('builtins.')}: {failure.message}\n"
+    name = failure.error_type.removeprefix("builtins.")
+    yield f"{name}: {failure.message}\n" if failure.message else f"{name}\n"
     yield from (f"{note}\n" for note in failure.notes)
     for number, member in enumerate(members_of(failure), 1):
         yield f"+---------------- {number} ----------------\n"

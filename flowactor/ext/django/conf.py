@@ -218,7 +218,8 @@ def _queues(concurrency: int | Mapping[str, int]) -> tuple[fa.Queue, ...]:
             f"the option 'concurrency' names the queue {unknown[0]!r}: add it to QUEUES in TASKS"
         )
     return tuple(
-        fa.Queue(name, concurrency=limits.get(name, CONCURRENCY)) for name in sorted(names)
+        fa.Queue(str.__str__(name), concurrency=limits.get(name, CONCURRENCY))
+        for name in sorted(names)
     )
 
 

@@ -5,7 +5,7 @@ import traceback
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from datetime import UTC, datetime
-from typing import Any, Final, NoReturn, cast
+from typing import Any, Final, NoReturn
 
 from django.conf import settings
 from django.utils import timezone
@@ -20,8 +20,6 @@ from flowactor.ext.django.framework import (
     TaskError,
     TaskResult,
     TaskResultStatus,
-    normalize_json,
-    signals,
 )
 from flowactor.ext.django.task_arguments import (
     fitted_at_enqueue,
@@ -30,6 +28,8 @@ from flowactor.ext.django.task_arguments import (
     noting_misfit,
 )
 from flowactor.ext.django.task_options import TaskOptions
+from flowactor.ext.django.task_signals import signals_named
+from flowactor.ext.django.task_values import portable
 from flowactor.extending import decide_retry, encode_value, is_retryable
 
 NOT_ENQUEUED: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -94,10 +94,10 @@ def job_of(
         queue = routed
     return Job(
         task.module_path,
-        cast("list[Any]", normalize_json(args)),
-        cast("dict[str, Any]", normalize_json(kwargs)),
-        task.backend,
-        queue,
+        portable(args),
+        portable(kwargs),
+        str.__str__(task.backend),  # either may be a member of an enum
+        str.__str__(queue),
         int(task.priority),
         task.run_after,
         enqueued_at,
@@ -203,15 +203,16 @@ def run_task(job: Job) -> Any:
         if getattr(info.reporter, "is_over", False):
             return  # the task was terminated or will be repeated, so this outcome is not stored
         progress.status, progress.finished_at = status, timezone.now()
-        signals.task_finished.send_robust(
-            sender, task_result=result_of(job, info.workflow_id, progress)
-        )
+        finished = result_of(job, info.workflow_id, progress)
+        for signal in signals_named("task_finished"):
+            signal.send_robust(sender, task_result=finished)
 
     try:
         _check_expiry(job, options, now)
-        signals.task_started.send(sender, task_result=running)
+        for signal in signals_named("task_started"):
+            signal.send(sender, task_result=running)
         context = [TaskContext(task_result=running)] if task.takes_context else []
-        value = normalize_json(task.call(*context, *job.args, **job.kwargs))
+        value = portable(task.call(*context, *job.args, **job.kwargs))
         # The signal must not report a value that the node then refuses.
         encode_value(value, Any, f"result of task {job.task}")
         progress.value = value

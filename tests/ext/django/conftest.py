@@ -11,6 +11,7 @@ from importlib.util import find_spec
 import django
 import pytest
 from django.conf import settings
+from django.core import checks
 from django.core.management import call_command
 from django.db import connections
 
@@ -134,6 +135,11 @@ def no_cluster(client):
         reserved.bind((HOST, 0))
         with override_settings(FLOWACTOR={"connect": f"{HOST}:{reserved.getsockname()[1]}"}):
             yield
+
+
+def check_ids(**options):
+    """What the system checks report. This project keeps SQLite's default mode on purpose."""
+    return [each.id for each in checks.run_checks(**options) if each.id != "flowactor.W002"]
 
 
 def until(condition):

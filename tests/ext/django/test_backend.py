@@ -8,6 +8,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import transaction
 from django.test import override_settings
 from django.utils import timezone
+from django.utils.safestring import SafeString
 
 import flowactor as fa
 from flowactor.ext.django import Backend, make_app, start
@@ -23,6 +24,10 @@ pytestmark = pytest.mark.usefixtures("relays")
 
 class OwnBackend(Backend):
     pass
+
+
+class Caption(str):
+    __slots__ = ()
 
 
 def finished(result):
@@ -242,3 +247,19 @@ def test_starts_without_an_id_are_separate_runs(client):
             start(fa.call("echo", "hi"))
     start(fa.call("echo", "hi"))
     until(lambda: client.list(type="echo").total == before + 3)
+
+
+def test_a_debounced_task_is_unique_while_it_waits(client):
+    """It runs once with the last arguments, and its result shows them."""
+    write = tasks.write.using(queue_name="single")
+    client.queues.pause("single")
+    runs = [client.debounce(fa.call(write, f"edit {n}"), id="page", quiet=0) for n in range(3)]
+    client.queues.resume("single")
+    assert finished(write.get_result(runs[0].id)).args == ["edit 2"]
+    assert [each.case for each in Entry.objects.filter(case__startswith="edit ")] == ["edit 2"]
+
+
+def test_a_value_keeps_its_class_only_if_every_process_knows_it():
+    """A node may never import the module of this test, but it has set up Django."""
+    stored = finished(tasks.write.enqueue(Caption("a"), suffix=SafeString("<b>")))
+    assert (type(stored.args[0]), type(stored.kwargs["suffix"])) == (str, SafeString)

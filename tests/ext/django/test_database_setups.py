@@ -8,7 +8,6 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, transaction
 from django.test import override_settings
@@ -20,6 +19,7 @@ from flowactor.ext.django.tables import Tables
 from flowactor.ext.outbox.relay import Round
 from flowactor.testing import step_attempt
 from tests.ext.django import setups
+from tests.ext.django.conftest import check_ids
 from tests.ext.django.shop.models import Entry
 from tests.ext.django.test_messages import Order, note
 from tests.ext.killing import is_killed
@@ -198,4 +198,4 @@ def test_a_check_compares_the_concurrency_with_the_pool(configure, pool, warning
     """The project's four queues run up to 31 tasks."""
     configure("postgres", {"OPTIONS": {"pool": pool}, "CONN_MAX_AGE": 0})
     with override_settings(FLOWACTOR={}):
-        assert [each.id for each in checks.run_checks()] == ["flowactor.W001"] * warnings
+        assert check_ids() == ["flowactor.W001"] * warnings

@@ -15,6 +15,7 @@ from django.test import override_settings
 import flowactor as fa
 import flowactor.ext.django
 from flowactor.ext.django import conf, make_app
+from tests.ext.django.conftest import check_ids
 from tests.ext.django.shop import workflows
 
 PLAIN_APP = fa.App([])
@@ -23,7 +24,15 @@ PLAIN_APP = fa.App([])
 def test_the_migrations_match_the_models(databases):
     """Otherwise ``makemigrations`` would write into the installed package."""
     call_command("makemigrations", "flowactor", check=True, dry_run=True, verbosity=0)
-    assert checks.run_checks(databases=["default", "postgres"]) == []
+    assert check_ids(databases=["default", "postgres"]) == []
+
+
+@pytest.mark.parametrize(("mode", "count"), [(None, 1), ("deferred", 1), ("IMMEDIATE", 0)])
+def test_a_check_names_the_setting_that_sqlite_needs(configure, mode, count):
+    """Without it, concurrent tasks fail with "database is locked"."""
+    configure("legacy", {"OPTIONS": {"transaction_mode": mode}})
+    hints = [each.hint for each in checks.run_checks() if "'legacy'" in each.msg]
+    assert ["transaction_mode" in hint for hint in hints] == [True] * count
 
 
 def test_each_usable_database_gets_a_relay():
