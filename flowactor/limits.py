@@ -689,9 +689,11 @@ UNLOAD_CHECKS_PER_TICK: Final = 1_000
 DEPLOY_SAMPLE_RUNS: Final = 20
 """How many dormant runs of each workflow version a node wakes when it starts, in each group."""
 WAKES_AT_ONCE_MAX: Final = 32
-"""How many dormant runs can wake together. This and the next three limits are replicated rules."""
+"""How many dormant runs can wake together. This and the next four limits are replicated rules."""
 WAKE_NS_PER_BUSY_RUN: Final = 8_000
 """Each busy run of a group adds this to the time between two wake-ups."""
+WAKE_NS_PER_UNREAD_INBOX: Final = 50_000
+"""A busy run adds this too while its code has yet to get an event, which shows a lack of CPU."""
 WAKE_NS_MIN: Final = 1_000_000
 """At most 1,000 runs of a group wake per second."""
 WAKE_NS_MAX: Final = 100_000_000

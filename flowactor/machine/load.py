@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final
 
-from flowactor.identity import NodeId, RunId
+from flowactor.identity import ACTOR_VERSION, NodeId, RunId
 from flowactor.machine.runs.holds import Holds
 from flowactor.machine.state import RunState, StepState
 
@@ -35,6 +35,13 @@ class Load:
     def total(self) -> int:
         """The number of busy runs."""
         return len(self._owners)
+
+    def count_unread(self) -> int:
+        """The number of busy workflows with events that their code has not got yet. Actors do not
+        count, because their messages also wait while an earlier one executes a step.
+        """
+        runs = map(self._open.get, self._owners)
+        return len([run for run in runs if run and run.inbox and run.version != ACTOR_VERSION])
 
     def add(self, run: RunState) -> None:
         """Count a run for its owner. The end of the entry corrects this if it is not busy."""

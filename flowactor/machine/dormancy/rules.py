@@ -3,15 +3,22 @@
 Timers wake runs at a limited pace, or a million timers at midnight would fill the memory. Each
 wake-up costs a span of log time, which grows with the number of busy runs. With 500 busy runs it
 costs 4 ms, so 250 runs wake per second. If the group finishes them faster than that, fewer are
-busy, and the pace rises. Unused time is saved up for ``WAKES_AT_ONCE_MAX`` wake-ups, so a few
-timers always fire on time.
+busy, and the pace rises. Runs that wait for the engine weigh more than runs in a step, because new
+work would have to queue behind them. Unused time is saved up for ``WAKES_AT_ONCE_MAX`` wake-ups, so
+a few timers always fire on time.
 """
 
 from collections.abc import Callable, Iterator
 from typing import Final
 
 from flowactor.identity import ACTOR_VERSION, RunId
-from flowactor.limits import WAKE_NS_MAX, WAKE_NS_MIN, WAKE_NS_PER_BUSY_RUN, WAKES_AT_ONCE_MAX
+from flowactor.limits import (
+    WAKE_NS_MAX,
+    WAKE_NS_MIN,
+    WAKE_NS_PER_BUSY_RUN,
+    WAKE_NS_PER_UNREAD_INBOX,
+    WAKES_AT_ONCE_MAX,
+)
 from flowactor.machine.dormancy.index import (
     DormantRun,
     FailingWith,
@@ -168,6 +175,8 @@ class Dormancy:
     def wake_cost_ns(self) -> int:
         """The time between two wake-ups that the group can sustain at present."""
         cost_ns = self._live.load.total * WAKE_NS_PER_BUSY_RUN
+        if cost_ns < WAKE_NS_MAX:
+            cost_ns += self._live.load.count_unread() * WAKE_NS_PER_UNREAD_INBOX
         return min(max(cost_ns, WAKE_NS_MIN), WAKE_NS_MAX)
 
     @property
