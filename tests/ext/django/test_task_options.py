@@ -224,3 +224,13 @@ def test_an_abandoned_thread_is_logged_with_its_task(stack, tmp_path):
         sleep.module_path
     ]
     WAKE.set()
+
+
+def test_a_stored_call_of_a_task_can_be_retried(stack):
+    """Its run fills in the time of enqueueing, which must not upset the replay of a fork."""
+    node = node_with(stack, {})
+    run = node.client.start(fa.call(tasks.fail))
+    node.run(60)
+    fork = run.fork()
+    node.run()
+    assert fork.describe().status is fa.RunStatus.FAILED

@@ -257,3 +257,18 @@ def test_bounds_and_prefixes_of_schedules(node):
         page = visitor.send_form("/schedules?name=acme.new&prefix=acme.", action="pause").text
         assert "3 of 3 runs left" in page
         assert "schedule-old" not in page
+
+
+@pytest.mark.long
+def test_the_page_marks_a_schedule_that_the_app_has_dropped(tmp_path):
+    """The schedule that the app still has is not marked."""
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True, web="127.0.0.1:0")
+    for names in (["kept", "dropped"], ["kept"]):
+        schedules = [fa.Schedule(name, fa.call(Report.run), cron="@yearly") for name in names]
+        with (
+            fa.sync.Node(fa.App([Report], schedules=schedules), config) as running,
+            Visitor(base_url=f"http://{running.web_address}", timeout=30) as visitor,
+        ):
+            page = visitor.get("/schedules").text
+    assert 'id="undeclared-dropped"' in page
+    assert 'id="undeclared-kept"' not in page

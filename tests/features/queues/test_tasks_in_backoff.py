@@ -104,6 +104,7 @@ async def test_no_slot_is_lost_or_shared(tmp_path, autojump_clock, seed):
                 await run.resume()
         for run in runs:
             await run.wait()
+        await trio.sleep(2)  # the queue may be in another group
         queue = await client.queues.describe("q")
     assert (queue.waiting, queue.running) == (0, 0)
     assert max(executing for _, executing in BEGUN) == 2
