@@ -41,7 +41,11 @@ def _leads_tasks(replica: Replica) -> bool:
 
 async def _count(replica: Replica) -> tuple[OpenTasks, ...]:
     outcome = Promise[tuple[OpenTasks, ...] | BaseException]()
-    replica.states.current.read(count_open_tasks, outcome.set)
+
+    def done(counted: tuple[OpenTasks, ...] | BaseException) -> None:
+        outcome.set(counted)
+
+    replica.states.current.read(count_open_tasks, done)
     found = await outcome.wait()
     if isinstance(found, BaseException):
         raise found

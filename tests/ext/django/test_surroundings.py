@@ -1,8 +1,9 @@
 """Every kind of step has the links and the cache clients that a management command has."""
 
-import time
+import threading
 
 import pytest
+import trio
 from asgiref.sync import sync_to_async
 from django.core.cache import caches
 from django.core.cache.backends.locmem import LocMemCache
@@ -13,6 +14,7 @@ import flowactor as fa
 from flowactor.ext.django import make_app
 
 CONCURRENCY = 3
+ALL_AT_WORK = threading.Barrier(CONCURRENCY)
 CREATED = []
 
 
@@ -23,26 +25,25 @@ class CountedCache(LocMemCache):
         CREATED.append(self)
 
 
-def look() -> str:
-    backend = caches["default"]
+def look(backend) -> str:
     backend.user = fa.step_info().run_id
-    time.sleep(0.01)
-    return get_script_prefix() if backend.user == fa.step_info().run_id else "a shared backend"
+    ALL_AT_WORK.wait(60)
+    return "own" if backend.user == fa.step_info().run_id else "shared"
 
 
 @fa.step
 def plain() -> str:
-    return look()
+    return get_script_prefix() + look(caches["default"])
 
 
 @fa.step
 async def in_asyncio() -> str:
-    return await sync_to_async(look)()
+    return await sync_to_async(plain.function)()
 
 
 @fa.step(loop="trio")
 async def in_trio() -> str:
-    return look()
+    return get_script_prefix() + await trio.to_thread.run_sync(look, caches["default"])
 
 
 @pytest.mark.parametrize(
@@ -59,6 +60,6 @@ def test_steps_have_the_prefix_and_pass_on_their_caches(databases, tmp_path, mak
     ):
         app = make(steps, queues=[fa.Queue("few", concurrency=CONCURRENCY)])
         with fa.sync.Node(app, config) as node:
-            runs = [node.client.start(step.run, queue="few") for step in steps * 10]
-            assert {run.result(60) for run in runs} == {"/shop/"}
-    assert len(CREATED) <= CONCURRENCY
+            runs = [node.client.start(step.run, queue="few") for step in steps * 2 * CONCURRENCY]
+            assert {run.result(60) for run in runs} == {"/shop/own"}
+    assert len(CREATED) == CONCURRENCY
