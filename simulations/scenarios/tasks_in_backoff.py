@@ -1,5 +1,8 @@
 """Webhooks fail twice before they succeed, while nodes crash and an operator intervenes.
 
+Six tasks share two slots, and two of them also share a key. During the first backoffs, the operator
+pauses one task and cancels another.
+
 Protects: a task holds no slot during a backoff, and each of its attempts has its own admission.
 """
 
