@@ -67,6 +67,7 @@ from flowactor.security.keys import Keys
 from flowactor.storage.file_locks import Locked
 from flowactor.workflow import App, RunOptions, Signature, definition_of
 from flowactor.workflow.discovery import collect_app
+from flowactor.workflow.engine.call_matching import AfterRepair
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.functions import Startable
 from flowactor.workflow.names import ALL_LABELS
@@ -249,7 +250,8 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
     try:
         with _noting_interruption(journal):
             if id is None:
-                ended = script_call.run_or_continue(start, definition.run, journal)
+                declared = getattr(workflow, "after_repair", None)  # see ``Step.run``
+                ended = script_call.run_or_continue(start, definition.run, journal, declared)
             else:
                 ended = script_call.run_once(start, id)
     except KeyboardInterrupt as interrupt:
@@ -293,7 +295,11 @@ class _ScriptCall:
             return _wait(client, start(client, id=workflow_id, if_running=policy), self.config.data)
 
     def run_or_continue(
-        self, start: _Start, signature: Signature, journal: ScriptJournal | None
+        self,
+        start: _Start,
+        signature: Signature,
+        journal: ScriptJournal | None,
+        declared: AfterRepair | None,
     ) -> Ended:
         """Get the outcome from the journal, or else from an interrupted run or a new one."""
         if journal is None:
@@ -303,7 +309,7 @@ class _ScriptCall:
         keys = None if self.config.keys is None else Keys(read_ring(self.config.keys))
         sealer = Sealer(keys, compress=self.config.compress, token_hex=SystemEntropy().token_hex)
         reuses = self.if_running != "replace"
-        begun = journal.begin(self.request, signature, sealer, reuses=reuses)
+        begun = journal.begin(self.request, signature, sealer, reuses=reuses, declared=declared)
         finished = begun.finished
         if finished is None or not journal.is_delivered(finished):
             with self._node() as client:

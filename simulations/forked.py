@@ -242,6 +242,7 @@ class BoxOffice:
             return RIGHT
         first, errors = fa.workflow_info().run_id, []
         await fa.sleep(0.05)
+        verdict = RIGHT  # a retry that returned early would be parked for the calls it left out
         for guest in ("ann", "bob", "cid"):
             try:
                 await admit(guest, first)
@@ -249,10 +250,10 @@ class BoxOffice:
                 errors.append(error)
                 continue
             if (await print_ticket() == first) == (guest == "ann"):
-                return f"{guest} has the wrong ticket"
+                verdict = f"{guest} has the wrong ticket"
         if errors:
             raise errors[0]
-        return RIGHT
+        return verdict
 
 
 def decisions(name: str, at: float) -> Iterator[Act]:

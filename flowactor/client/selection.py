@@ -10,7 +10,7 @@ from flowactor.client.bulk_run import BulkReport
 from flowactor.client.calls import typed as typed_calls
 from flowactor.client.cluster import Cluster
 from flowactor.client.connection.request_sender import RequestSender, expect
-from flowactor.client.forks.planning import Before, Matching, check_matching, step_name
+from flowactor.client.forks.planning import Before, Matching, check_options, step_name
 from flowactor.client.handle import WorkflowHandle
 from flowactor.concurrency.bridge import checkpoint
 from flowactor.identity import RunId
@@ -85,6 +85,7 @@ class Selection:
         arguments: str | bytes = "[]",
         version: int = 0,
         option: str = "",
+        repair: str = "",
     ) -> BulkOperation:
         """Start an action and return without waiting for it to finish.
 
@@ -94,7 +95,8 @@ class Selection:
             name: the name of the signal, of the step before which to fork, or of the doubtful call.
             arguments: the signal's arguments, as JSON.
             version: the workflow version that the forks use.
-            option: ``"arguments"`` for the matching of forks, or ``"remaining"`` for a decision.
+            option: the ``matching`` of forks, or ``"remaining"`` for a decision.
+            repair: the step whose failed calls the forks repeat.
         """
         run_id = RunId(self._sender.entropy.token_hex(16))
         ids, criteria = (f"bulk-{run_id}", run_id), reached_by(self._criteria, action)
@@ -102,7 +104,7 @@ class Selection:
             arguments = attach_context_to_json(arguments)
         given = (arguments, "") if isinstance(arguments, bytes) else (b"", arguments)
         await self._sender.change(
-            StartBulk(*ids, criteria, action, reason, name, *given, version, option)
+            StartBulk(*ids, criteria, action, reason, name, *given, version, option, repair)
         )
         return BulkOperation(WorkflowHandle(self._sender, *ids, BulkReport))
 
@@ -144,15 +146,18 @@ class Selection:
         *,
         version: int = 0,
         matching: Matching = "checked",
+        repair: Before = None,
         progress: Progress | None = None,
     ) -> int:
         """Fork each run under its own workflow id. A run whose id now belongs to another run is
         left unchanged.
         """
-        check_matching(matching)
+        step = step_name(before)
+        failed_step = step_name(repair, "repair")
+        check_options(matching, step, failed_step)
         option = "" if matching == "checked" else matching
         return await self._act(
-            "fork", progress, name=step_name(before), version=version, option=option
+            "fork", progress, name=step, version=version, option=option, repair=failed_step
         )
 
     async def decide(

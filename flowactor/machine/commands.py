@@ -44,7 +44,7 @@ class Likeness(enum.Enum):
 
     EQUAL = 0
     CHANGED = 1
-    """It repeats a failed call with other values."""
+    """It is executed in place of the earlier call, which had failed or has to run again."""
     CHOSEN = 2
     """It has other values, but an operator has chosen the earlier result."""
 
@@ -314,11 +314,17 @@ class CompleteRun:
 @record(27)
 @frozen
 class FailRun:
-    """End the run with an error. For ``cleanup`` see ``workflow.engine.cleanups``."""
+    """End the run with an error.
+
+    Attributes:
+        cleanup: the calls that cleaned up after the error (``workflow.engine.cleanups``).
+        causes: the failed calls that raised it (``workflow.engine.error_sources``).
+    """
 
     failure: Failure
     site: str = field(default="", eq=False)
     cleanup: tuple[StepKey, ...] = since(8, default=(), eq=False)
+    causes: tuple[StepKey, ...] = since(10, default=(), eq=False)
 
 
 @record(28)

@@ -1,5 +1,7 @@
 """The events of a run: the input of its interpreter, in order of consumption."""
 
+import enum
+
 from attrs import frozen
 
 from flowactor._support.fast_frozen import fast_frozen
@@ -22,6 +24,19 @@ class Outcome:
     refused: bool = False
 
 
+class CallRole(enum.Enum):
+    """What a finished call has to do with the errors that a retry repairs. Since level 10."""
+
+    NONE = 0
+    """It did not follow such an error, or it was made to handle one."""
+    OTHER_ITEM = 1
+    """It is the work of an item that has not failed, such as the next turn of a loop."""
+    CLOSING = 2
+    """It may have needed the failed work, as a ``publish()`` after a loop does."""
+    CLEANUP_BATCH = 3
+    """It is cleanup, which runs again, but has handled a batch: ``finally: flush(rows)``."""
+
+
 @record(1800)
 @frozen
 class EarlierCall:
@@ -40,6 +55,8 @@ class EarlierCall:
         is_unique: the origin has made no equal call, also before the fork point.
         is_kept: it was made before the fork point, and the fork executes it again.
         has_checkpoints: it is an unfinished step that has recorded results.
+        needs_decision: a strict retry asks before it reuses this closing call, or puts the items
+            of this cleanup into another batch.
     """
 
     number: int
@@ -56,6 +73,8 @@ class EarlierCall:
     is_unique: bool = since(9, default=False)
     is_kept: bool = since(9, default=False)
     has_checkpoints: bool = since(9, default=False)
+    role: CallRole = since(10, default=CallRole.NONE)  # noqa: RUF009
+    needs_decision: bool = since(10, default=False)
 
     @property
     def is_message(self) -> bool:

@@ -484,6 +484,11 @@ REPAIRED_ANCESTORS: Final = 10
 DORMANT_RUNS: Final = 10
 """From this level on, owners may unload waiting runs from memory (``machine.dormancy``)."""
 
+ACCOUNTED_RETRIES: Final = 10
+"""From this level on, a run records which calls caused its error, and a retry knows which finished
+calls belong to other items and which are closing calls (``workflow.engine.call_roles``).
+"""
+
 FULL_DISKS: Final = 10
 """From this level on, nodes report when their disks are nearly full (``machine.full_disks``)."""
 

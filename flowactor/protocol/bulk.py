@@ -8,7 +8,7 @@ from flowactor.codec.payloads.marks import Payload
 from flowactor.codec.record_layouts import record, since
 from flowactor.errors import InvalidInput
 from flowactor.identity import RunId
-from flowactor.machine.level import CHECKED_RETRIES, REPAIR
+from flowactor.machine.level import ACCOUNTED_RETRIES, CHECKED_RETRIES, REPAIR
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import (
     CONTROLS,
@@ -25,7 +25,11 @@ BULK_SESSION: Final = "bulk "
 """With the run id of an operation, the session of its requests."""
 _ACTIONS: Final = ("fork", "signal", "update", *(control.command for control in CONTROLS))
 _DECISIONS: Final = (ReuseCall.command, RerunCall.command)
-_OPTIONS: Final = (("fork", "arguments"), *((action, "remaining") for action in _DECISIONS))
+_OPTIONS: Final = (
+    ("fork", "arguments"),
+    ("fork", "strict"),
+    *((action, "remaining") for action in _DECISIONS),
+)
 assert {control.needs for control in CONTROLS} == {Role.OPERATOR}, "StartBulk would widen a role"
 
 
@@ -39,7 +43,8 @@ class StartBulk:
         name: of the signal or update, of the step before which to fork, or of the doubtful call.
         payload: the encoded arguments; if it is empty, ``arguments`` has them as JSON.
         version: of the forks.
-        option: ``"arguments"`` for the matching of forks, or ``"remaining"`` for a decision.
+        option: the matching of forks unless it is the default, or ``"remaining"`` for a decision.
+        repair: the step whose failed calls the forks repeat.
     """
 
     needs = Role.OPERATOR
@@ -54,10 +59,13 @@ class StartBulk:
     arguments: str = "[]"
     version: int = 0
     option: str = since(CHECKED_RETRIES, default="")
+    repair: str = since(ACCOUNTED_RETRIES, default="")
 
     @property
     def level(self) -> int:
         """The lowest level of a group whose nodes can all carry out the action."""
+        if self.repair or self.option == "strict":
+            return max(ACCOUNTED_RETRIES, self.criteria.level)
         controls = (each.level for each in CONTROLS if each.command == self.action)
         return max(CHECKED_RETRIES if self.option else REPAIR, self.criteria.level, *controls)
 
@@ -73,6 +81,8 @@ class StartBulk:
             raise InvalidInput(f"no action {self.action!r}; there are: {', '.join(_ACTIONS)}")
         if self.option and (self.action, self.option) not in _OPTIONS:
             raise InvalidInput(f"{self.action} has no option {self.option!r}")
+        if self.repair and (self.action != "fork" or self.name):
+            raise InvalidInput("repair is only for a fork without before")
         if self.action in ("signal", "update") and not self.name:
             raise InvalidInput(f"name the {self.action}")
 

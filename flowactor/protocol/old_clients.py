@@ -30,9 +30,10 @@ from flowactor.machine.commands import (
 )
 from flowactor.machine.events import CallDecided, Forked, RunStarted
 from flowactor.machine.failures import without_log
-from flowactor.machine.forks.plan import ForkPlan, unchecked, without_earlier
+from flowactor.machine.forks.plan import ForkPlan, unchecked, without_earlier, without_roles
 from flowactor.machine.history import Arrived, Checkpoint, HistoryRecord
 from flowactor.machine.level import (
+    ACCOUNTED_RETRIES,
     CHECKED_RETRIES,
     FAILING_STEPS,
     FAITHFUL_FORKS,
@@ -154,6 +155,8 @@ def _at_level(record: T, level: int) -> T:
     given: Any = record
     if level < CHECKED_RETRIES:
         given = unchecked(record) if level >= REUSED_CALLS else without_earlier(record)
+    elif level < ACCOUNTED_RETRIES:
+        given = without_roles(record)
     if isinstance(given, Advance):
         kept = (x for x in given.commands if not isinstance(x, MarkReading) or level >= x.level)
         given = evolve(given, commands=tuple(_at_level(each, level) for each in kept))

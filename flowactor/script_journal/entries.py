@@ -30,6 +30,7 @@ class CallBegun:
         command: a digest of the command line.
         arguments: with their context.
         is_handling: the script made the call while it was handling an error.
+        is_rerun: it runs because of a decision or a declaration, perhaps for a finished call.
     """
 
     execution: int
@@ -38,6 +39,7 @@ class CallBegun:
     name: str
     arguments: Payload
     is_handling: bool = since(9, default=False)
+    is_rerun: bool = since(10, default=False)
 
 
 @record(2004)
@@ -60,7 +62,8 @@ class CallMatched:
 @frozen
 class CallDoubted:
     """An execution has stopped at this call, to ask for a decision. It has ``offered`` the outcome
-    of the call that began with this execution and number, if there was one.
+    of the call that began with this execution and number, if there was one. The number 0 stands for
+    the end of the script.
     """
 
     execution: int

@@ -36,9 +36,10 @@ from flowactor.script_journal.entries import (
 from flowactor.script_journal.matching import EarlierCalls, Match
 from flowactor.script_journal.polling import Loop
 from flowactor.script_journal.process import SignalWatch, main_script
-from flowactor.script_journal.retries import VARIABLE, Stack, checked_choice
+from flowactor.script_journal.retries import VARIABLE, Stack, parse_variable
 from flowactor.storage.file_locks import Locked
 from flowactor.workflow import Call, Signature
+from flowactor.workflow.engine.call_matching import AfterRepair
 
 _LOGGER: Final = logging.getLogger("flowactor")
 _RESUMED: Final = (
@@ -64,6 +65,12 @@ _EQUAL_ROWS: Final = (
     "fa.run returns stored outcomes to several calls of {name} with equal input, as for equal rows"
     " of a list. If the script is polling, these outcomes are old: give each poll a new id="
 )
+_OUTDATED: Final = (
+    "fa.run returns the stored outcome of {name}, which ran without the work that this execution"
+    " has repaired. To be asked whether such a call must run again, set FLOWACTOR_RETRY=strict"
+)
+_END: Final = 0
+"""Takes the place of a call's number in a question about the end of the script."""
 _BUSY: Final = (
     "another execution of this script is using {path}, so this one neither gets stored outcomes"
     " nor stores its own. Give each execution its own directory with data="
@@ -113,7 +120,7 @@ class ScriptJournal:
         self._mutex: Final = Lock()
         self._file: JournalFile | None = None
         self._is_foreign = False
-        self._choice: Final = checked_choice(os.environ.get(VARIABLE, ""))
+        self._choice, self._is_strict = parse_variable(os.environ.get(VARIABLE, ""))
         self._question = ""
         self._command: Final = records.encode_plain(self.command)
         self._earlier = EarlierCalls((), self._command)
@@ -124,9 +131,16 @@ class ScriptJournal:
         self._calls = self._reused = self._completed = 0
 
     def begin(
-        self, call: Call, signature: Signature, sealer: Sealer, *, reuses: bool
+        self,
+        call: Call,
+        signature: Signature,
+        sealer: Sealer,
+        *,
+        reuses: bool,
+        declared: AfterRepair | None = None,
     ) -> JournaledCall:
         """Note a call, and look for its outcome. Without ``reuses``, that is dropped instead.
+        ``declared`` is the ``after_repair`` option, if the call runs a single step.
 
         Raises:
             KeyMissing: the journal is encrypted with a key that the key file lacks.
@@ -140,7 +154,9 @@ class ScriptJournal:
                 ::-1
             ]
             is_handling = sys.exception() is not None
-            match = self._match(call, signature, stack, reuses=reuses, is_handling=is_handling)
+            match = self._match(
+                call, signature, stack, declared, reuses=reuses, is_handling=is_handling
+            )
             loop, entries = self._calling_loop(call, signature, stack)
             if match.earlier:
                 execution = self._earlier.execution
@@ -167,7 +183,14 @@ class ScriptJournal:
             return begun
 
     def _match(
-        self, call: Call, signature: Signature, stack: Stack, *, reuses: bool, is_handling: bool
+        self,
+        call: Call,
+        signature: Signature,
+        stack: Stack,
+        declared: AfterRepair | None,
+        *,
+        reuses: bool,
+        is_handling: bool,
     ) -> Match:
         """A script may catch the error about a doubt, so all its later calls raise it too."""
         if not self._question:
@@ -177,15 +200,25 @@ class ScriptJournal:
             )
             choice = choice if reuses else "rerun"
             match = earlier.take_in_retry(
-                call, signature, stack, choice, number=self._calls, is_handling=is_handling
+                call,
+                signature,
+                stack,
+                choice,
+                number=self._calls,
+                is_handling=is_handling,
+                declared=declared,
             )
             if match is None or not match.question:
                 return match or earlier.take(call, signature)
-            self._question = f"{match.question}. To start over instead, delete {self._path}"
-            failed = CallsReusable(tuple(sorted(self._failed)), are_reusable=False)
-            self._append(failed, CallDoubted(earlier.execution, self._calls, match.earlier or ()))
+            self._ask(match.question, self._calls, match.earlier or ())
             _LOGGER.error("%s", self._question)
         raise DeterminismViolation(self._question)
+
+    def _ask(self, question: str, number: int, offered: tuple[int, ...]) -> None:
+        """Record a question, which the next execution can answer."""
+        self._question = f"{question}\nTo start over instead, delete {self._path}"
+        failed = CallsReusable(tuple(sorted(self._failed)), are_reusable=False)
+        self._append(failed, CallDoubted(self._earlier.execution, number, offered))
 
     def claimed(self, begun: JournaledCall, workflow_id: str) -> None:
         """Record the workflow id of a call, before its run is started."""
@@ -222,6 +255,9 @@ class ScriptJournal:
 
         An uncaught exception cuts it short, too. But the stored outcomes may be its cause, so they
         are kept only if the script has got further with their help.
+
+        Raises:
+            DeterminismViolation: the script has left out finished work, which needs a decision.
         """
         if self._file is None or os.getpid() != self._process or self._question:
             return
@@ -231,6 +267,8 @@ class ScriptJournal:
         if error and (self._earlier.has_unused_outcomes or self._calls > max(self._reused, 1)):
             self._append(CallsReusable(tuple(sorted(self._failed)), are_reusable=False))
             return
+        if not error:
+            self._check_end()
         if error and self._completed:
             self._warn(_GIVEN_UP)
         if self._earlier.has_other_jobs:
@@ -239,6 +277,16 @@ class ScriptJournal:
             self._append(taken, JobsFinished(tuple(self._earlier.continued)))
         else:
             self._file.delete()
+
+    def _check_end(self) -> None:
+        question = self._earlier.question_about_end()
+        if not question:
+            return
+        doubted = self._earlier.doubted
+        if not (doubted and doubted.number == _END and self._choice.startswith("reuse")):
+            self._ask(question, _END, ())
+            raise DeterminismViolation(self._question)
+        self._earlier.accept_end()
 
     def _calling_loop(
         self, call: Call, signature: Signature, stack: Stack
@@ -265,6 +313,7 @@ class ScriptJournal:
             call.name,
             call.arguments,
             begun.is_handling,
+            begun.match.is_rerun,
         )
         return [sealed(entry, begun.sealer)]
 
@@ -282,6 +331,8 @@ class ScriptJournal:
                 self._warn(_EQUAL_ROWS, name=name)
         if match.other_values:
             self._warn(_OTHER_CONTEXT, name=name, names=", ".join(map(repr, match.other_values)))
+        if match.is_outdated:
+            self._warn(_OUTDATED, name=name)
         if match.is_polling:
             self._warn(_POLLING, name=name)
         if match.is_done_elsewhere:
@@ -305,7 +356,10 @@ class ScriptJournal:
             return
         try:
             self._earlier = EarlierCalls(
-                (opened(x, sealer) for x in file.read()), self._command, self._choice
+                (opened(x, sealer) for x in file.read()),
+                self._command,
+                self._choice,
+                is_strict=self._is_strict,
             )
         except KeyMissing:
             file.close()
@@ -317,6 +371,33 @@ class ScriptJournal:
     def _append(self, *entries: Entry) -> None:
         if self._file is not None and entries:
             self._file.append(*entries)
+
+
+class _ExitHandler:
+    """Closes a journal at Python's exit, and makes the script fail if that raises a question.
+
+    Python ignores the exceptions of exit handlers, so only ``os._exit`` can still change the exit
+    code. It is called when Python releases this object, after all other handlers have run.
+    """
+
+    def __init__(self, journal: ScriptJournal) -> None:
+        self._journal: Final = journal
+        self._has_question = False
+
+    def __call__(self) -> None:
+        try:
+            self._journal.close()
+        except DeterminismViolation as question:
+            self._has_question = True
+            traceback.print_exception(question, limit=0)
+
+    def __del__(self) -> None:
+        if self._has_question:
+            try:
+                sys.stderr.flush()
+                sys.stdout.flush()
+            finally:
+                os._exit(1)
 
 
 _JOURNALS: Final[dict[Path, ScriptJournal]] = {}
@@ -337,5 +418,5 @@ def journal_in(directory: Path) -> ScriptJournal | None:
         path = directory.resolve() / f"script-{name}.journal"
         if path not in _JOURNALS:
             _JOURNALS[path] = ScriptJournal(path, sys.argv[1:])
-            atexit.register(_JOURNALS[path].close)
+            atexit.register(_ExitHandler(_JOURNALS[path]))
         return _JOURNALS[path]

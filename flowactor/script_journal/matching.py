@@ -26,7 +26,7 @@ from flowactor.codec.payloads.context_envelope import (
 )
 from flowactor.identity import RunId
 from flowactor.machine.commands import Likeness
-from flowactor.machine.events import EarlierCall, Outcome
+from flowactor.machine.events import CallRole, EarlierCall, Outcome
 from flowactor.machine.replies import RunStatus
 from flowactor.script_journal.entries import (
     CallBegun,
@@ -47,10 +47,9 @@ from flowactor.script_journal.retries import (
     Progress,
     ScriptRetry,
     Stack,
-    question,
 )
 from flowactor.workflow import Call, Signature
-from flowactor.workflow.engine.call_matching import Doubt
+from flowactor.workflow.engine.call_matching import AfterRepair, Doubt
 from flowactor.workflow.starting.same_input import is_same_input
 
 _COMPARED_MAX: Final = 1000
@@ -66,7 +65,7 @@ class _EarlierCall:
         finished: its outcome, even if that must not be reused.
         begun: the execution that has run it, and its number there.
         made: the latest execution that has made or reused it, and its number there.
-        is_repeated, is_chosen: see ``Progress``.
+        is_repeated, is_chosen, is_rerun: see ``Progress``.
     """
 
     execution: int
@@ -83,6 +82,7 @@ class _EarlierCall:
     made: tuple[int, int] = (0, 0)
     is_repeated: bool = False
     is_chosen: bool = False
+    is_rerun: bool = False
 
     @property
     def has_failed(self) -> bool:
@@ -116,6 +116,8 @@ class Match:
         is_done_elsewhere: it had finished only with another command line or context.
         earlier, is_chosen: see ``CallMatched``.
         question: set if the call must not run without a decision. ``earlier`` is then offered.
+        is_rerun: see ``CallBegun``.
+        is_outdated: ``finished`` belongs to a closing call that nobody has decided about.
     """
 
     finished: FinishedCall | None = None
@@ -127,6 +129,8 @@ class Match:
     earlier: tuple[int, int] | None = None
     is_chosen: bool = False
     question: str = ""
+    is_rerun: bool = False
+    is_outdated: bool = False
 
 
 def differing_names(one: Mapping[str, str], other: Mapping[str, str]) -> tuple[str, ...]:
@@ -144,7 +148,10 @@ class EarlierCalls:
         doubted: the question of the previous execution, if it had one.
     """
 
-    def __init__(self, entries: Iterable[Entry], command: bytes, choice: str = "") -> None:
+    def __init__(
+        self, entries: Iterable[Entry], command: bytes, choice: str = "", *, is_strict: bool = False
+    ) -> None:
+        self._is_strict: Final = is_strict
         self.execution = 1
         self.doubted: CallDoubted | None = None
         self._retried: Final[set[int]] = set()  # the executions of a retry that made progress
@@ -200,11 +207,15 @@ class EarlierCalls:
         ]
         progress = [
             Progress(
-                latest in (0, x.made[0]), x.execution in self._retried, x.is_repeated, x.is_chosen
+                latest in (0, x.made[0]),
+                x.execution in self._retried,
+                x.is_repeated,
+                x.is_chosen,
+                x.is_rerun,
             )
             for x in self._order
         ]
-        return ScriptRetry(calls, progress)
+        return ScriptRetry(calls, progress, is_strict=self._is_strict)
 
     def take_in_retry(
         self,
@@ -215,6 +226,7 @@ class EarlierCalls:
         *,
         number: int,
         is_handling: bool,
+        declared: AfterRepair | None,
     ) -> Match | None:
         """Like ``take``, for the call with this number. None unless an unfinished job failed."""
         if self._retry is None:
@@ -239,20 +251,35 @@ class EarlierCalls:
         new = EarlierCall(-1, ((), call.name, 0), call.arguments, is_handling=is_handling)
         offered = self.doubted and self.doubted.number == number and self.doubted.offered
         answer = Answer(choice, next((at for x, at in numbers.items() if x.begun == offered), None))
-        verdict = self._retry.match(new, sorted(numbers[x] for x in equal), stack, answer)
+        verdict = self._retry.match(new, sorted(numbers[x] for x in equal), stack, answer, declared)
         if isinstance(verdict, Doubt):
             rival = self._order[verdict.rival.number].begun if verdict.rival else None
-            return Match(question=question(new, verdict), earlier=rival)
-        if verdict[0] is None:
-            return Match()
-        found, likeness = self._order[verdict[0].number], verdict[1]
+            return Match(
+                question=self._retry.question(new, signature.names, verdict), earlier=rival
+            )
+        earlier, likeness = verdict
+        if earlier is None:
+            return Match(is_rerun=self._retry.was_rerun)
+        found = self._order[earlier.number]
         match = self._taken([found], context)
+        if likeness is Likeness.CHANGED:
+            match = evolve(match, finished=None, workflow_id="", other_values=())
+        is_unasked = likeness is Likeness.EQUAL and not (declared or self._retry.is_in_step)
         return evolve(
             match,
-            workflow_id="" if likeness is Likeness.CHANGED else match.workflow_id,
             earlier=found.begun,
             is_chosen=likeness is Likeness.CHOSEN,
+            is_rerun=self._retry.was_rerun,
+            is_outdated=is_unasked and earlier.role is CallRole.CLOSING,
         )
+
+    def question_about_end(self) -> str:
+        """See ``ScriptRetry.question_about_end``."""
+        return self._retry.question_about_end() if self._retry else ""
+
+    def accept_end(self) -> None:
+        """Let this execution finish the jobs that it has retried, although calls are left."""
+        self.continued.extend({self._jobs[call.execution] for call in self._order})
 
     def take(self, call: Call, signature: Signature) -> Match:
         """Find the earlier call that this one repeats. Each is found only once."""
@@ -350,6 +377,7 @@ class EarlierCalls:
                     numbered[execution, number] = begun = calls[-1]
                     begun.begun = begun.made = execution, number
                     begun.is_handling = entry.is_handling
+                    begun.is_rerun = entry.is_rerun
                     self._add_execution(execution)
                 case CallMatched():
                     matches.append(entry)

@@ -18,10 +18,11 @@ from flowactor.client.forks.planning import (
     Before,
     Matching,
     check_forkable,
-    check_matching,
+    check_options,
     era_of,
     fork_request,
     step_name,
+    with_cause,
 )
 from flowactor.client.forks.relatives import check_retry
 from flowactor.codec.payloads import api as payloads
@@ -325,6 +326,7 @@ class WorkflowHandle(Generic[R]):
         id: str | None = None,  # noqa: A002 - the name in the public API
         version: int = 0,
         matching: Matching = "checked",
+        repair: Before = None,
     ) -> "WorkflowHandle[R]":
         """Start a new run that reuses this run's results up to a given step.
 
@@ -340,30 +342,39 @@ class WorkflowHandle(Generic[R]):
         ``decide``. With ``matching="arguments"`` it never asks: a call gets the result of the first
         finished call with equal arguments, and runs if there is none.
 
+        A closing call, such as a ``publish()`` after a loop in which an item failed, is reused with
+        a warning. With ``matching="strict"``, the fork asks about it instead. If the run's error
+        does not say which calls caused it, name their step as ``repair``. The fork then begins at
+        the first failure of that step, and still keeps finished work.
+
         Raises:
             AlreadyExists: the id has an open run, or now belongs to another run.
-            NotFound: the run has not called that step.
+            NotFound: the run has not called the step ``before``, or ``repair`` has not failed.
             InvalidInput: ``before`` is required, because the run completed, there is no safe
-                point, or the fork would repeat the work of a child or of another fork.
+                point, or the fork would repeat the work of a child or of another fork. Or
+                ``repair`` is required, because the fork would only fail again.
             DeterminismViolation: the code does not match the history that the fork would keep.
         """
-        check_matching(matching)
-        step, view = step_name(before), self.describe()
+        step = step_name(before)
+        failed_step = step_name(repair, "repair")
+        check_options(matching, step, failed_step)
+        view = self.describe()
         name = view.workflow_id if id is None else id
-        *children, own = self._plan_forks(view, step, name, version, matching)
+        *children, own = self._plan_forks(view, step, name, version, matching, failed_step)
         for child in children:
             self._sender.change(child)
         started = expect(self._sender.change(own), Started)
         return WorkflowHandle(self._sender, name, started.run_id, self._result_type)
 
     def _plan_forks(
-        self, view: RunView, step: str, name: str, version: int, matching: str
+        self, view: RunView, step: str, name: str, version: int, matching: str, repair: str = ""
     ) -> list[ForkRun]:
         """The forks of the children that must be retried first, and then the run's own fork. All
         are planned before any is sent, so a plan that is refused changes nothing.
         """
         check_forkable(view)
         origin, answers = read_origin(self._sender, view.workflow_id, view.run_id)
+        origin = with_cause(origin, repair)
         newest, joins, failed = (
             (None, {}, []) if step else self._sender.run(check_retry, view, origin, name)
         )

@@ -12,11 +12,12 @@ import attrs
 from attrs import frozen
 
 from flowactor.client import WorkflowHandle
+from flowactor.client.forks.attended import with_matching
 from flowactor.client.forks.planning import Matching
 from flowactor.errors import DeadlineExceeded, InvalidInput
 from flowactor.identity import ACTOR_VERSION
 from flowactor.machine.actors.lifecycle import DELETED, IDLE
-from flowactor.machine.forks.decisions import doubtful_call, offers_reuse
+from flowactor.machine.forks.decisions import doubtful_call, is_about_end, offers_reuse
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.requests import (
     CONTROLS,
@@ -131,9 +132,17 @@ UPDATE: Final = Action(
 )
 
 
+def matching_in(form: Form) -> Matching | None:
+    """The matching that the visitor has chosen for a retry, if any."""
+    return "arguments" if form.get("option") else None
+
+
 async def _fork(handle: WorkflowHandle[Any], form: Form) -> bool:
-    matching: Matching = "arguments" if form.get("option") else "checked"
-    fork = await handle.fork(form.get("before", "").strip() or None, matching=matching)
+    before = form.get("before", "").strip() or None
+    repair = form.get("repair", "").strip() or None
+    fork = await with_matching(
+        matching_in(form), lambda how: handle.fork(before, matching=how, repair=repair)
+    )
     handle.run_id = fork.run_id
     return True
 
@@ -149,7 +158,8 @@ FORK: Final = Action(
     "already forked or replaced",
     lambda run: not run.status.is_open and not run.repair.replaced_by,
     (
-        Field("before", "Before step", "optional, to start earlier"),
+        Field("before", "Before step", "optional, to start earlier and reuse nothing after it"),
+        Field("repair", "Repair step", "optional, to repeat all its failed calls"),
         Field(
             "option",
             "Match finished calls by arguments alone",
@@ -180,7 +190,11 @@ _FITS: Final[Mapping[type, Callable[[RunView], bool]]] = {
         (run.status is RunStatus.PARKED and not doubtful_call(run.reason)) or run.paused
     ),
     ReuseCall: lambda run: run.status is RunStatus.PARKED and offers_reuse(run.reason),
-    RerunCall: lambda run: run.status is RunStatus.PARKED and bool(doubtful_call(run.reason)),
+    RerunCall: lambda run: (
+        run.status is RunStatus.PARKED
+        and bool(doubtful_call(run.reason))
+        and not is_about_end(run.reason)
+    ),
     RetryRun: lambda run: (
         run.status is RunStatus.RUNNING and any(step.due_ns for step in run.steps)
     ),
@@ -246,6 +260,9 @@ def for_run(action: Action, run: RunView) -> Action:
     call, *others = action.fields
     key = doubtful_call(run.reason)
     call = attrs.evolve(call, value=key if "#" in key else f"{key}#0", hint="")
+    if is_about_end(run.reason):
+        text = "Let the retry complete, although it has left out the finished calls named above."
+        return attrs.evolve(action, title="Complete anyway", help=text, fields=(call,))
     return attrs.evolve(action, fields=(call, *others))
 
 

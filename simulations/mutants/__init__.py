@@ -243,6 +243,8 @@ RULES: Final = (
     "result_stays_with_its_call",
     "descendant_repairs_its_ancestors",
     "retry_repeats_cleanup",
+    "retry_begins_at_the_cause",
+    "retry_accounts_for_finished_work",
     "one_retry_per_run",
     "keys_survive_restores",
     "fork_repeats_what_follows",

@@ -5,6 +5,7 @@ from typing import Any, Final
 from attrs import evolve
 
 import flowactor as fa
+from flowactor.client.forks import planning
 from flowactor.client.forks.compensations import Compensations
 from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.cluster_variables import Variables
@@ -22,7 +23,11 @@ from flowactor.workflow.steps.calls import SagaMarks
 from simulations import forked, swarm
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload, scripted
-from simulations.scenarios import a_saga_is_retried, two_retries_at_once
+from simulations.scenarios import (
+    a_retry_accounts_for_its_work,
+    a_saga_is_retried,
+    two_retries_at_once,
+)
 
 _APP: Final = fa.App(forked.WORKFLOWS, schedules=[forked.SCHEDULE])
 
@@ -62,6 +67,21 @@ def retry_repeats_later_calls(
 def equal_calls_match_in_order(original: Original, matching: Any, place: Any, known: Any) -> Any:
     """A retry gives the repaired item the result of the next item's equal call."""
     return next(iter(known.equal), None)
+
+
+_ACCOUNTING: Final = scripted(a_retry_accounts_for_its_work.STORY)
+
+
+@mutant(Matching.left_out, rule="retry_accounts_for_finished_work", workload=_ACCOUNTING)
+def retry_forgets_a_finished_call(original: Original, matching: Any) -> Any:
+    """A retry completes with a result that omits another item's finished work."""
+    return []
+
+
+@mutant(planning._cause, rule="retry_begins_at_the_cause", workload=_ACCOUNTING)
+def cause_is_found_by_its_text(original: Original, history: Any, end: Any) -> Any:
+    """A retry begins at the last of several equal errors, and fails with the first one again."""
+    return original(history, evolve(end, causes=()))
 
 
 @mutant(Scheduler.note_call, rule="retry_repeats_cleanup", workload=FORKED)

@@ -15,6 +15,7 @@ from flowactor.cli.run_tables import one_line
 from flowactor.client import BulkOperation, Client
 from flowactor.client.bulk import outbox_warning
 from flowactor.client.bulk_run import BulkReport
+from flowactor.client.forks.attended import begin_forks, with_matching
 from flowactor.client.forks.planning import Matching
 from flowactor.errors import InvalidInput
 
@@ -61,7 +62,10 @@ async def act_on_all(
         answer = await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True)
         if answer.strip().lower() not in ("y", "yes"):
             raise InvalidInput("not confirmed: nothing was changed")
-    operation = await selection.begin(action, **given)
+    if action == "fork":
+        operation = await begin_forks(selection, **given)
+    else:
+        operation = await selection.begin(action, **given)
     if not output.as_json:
         output.complain(
             "The operation continues if you interrupt this command. To follow it again, run:"
@@ -128,6 +132,12 @@ async def signal_all(client: Client, output: Output, terms: str, yes: bool, **gi
     return await act_on_all(client, output, "signal", terms, yes, **given)
 
 
+def _unless_attended(context: click.Context, _: click.Parameter, matching: str) -> str | None:
+    """None if a person at a terminal has left the choice to us."""
+    is_default = context.get_parameter_source("matching") is click.core.ParameterSource.DEFAULT
+    return None if is_default and is_terminal(sys.stdin) and is_terminal(sys.stdout) else matching
+
+
 @click.command()
 @one_or_all
 @click.option(
@@ -144,9 +154,18 @@ async def signal_all(client: Client, output: Output, terms: str, yes: bool, **gi
 )
 @click.option(
     "--matching",
-    type=click.Choice(["checked", "arguments"]),
+    type=click.Choice(["strict", "checked", "arguments"]),
     default="checked",
-    help="How to recognize finished calls. 'arguments' never asks, but can mix up items.",
+    help="How to recognize finished calls. 'strict' also asks before it reuses a call that followed"
+    " the failed items, and is the default at a terminal. 'arguments' never asks, but can mix up"
+    " items.",
+    callback=_unless_attended,
+)
+@click.option(
+    "--repair",
+    metavar="STEP",
+    help="Repeat the failed calls of this step, and keep finished work. Use it if the run's error"
+    " does not say which calls caused it.",
 )
 @client_command
 async def fork(
@@ -159,7 +178,8 @@ async def fork(
     before: str | None,
     new_id: str | None,
     version: int,
-    matching: Matching,
+    matching: Matching | None,
+    repair: str | None,
 ) -> Exit:
     """Retry a failed run from its failed step, as a new run.
 
@@ -170,12 +190,12 @@ async def fork(
     if where is not None:
         if new_id is not None or run_id:
             raise InvalidInput("--id and --run are for one run, not for --where")
-        option = "" if matching == "checked" else matching
-        return await act_on_all(
-            client, output, "fork", where, yes, name=before or "", version=version, option=option
-        )
-    new = await client.get_handle(workflow_id, run_id).fork(
-        before, id=new_id, version=version, matching=matching
+        given = {"name": before or "", "version": version, "repair": repair or ""}
+        return await act_on_all(client, output, "fork", where, yes, matching=matching, **given)
+    run = client.get_handle(workflow_id, run_id)
+    new = await with_matching(
+        matching,
+        lambda how: run.fork(before, id=new_id, version=version, matching=how, repair=repair),
     )
     if output.as_json:
         output.document({"id": new.id, "run_id": new.run_id})

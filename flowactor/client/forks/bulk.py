@@ -16,11 +16,13 @@ import trio
 from attrs import evolve
 
 from flowactor.client.connection.request_sender import RequestSender, expect
+from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.planning import (
     check_forkable,
     children_after,
     fork_request,
     restarted_children,
+    with_cause,
 )
 from flowactor.client.forks.relatives import Relatives
 from flowactor.client.handle import WorkflowHandle, read_origin
@@ -77,7 +79,9 @@ class BulkForks:
             return None
         if not (self._bulk.name or view.repair.replaced_by) and await self._is_continued(view):
             return None
-        bulk, (origin, answers) = self._bulk, await read_origin(self._sender, workflow_id, run_id)
+        bulk = self._bulk
+        origin, answers = await read_origin(self._sender, workflow_id, run_id)
+        origin = self._with_cause(origin)
         plan = partial(
             fork_request,
             origin,
@@ -101,6 +105,15 @@ class BulkForks:
         await self._fork_children([x for x in children if x not in later], (*above, workflow_id))
         joins, _ = await self._relatives.children(origin)
         return evolve(plan(joins), continues=newest)
+
+    def _with_cause(self, origin: ExportedHistory) -> ExportedHistory:
+        """Apply ``repair``. A selected run in which that step has not failed is retried as usual,
+        because it may be the parent or the child of a run in which it has.
+        """
+        try:
+            return with_cause(origin, self._bulk.repair)
+        except (NotFound, InvalidInput):
+            return origin
 
     async def _is_continued(self, run: RunView) -> bool:
         """True if another fork has done the run's work, is doing it, or is itself retried."""
@@ -160,7 +173,9 @@ class BulkForks:
                 run = WorkflowHandle[Any](self._sender, parent.workflow_id, parent.run_id, Any)
                 if await self._is_selected(parent):
                     with suppress(NotFound):  # it has not called that step
-                        found = children_after(await run.export(), self._bulk.name)
+                        found = children_after(
+                            self._with_cause(await run.export()), self._bulk.name
+                        )
                 self._restarts[parent.run_id] = found
             return self._restarts[parent.run_id]
 

@@ -1,6 +1,11 @@
 """The work that a run has finished, and the calls that a fork is told about so that it does not
 repeat that work. ``workflow.engine.earlier_calls`` matches them with the calls of the fork.
 
+For example, a run pays Ann, fails to pay Bob, pays Cid, and raises Bob's error. Its retry keeps the
+history up to Bob's payment, which is the *fork point*. The calls from there on become its *earlier
+calls*: Bob's without an outcome, so that it is repeated, and Cid's with its result. If that retry
+fails before it reaches Cid, his call is *unclaimed*, and is passed on to the next retry.
+
 **Why.** A retry must start before the failure, but the run may have finished other calls after it.
 Refusing all such retries would also refuse every run that has an ``except`` or ``finally`` block.
 """
@@ -30,6 +35,7 @@ from flowactor.machine.commands import (
     Send,
 )
 from flowactor.machine.events import (
+    CallRole,
     EarlierCall,
     Forked,
     MessageAnswered,
@@ -40,6 +46,7 @@ from flowactor.machine.events import (
     StepCompleted,
     StepEnded,
 )
+from flowactor.machine.forks.failed_calls import failed_calls
 from flowactor.machine.history import Checkpoint
 from flowactor.machine.level import CHECKED_RETRIES, REUSED_CALLS
 from flowactor.machine.messages.kinds import (
@@ -51,6 +58,9 @@ from flowactor.machine.messages.kinds import (
     payload_of,
 )
 from flowactor.machine.replies import Rejected, RunStatus
+from flowactor.workflow.engine.batch_calls import elements_of
+from flowactor.workflow.engine.call_roles import MadeCall, roles_of
+from flowactor.workflow.engine.item_values import context_in
 from flowactor.workflow.engine.replay import unread_events
 
 _NAMES_MAX: Final = 5
@@ -72,7 +82,8 @@ class Work:
     def __init__(self, run: ExportedHistory) -> None:
         history = run.activations()
         events = [*(each for one in history for each in one.events), *unread_events(run.rows)]
-        sagas, every = Compensations(history), effects_in(issued_in(history))
+        sagas = Compensations(history)
+        every = effects_in(issued_in(history))
         left_out = sagas.undone() | sagas.compensations()
         self._run_id: Final = run.run_id
         self._level: Final = next((e.level for e in events if isinstance(e, RunStarted)), 1)
@@ -115,6 +126,15 @@ class Work:
 
     def _is_refused(self, send: Send) -> bool:
         return isinstance(self._answers.get(send.key), Rejected)
+
+    def calls(self) -> list[Effect]:
+        """The calls that a retry may make again, including those that a saga has undone."""
+        own = {each.key for each in self.effects} | self._undone
+        return [each for each in self._every if each.key in own and _is_matched(each)]
+
+    def described(self, effect: Effect) -> EarlierCall:
+        """A call with its arguments and its context, for display."""
+        return self._checked(effect, {}, ())
 
     def has_started(self, child: Send) -> bool:
         """True if the history proves that this child has existed."""
@@ -187,18 +207,19 @@ class Work:
         return tuple(evolve(call, number=number) for number, call in enumerate(wanted))
 
     def checked_calls(
-        self, point: ForkPoint, resumed: Collection[StepKey], joins: Mapping[str, RunId]
+        self,
+        point: ForkPoint,
+        resumed: Collection[StepKey],
+        joins: Mapping[str, RunId],
+        *,
+        is_strict: bool = False,
     ) -> tuple[EarlierCall, ...]:
         """Like ``earlier_calls``, for ``call_matching``. That also needs the calls that will be
         repeated. Empty if the run did nothing after its failure that a retry could confuse.
         """
-        own = {each.key for each in self.effects} | self._undone
         restarted = self._restarted(joins)
-        calls = {
-            each.number: self._checked(each, joins, restarted)
-            for each in self._every
-            if each.key in own and _is_matched(each)
-        }
+        calls = {each.number: self._checked(each, joins, restarted) for each in self.calls()}
+        calls |= self._with_roles(calls, point)
         later = [
             calls[x.number]
             for x in self._every
@@ -210,10 +231,13 @@ class Work:
             later.append(evolve(call, is_checked=True, is_unique=is_unique))
             if call.key in used and not call.is_message:
                 later[-1] = evolve(later[-1], first_key="")
-        if not any(x.is_reused or (x.first_key and x.key not in resumed) for x in later):
+        later = [self._with_question(call, is_strict=is_strict) for call in later]
+        if not any(
+            x.is_reused or x.needs_decision or (x.first_key and x.key not in resumed) for x in later
+        ):
             return ()
         counts = Counter(map(_sameness, (*calls.values(), *self.unclaimed)))
-        settled = self._settled_before(point)
+        settled = self.settled_before(point)
         kept = (
             evolve(calls[x.number], is_kept=True, first_key="", run_id="", has_checkpoints=False)
             for x in self._every
@@ -225,10 +249,35 @@ class Work:
             for number, call in enumerate((*kept, *later))
         )
 
+    def _with_question(self, call: EarlierCall, *, is_strict: bool) -> EarlierCall:
+        """Mark a call if this retry must ask about it."""
+        if is_strict and call.is_handling and call.key in self.cleanup and elements_of(call):
+            call = evolve(call, role=CallRole.CLEANUP_BATCH)
+        may_ask = call.role in (CallRole.CLOSING, CallRole.CLEANUP_BATCH)
+        return evolve(call, needs_decision=is_strict and may_ask)
+
+    def _with_roles(
+        self, calls: Mapping[int, EarlierCall], point: ForkPoint
+    ) -> dict[int, EarlierCall]:
+        """Give the calls their roles. Only the failures that the retry repeats count."""
+        repeated = {
+            key: position
+            for key, position in failed_calls(self._history).items()
+            if not point.reaches(position) and key not in self.outcomes
+        }
+        made = {
+            x.number: MadeCall(calls[x.number], x.command.site, x.position, repeated.get(x.key))
+            for x in self._every
+            if x.number in calls
+        }
+        roles = zip(made, roles_of(list(made.values())), strict=True)
+        return {number: evolve(calls[number], role=role) for number, role in roles}
+
     def _checked(
         self, effect: Effect, joins: Mapping[str, RunId], restarted: Collection[str]
     ) -> EarlierCall:
-        call, note = self.as_earlier(effect, joins), effect.command.note or CallNote()
+        call = self.as_earlier(effect, joins)
+        note = effect.command.note or CallNote()
         is_cleanup = effect.key in self.cleanup
         if (
             is_cleanup
@@ -248,7 +297,7 @@ class Work:
             and call.key in self.checkpointed,
         )
 
-    def _settled_before(self, point: ForkPoint) -> set[StepKey]:
+    def settled_before(self, point: ForkPoint) -> set[StepKey]:
         """The calls whose end the fork keeps."""
         received = self._history[: point.position + point.repeats]
         events = [event for one in received for event in one.events]
@@ -271,14 +320,16 @@ class Work:
 
     def as_earlier(self, effect: Effect, joins: Mapping[str, RunId]) -> EarlierCall:
         """Describe a call for a fork."""
-        call, outcome = effect.command, self.outcomes.get(effect.key)
+        call = effect.command
+        outcome = self.outcomes.get(effect.key)
         first_key = (
             call.earlier.first_key if call.earlier and call.earlier.key == effect.key else ""
         )
         if isinstance(call, ScheduleStep):
             first_key = first_key or key_prefix_of(self._run_id, self._level, call)
             return EarlierCall(0, call.step, call.arguments, outcome, first_key=first_key)
-        reply, run_id = self._replies.get(call.key), ""
+        reply = self._replies.get(call.key)
+        run_id = ""
         if isinstance(call.message, StartChild):
             run_id = reply.run_id if reply and outcome else joins.get(call.target, "")
         elif isinstance(call.message, SendUpdate) and not (reply or self._is_refused(call)):
@@ -320,7 +371,7 @@ def _sameness(call: EarlierCall) -> tuple[object, ...]:
         if _GENERATED_ID.fullmatch(call.target) and call.key[1].startswith("start ")
         else call.target
     )
-    return call.kind, target, comparable(call.arguments), call.context
+    return call.kind, target, comparable(call.arguments), *sorted(context_in(call).items())
 
 
 def _is_child(effect: Effect) -> bool:

@@ -33,8 +33,9 @@ the scheduled time from exports for these clients, and restore the time in their
 import logging
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from types import MappingProxyType
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple, get_args
 
 from attrs import evolve
 
@@ -52,6 +53,8 @@ from flowactor.machine import commands, events
 from flowactor.machine.commands import CreatePromise, FailRun, ScheduleStep, Send
 from flowactor.machine.events import RunEvent
 from flowactor.machine.failures import Failure
+from flowactor.machine.forks.decisions import is_named
+from flowactor.machine.forks.failed_calls import call_failed_by, failed_calls, repair_advice
 from flowactor.machine.forks.plan import ForkedFrom, ForkPlan, KeptActivation, without_earlier
 from flowactor.machine.forks.plan_values import packed
 from flowactor.machine.history import Arrived, Held, Opened, Released
@@ -65,6 +68,7 @@ from flowactor.machine.messages.kinds import (
     Wanted,
     id_of_message,
 )
+from flowactor.machine.operations import Advance
 from flowactor.machine.replies import Done, RunStatus
 from flowactor.machine.requests import ForkRun, StartRun
 from flowactor.machine.retention.attributes import Filing
@@ -79,7 +83,7 @@ _FAILURE: Final = "@failure"
 Before = Step[..., Any] | StepKey | str | None
 """A step, its name, or the key of one call."""
 
-Matching = Literal["checked", "arguments"]
+Matching = Literal["strict", "checked", "arguments"]
 """How a retry recognizes the calls that had finished."""
 
 _HAS_REPLY: Final = (StartChild, SendUpdate, AwaitEnd)
@@ -104,8 +108,8 @@ class _Ending(NamedTuple):
     cause: RunEvent | None = None
 
 
-def step_name(before: object) -> str:
-    """Convert the ``before`` option to a string, which is empty for None.
+def step_name(before: object, option: str = "before") -> str:
+    """Convert the option ``before`` or ``repair`` to a string, which is empty for None.
 
     Raises:
         InvalidInput: the value is not a step, a step's name or the key of a call.
@@ -121,14 +125,50 @@ def step_name(before: object) -> str:
             return f"{describe_key((scope, name, 0))}#{occurrence}"
         case _:
             raise InvalidInput(
-                f"before is {before!r:.80}, but it must be a step, or the name of one"
+                f"{option} is {before!r:.80}, but it must be a step, or the name of one"
             )
 
 
-def check_matching(matching: object) -> None:
-    """Raise ``InvalidInput`` unless this is a value of the option ``matching``."""
-    if matching not in ("checked", "arguments"):
-        raise InvalidInput(f"matching is {matching!r:.80}, but it must be 'checked' or 'arguments'")
+def check_options(matching: object, before: str, repair: str) -> None:
+    """Raise ``InvalidInput`` unless a fork can have these options."""
+    if matching not in get_args(Matching):
+        raise InvalidInput(
+            f"matching is {matching!r:.80}, but it must be 'strict', 'checked' or 'arguments'"
+        )
+    if before and repair:
+        raise InvalidInput(
+            "pass either before, to repeat all later calls, or repair, to keep finished work"
+        )
+
+
+def with_cause(origin: ExportedHistory, repair: str) -> ExportedHistory:
+    """The history as it would be if the run's error had named the failed calls of this step.
+
+    That is all that the option ``repair`` does. The retry is then planned like any other.
+
+    Raises:
+        InvalidInput: the run has not failed.
+        NotFound: no call of this step has failed.
+    """
+    if not repair:
+        return origin
+    history = origin.activations()
+    end = _last_command(history)
+    if not isinstance(end, FailRun):
+        raise InvalidInput(f"repair is for runs that have failed, but this one is {origin.status}")
+    failed = failed_calls(history)
+    names = (repair, f"start {repair}")  # a child can be given by its workflow type
+    named = [key for key in failed if any(is_named(describe_key(key), name) for name in names)]
+    if not named:
+        known = ", ".join(dict.fromkeys(name for _, name, _ in failed)) or "none"
+        raise NotFound(f"no call of {repair!r} has failed; these steps have failed: {known:.500}")
+    _, event = _cause(history, end)
+    if event and (recorded := call_failed_by(event)):
+        named.append(recorded)
+    rows = list(origin.rows)
+    index, last = [(at, row) for at, row in enumerate(rows) if isinstance(row, Advance)][-1]
+    rows[index] = evolve(last, commands=(*last.commands[:-1], evolve(end, causes=tuple(named))))
+    return evolve(origin, rows=tuple(rows))
 
 
 def check_forkable(run: RunView) -> None:
@@ -160,7 +200,8 @@ def fork_request(
     forked = events.Forked(workflow_id, run_id, info.workflow_id, info.run_id)
     plan = _with_answers(_plan(origin, before, forked, joins, matching), origin, answers)
     check_repeats(origin.rows, plan, before)
-    recorded, plan = sum(len(each.value) for each in plan.checkpoints), _as_sent(plan)
+    recorded = sum(len(each.value) for each in plan.checkpoints)
+    plan = _as_sent(plan)
     if (size := len(encode(plan))) > FORK_BYTES_MAX:
         problem = f"the fork would keep {size} bytes of history, but the limit is {FORK_BYTES_MAX}"
         if recorded:
@@ -184,7 +225,8 @@ def fork_request(
         if isinstance(row, Held):  # the fork waits in the same queue as its origin
             policy = StartPolicy(place=row.place) if row.place else start.policy
             start = evolve(start, policy=policy, timeout_ns=row.timeout_ns or start.timeout_ns)
-    return ForkRun(evolve(start, filing=filing and evolve(filing, expires_ns=0)), plan)
+    start = evolve(start, filing=filing and evolve(filing, expires_ns=0))
+    return ForkRun(start, plan, is_strict=matching == "strict")
 
 
 def _as_sent(plan: ForkPlan) -> ForkPlan:
@@ -203,7 +245,8 @@ def children_after(origin: ExportedHistory, before: str) -> set[str]:
     after a point that the caller or a saga has chosen. Raises like ``fork_request``.
     """
     history = origin.activations()
-    point, ending = fork_point(history, origin.status, before), _ending(history, origin.status)
+    point = fork_point(history, origin.status, before)
+    ending = _ending(history, origin.status)
     if not before and ending and point == ending.point and _records_compensations(history):
         undone = Compensations(history).undone()
         later = [each for each in _children_in(history[point.position :]) if each.key in undone]
@@ -235,7 +278,8 @@ def resumable_children(origin: ExportedHistory) -> set[StepKey]:
     """The starts of the children that a retry may retry too: those before its fork point. There
     are none if the run has finished a later call, because that may have undone their work.
     """
-    work, position = Work(origin), fork_point(origin.activations(), origin.status, "").position
+    work = Work(origin)
+    position = fork_point(origin.activations(), origin.status, "").position
     if any(each.key in work.outcomes for each in work.effects if each.position >= position):
         return set()
     return {each.key for each in work.effects if each.position < position}
@@ -300,20 +344,24 @@ def _calls_in(history: Sequence[Activated]) -> dict[StepKey, tuple[int, Schedule
     }
 
 
+def _last_command(history: Sequence[Activated]) -> commands.Command | None:
+    return history[-1].commands[-1] if history and history[-1].commands else None
+
+
 def _ending(history: Sequence[Activated], status: str) -> _Ending | None:
     """None unless the run has failed or was cancelled."""
     if status == RunStatus.CANCELLED.value:
         for position, activated in enumerate(history):
             if any(isinstance(event, events.CancelRequested) for event in activated.events):
                 return _Ending(ForkPoint(position), position)
-    end = history[-1].commands[-1] if history and history[-1].commands else None
+    end = _last_command(history)
     if not isinstance(end, FailRun):
         return None
-    position, cause = _cause(history, end.failure)
+    position, cause = _cause(history, end)
     point = ForkPoint(position)
     if isinstance(cause, events.StepEnded):
         point = _before_step(history, cause.step, _calls_in(history)[cause.step][0], position)
-    elif cause is None:
+    elif cause is None and not end.causes:
         position = Compensations(history).passed_through(set(_errors_in(end.failure))) or position
     return _Ending(point, position, cause)
 
@@ -349,8 +397,22 @@ def _before_step(history: Sequence[Activated], step: StepKey, called: int, last:
     return ForkPoint(last, redo=(step,)) if effects > 1 else ForkPoint(called, repeats=True)
 
 
-def _cause(history: Sequence[Activated], end: Failure) -> tuple[int, RunEvent | None]:
-    """Find the event that delivered the error that failed the run, and its activation.
+def _cause(history: Sequence[Activated], end: FailRun) -> tuple[int, RunEvent | None]:
+    """Find the first activation that received an error which failed the run, and that event.
+
+    A step that a deadline has cancelled has no such event. If the run's error came from no call,
+    the result is the last activation.
+    """
+    causes = set(end.causes)
+    for key, position in failed_calls(history).items():
+        if key in causes:
+            reports = (event for event in history[position].events if call_failed_by(event) == key)
+            return position, next(reports, None)
+    return _cause_by_text(history, end.failure)
+
+
+def _cause_by_text(history: Sequence[Activated], end: Failure) -> tuple[int, RunEvent | None]:
+    """Like ``_cause``, for a run from below level 10, or one that has raised a copy of an error.
 
     If an error arrived more often than the failure contains it, the code must have handled the
     first ones. If several errors contributed, the earliest is the cause.
@@ -429,19 +491,21 @@ def _plan(
     joins: Mapping[str, RunId],
     matching: str,
 ) -> ForkPlan:
-    history, work = list(activations(origin.rows)), Work(origin)
-    point = fork_point(history, origin.status, before)
-    if before and (undone := kept_but_compensated(history, origin.status, point)):
-        _warn(
-            "a fork of %r before %r keeps the result of %r, which a saga may have compensated."
-            " That call does not run again. To repeat it, fork before it",
-            *(forked.origin_id, before, describe_key(undone)),
-        )
-    is_reusing = not before and _records_compensations(history)
-    if is_reusing:
-        point = point._replace(redo=tuple(key for key in point.redo if key not in work.outcomes))
-    earlier = _earlier_calls(work, point, joins, matching if is_reusing else "")
-    if not before:
+    history = list(activations(origin.rows))
+    work = Work(origin)
+    if before:
+        point = fork_point(history, origin.status, before)
+        earlier = later_calls(history, work, point, joins, "")
+        if undone := kept_but_compensated(history, origin.status, point):
+            _warn(
+                "a fork of %r before %r keeps the result of %r, which a saga may have compensated."
+                " That call does not run again. To repeat it, fork before it",
+                *(forked.origin_id, before, describe_key(undone)),
+            )
+    else:
+        point = retry_point(history, origin.status, work)
+        earlier = later_calls(history, work, point, joins, matching)
+        _check_unexplained(forked.origin_id, history, point, matching)
         _report(forked.origin_id, work, point, earlier)
     waits = _Waits(origin.run_id)
     inbox = waits.inbox_at(point, history, origin)
@@ -470,10 +534,29 @@ def _plan(
     return evolve(plan, checkpoints=inherited_checkpoints(origin.rows, history, point, plan))
 
 
-def _earlier_calls(
-    work: Work, point: ForkPoint, joins: Mapping[str, RunId], matching: str
+def retry_point(history: Sequence[Activated], status: str, work: Work) -> ForkPoint:
+    """The fork point of a retry, which does not execute a finished call again."""
+    point = fork_point(history, status, "")
+    if not _records_compensations(history):
+        return point
+    return point._replace(redo=tuple(key for key in point.redo if key not in work.outcomes))
+
+
+def later_calls(
+    history: Sequence[Activated],
+    work: Work,
+    point: ForkPoint,
+    joins: Mapping[str, RunId],
+    matching: str,
 ) -> tuple[events.EarlierCall, ...]:
-    """Other forks than retries only need the arguments to which their checkpoints belong."""
+    """The calls after the point that a fork is told about.
+
+    Only a retry has a ``matching``. Other forks just need the arguments to which their checkpoints
+    belong.
+    """
+    if not _records_compensations(history):
+        matching = ""  # a saga may have undone any call, so none is reused
+    checked_calls = partial(work.checked_calls, is_strict=matching == "strict")
     resumed = [
         each
         for each in work.effects
@@ -482,13 +565,41 @@ def _earlier_calls(
     ]
     keys = {each.key for each in resumed}
     if work.has_moved(keys):  # their checkpoints and idempotency keys belong to these keys
-        needed = (x for x in work.checked_calls(point, (), joins) if matching or x.key in keys)
+        needed = (x for x in checked_calls(point, (), joins) if matching or x.key in keys)
         return tuple(evolve(call, number=at) for at, call in enumerate(needed))
     if matching:
-        checked = work.checked_calls(point, keys, joins) if matching == "checked" else ()
+        checked = checked_calls(point, keys, joins) if matching != "arguments" else ()
         return checked or work.earlier_calls(point.position, keys, joins)
     calls = (work.as_earlier(each, {}) for each in resumed if each.key in work.checkpointed)
     return tuple(evolve(call, number=at, first_key="") for at, call in enumerate(calls))
+
+
+def unexplained_failures(history: Sequence[Activated], point: ForkPoint) -> list[StepKey]:
+    """The failed calls that a retry keeps as failures, if the run's error names no call."""
+    end = _last_command(history)
+    if not isinstance(end, FailRun) or end.causes or _cause(history, end)[1] is not None:
+        return []
+    return [key for key, position in failed_calls(history).items() if point.reaches(position)]
+
+
+def _check_unexplained(
+    workflow_id: str, history: Sequence[Activated], point: ForkPoint, matching: str
+) -> None:
+    """Refuse a retry that would repeat only the last of several items that failed alike.
+
+    A newsletter that fails for its last three readers and then raises its own error would be
+    retried for the very last one. A node cannot notice that, because the retry does make a call.
+    """
+    kept = unexplained_failures(history, point)
+    if not kept:
+        return
+    repeated = {key[1] for key in failed_calls(history[point.position + point.repeats :])}
+    if not any(name in repeated for _, name, _ in kept):
+        return
+    problem = f"the retry of {workflow_id!r} repeats only the last failure. {repair_advice(kept)}"
+    if matching == "strict":
+        raise InvalidInput(f"{problem}. If the last one is enough, pass before={_FAILURE!r}")
+    _warn("%s", problem)  # it is right for a loop that tries one thing several times
 
 
 def _report(
@@ -505,6 +616,16 @@ def _report(
             if earlier[0].is_checked
             else "A call with other arguments, such as a new timestamp, runs again, and the run"
             " logs a warning",
+        )
+    if closing := [call.key for call in earlier if call.role is events.CallRole.CLOSING]:
+        _warn(
+            "%s ran without the work that the retry of %r repairs. Unless a step declares"
+            " after_repair=, the retry %s",
+            names_of(closing),
+            workflow_id,
+            "is parked at each of these calls until you choose reuse or rerun"
+            if any(call.needs_decision for call in earlier)
+            else 'does not run an equal call again. Pass matching="strict" to be asked',
         )
     if again := [x.key for x in work.effects if x.key in work.cleanup and not point.keeps(x)]:
         _warn(
@@ -562,7 +683,8 @@ class _Waits:
         """Follow the history up to the point, and return the events that the fork receives next."""
         for activated in history[: point.position]:
             self._follow(activated)
-        later, unread = history[point.position :], unread_events(origin.rows)
+        later = history[point.position :]
+        unread = unread_events(origin.rows)
         return [*self._inherited_events(later, unread, point), *self._answers()]
 
     def copied(

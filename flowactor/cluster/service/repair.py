@@ -1,6 +1,7 @@
 """Handles forks, imports of runs, and the start of bulk operations."""
 
 from collections.abc import Iterable
+from contextlib import closing
 from functools import partial
 from typing import Final
 
@@ -18,8 +19,9 @@ from flowactor.codec.sealing import plain_size
 from flowactor.errors import DeterminismViolation, InvalidInput
 from flowactor.identity import NodeId, SessionId
 from flowactor.limits import BULK_KEPT_SECONDS, DELTA_BYTES_MIN, NANOSECONDS
-from flowactor.machine.commands import Send
-from flowactor.machine.forks.plan_values import packed, plain_values
+from flowactor.machine.commands import FailRun, ScheduleStep, Send
+from flowactor.machine.forks.failed_calls import failed_calls, repair_advice
+from flowactor.machine.forks.plan_values import PlanValues, packed, plain_values
 from flowactor.machine.level import COPIED_DELTAS, QUEUE_APART
 from flowactor.machine.messages.kinds import StartChild
 from flowactor.machine.replies import Rejected
@@ -33,6 +35,7 @@ from flowactor.protocol.import_checks import check_piece
 from flowactor.protocol.requests import Answer, Request
 from flowactor.protocol.selection import SelectRuns
 from flowactor.workflow import Activated, Call, RunInfo, WorkflowDefinition, replay
+from flowactor.workflow.engine.interpreter import Interpreter
 
 
 async def fork_run(context: RequestContext, request: Request, body: ForkRun) -> Answer:
@@ -63,10 +66,12 @@ async def fork_run(context: RequestContext, request: Request, body: ForkRun) -> 
             Call.from_bytes(records.encode(send.message))
     refusals = await context.code.call(refusals_in, body)
     await check_recorded(refusals, body.plan.origin, context.serve, request.timeout_ms)
-    whole = plain_values(body.plan).kept()
+    values = plain_values(body.plan)
+    whole = values.kept()
     kept = (Activated(one.now_ns, one.events, one.commands, one.last_turn) for one in whole)
     key = (body.start.run_id, body.plan.origin.run_id, len(body.plan.kept))
-    await context.code.replay(key, partial(_replay, definition, body), kept)
+    check = partial(_replay, definition, body, values, context.group.clock.now_ns())
+    await context.code.replay(key, check, kept)
     start = evolve(body.start, origin=NodeId(0), policy=StartPolicy(place=body.start.place))
     start = await with_digest(context.group, context.code, evolve(start, fingerprint=b"", key=""))
     if context.group.machine.level >= COPIED_DELTAS:
@@ -102,14 +107,49 @@ async def _claim_elsewhere(
     return conflict or (answer if isinstance(answer, Rejected) else None)
 
 
-def _replay(definition: WorkflowDefinition, fork: ForkRun, kept: Iterable[Activated]) -> None:
+def _replay(
+    definition: WorkflowDefinition,
+    fork: ForkRun,
+    values: PlanValues,
+    now_ns: int,
+    kept: Iterable[Activated],
+) -> None:
     origin = fork.plan.origin
     info = RunInfo(origin.workflow_id, origin.run_id, definition.name, definition.version, 0)
     try:
-        replay(definition, info, kept, without_trio).close()
+        interpreter = replay(definition, info, kept, without_trio)
     except DeterminismViolation as error:
         advice = "the code differs in what the fork would keep: fork before an earlier step"
         raise DeterminismViolation(f"{advice}. {error}") from None
+    with closing(interpreter):
+        if fork.continues is not None:  # it is a retry
+            _check_progress(interpreter, fork, values, now_ns)
+
+
+def _check_progress(
+    interpreter: Interpreter, fork: ForkRun, values: PlanValues, now_ns: int
+) -> None:
+    """Refuse a retry that would fail again in its first activation, without making any call.
+
+    That activation receives only recorded events, so nothing is guessed and no step runs. The
+    history alone could not tell, because a deploy may have fixed the code that raised the error.
+    """
+    failed = failed_calls(fork.plan.kept)
+    if not (failed or fork.is_strict):
+        return
+    now_ns = max([now_ns, *(one.now_ns for one in fork.plan.kept[-1:])])
+    try:
+        first = interpreter.activate(now_ns, list(values.inbox()))
+    except DeterminismViolation:
+        return  # the retry will be parked, and show this as its reason
+    has_failed = any(isinstance(command, FailRun) for command in first.commands)
+    has_called = any(isinstance(command, ScheduleStep | Send) for command in first.commands)
+    if has_failed and not has_called and first.unread_from is None:
+        advice = "No call has failed, so deploy a fix first, or repeat finished steps with before="
+        raise InvalidInput(
+            f"a retry of {fork.plan.origin.workflow_id!r} would fail again without repeating any"
+            f" call. {repair_advice(failed) if failed else advice}"
+        )
 
 
 async def import_run(context: RequestContext, request: Request, body: ImportRun) -> Answer:

@@ -8,6 +8,9 @@ from typing import Final
 
 _ASKS: Final = "the retry needs a decision about "
 _OFFERS: Final = "Choose reuse to give it the result of "
+_ACCEPTS: Final = "Choose reuse to accept that and let the retry complete."
+END: Final = "its end"
+"""Takes the place of a call's key in the question whether a retry may complete. Since level 10."""
 _KEY: Final = re.compile(r"(?:(-?\d+(?:\.-?\d+)*)/)?(.*?)(?:#\d+)?", re.DOTALL)
 
 
@@ -17,6 +20,20 @@ def question(call: str, why: str, rival: str | None, values: str = "") -> str:
     if rival:
         choices = f"{_OFFERS}the failed run's {rival}, or rerun to execute it"
     return f"{_ASKS}{call}\nIt has not run, because {why}.\n{choices}.{values}"
+
+
+def question_about_end(left_out: str) -> str:
+    """The reason for parking a retry that would complete without these finished calls."""
+    return (
+        f"{_ASKS}{END}\nThe failed run had finished {left_out}, which this retry has left out."
+        " That work has happened, but the result of the retry would not include it.\n"
+        f"{_ACCEPTS} If the work should not have happened, undo it first, or terminate the retry."
+    )
+
+
+def is_about_end(reason: str) -> bool:
+    """True for the result of ``question_about_end``."""
+    return doubtful_call(reason) == END and f"\n{_ACCEPTS}" in reason
 
 
 def doubtful_call(reason: str) -> str:
@@ -39,5 +56,7 @@ def is_named(call: str, name: str) -> bool:
 
 
 def offers_reuse(reason: str) -> bool:
-    """True if there is an earlier result for the doubtful call."""
+    """True if there is an earlier result for the doubtful call, or finished work to accept."""
+    if is_about_end(reason):
+        return True
     return bool(doubtful_call(reason)) and f"\n{_OFFERS}" in reason

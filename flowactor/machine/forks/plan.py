@@ -10,9 +10,15 @@ from flowactor.codec.payloads.marks import NotPayload
 from flowactor.codec.record_layouts import record, since, without_later_fields
 from flowactor.identity import RunId, StepKey, TimerKey
 from flowactor.machine.commands import AnswerUpdate, Command, ScheduleStep, Send
-from flowactor.machine.events import EarlierCall, Forked, Origin, RunEvent, RunStarted
+from flowactor.machine.events import CallRole, EarlierCall, Forked, Origin, RunEvent, RunStarted
 from flowactor.machine.history import Checkpoint
-from flowactor.machine.level import CHECKED_RETRIES, COPIED_DELTAS, REUSED_CALLS, STEP_CHECKPOINTS
+from flowactor.machine.level import (
+    ACCOUNTED_RETRIES,
+    CHECKED_RETRIES,
+    COPIED_DELTAS,
+    REUSED_CALLS,
+    STEP_CHECKPOINTS,
+)
 
 T = TypeVar("T")
 
@@ -82,6 +88,8 @@ class ForkPlan:
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
+        if any(call.role is not CallRole.NONE for call in self.earlier):
+            return ACCOUNTED_RETRIES
         if self.values:
             return COPIED_DELTAS
         if (
@@ -112,11 +120,14 @@ class ForkPlan:
 
     def for_level(self, level: int) -> "ForkPlan":
         """The plan for a cluster of this level. It stays as it is if the fork would otherwise
-        repeat finished work, and is then refused.
+        repeat finished work, or skip a question that the caller wants. It is then refused.
         """
+        if level >= ACCOUNTED_RETRIES or any(call.needs_decision for call in self.earlier):
+            return self
+        plan = evolve(self, inbox=tuple(map(without_roles, self.inbox)))
         is_reusing = any(call.is_reused for call in self.earlier)
         if level >= CHECKED_RETRIES or (is_reusing and any(x.is_checked for x in self.earlier)):
-            return self
+            return plan
         plan = evolve(self, inbox=tuple(map(unchecked, self.inbox)))
         if level >= REUSED_CALLS or is_reusing:
             return plan
@@ -140,6 +151,17 @@ class ForkPlan:
         """The position of the first activation: 0, unless the origin has continued as new."""
         first = self.events[0]
         return first.position if isinstance(first, RunStarted) else 0
+
+
+def without_roles(part: T) -> T:
+    """An event as level 9 has it, where retries do not tell closing calls from other work."""
+    given: Any = part
+    if isinstance(given, RunStarted) and given.origin:
+        given = evolve(given, origin=without_roles(given.origin))
+    elif isinstance(given, Forked | Origin):
+        earlier = tuple(without_later_fields(call, CHECKED_RETRIES) for call in given.earlier)
+        given = evolve(given, earlier=earlier)
+    return cast("T", given)
 
 
 def unchecked(part: T) -> T:

@@ -1,11 +1,29 @@
 """Keeps the large values of a fork's plan as deltas. Since level 9.
 
-A history that repeats a growing conversation is small on a node, but its whole values would not fit
-into one operation. So a plan can leave them empty, and list them in ``ForkPlan.values`` instead.
-Each is a sealed value without its base, which is an earlier entry of the list. The state machine
-puts them back one at a time, and writes history rows that refer to the bases in earlier rows.
+A fork's *plan* holds the history that the fork keeps, and must fit into one log entry. An agent
+that passes its growing conversation to every step has a small history on a node, which stores only
+the differences. Written out in full, the same history would be too large for a plan.
 
-Only values that end with the fork's history are listed, because a delta carries its base.
+**Terms.** To *seal* a value is to compress it, and to encrypt it if the cluster has keys. A value
+can be sealed as a *delta*: its difference from a similar earlier value, which is its *base*. The
+stored form of a delta is its *own* bytes followed by the stored form of its base, so it can be
+opened without looking anything up. The *parts* of a plan are its events, commands and checkpoints,
+and the *place* of a part is its index among them.
+
+**Example.** The commands at places 1 and 3 have the arguments A and B, where B is A with one more
+message. ``packed`` empties both arguments, and *lists* them in ``ForkPlan.values``:
+
+    index   place   own                       base
+    0       1       A, sealed                 -1 (none)
+    1       3       B's difference from A     0
+
+The stored form of B is then ``values[1].own + values[0].own``. When the state machine starts the
+fork, ``PlanValues`` puts the values back one at a time. It writes A into the history row of the
+first command. The row of the second command gets only the difference, and a reference to the bytes
+of A in the earlier row (``machine.values.shared_values``).
+
+The last value of a variable is never listed. It outlives the history, and as a delta it would keep
+its base alive too.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -42,8 +60,10 @@ class PlanValues:
         self._convert: Final = convert
         self._indexes: Final = {value.place: index for index, value in enumerate(plan.values)}
         self._places: Final = count()
+        # The indexes of the values that have been put back, but are not in a history row yet.
         self._unwritten: Final[list[int]] = []
-        self._written: Final[dict[int, tuple[int, int]]] = {}  # the row and the start of an entry
+        # For the others, the number of the row that has their own bytes, and the offset in it.
+        self._written: Final[dict[int, tuple[int, int]]] = {}
 
     def kept(self) -> Iterator[KeptActivation]:
         for one in self._plan.kept:
@@ -63,14 +83,18 @@ class PlanValues:
         self._unwritten.append(index)
         return with_repeated_value(part, lambda _: self._convert(_stored(self._plan.values, index)))
 
-    def row(self, fact: HistoryRecord, number: int) -> bytes | None:
+    def row(self, record: HistoryRecord, number: int) -> bytes | None:
         """Return the stored bytes of the history row ``number``, which holds parts that were just
         read. None if it has no listed value.
         """
         if not self._unwritten:
             return None
-        encoded, values = records.encode(fact), self._plan.values
-        shared, rest, starts, done = list[SharedValue](), bytearray(), dict[int, int](), 0
+        encoded = records.encode(record)
+        values = self._plan.values
+        shared: list[SharedValue] = []  # references to bytes that earlier rows hold
+        rest = bytearray()  # the encoded record without those bytes
+        starts: dict[int, int] = {}  # where in ``rest`` the newly written values begin
+        done = 0  # how much of ``encoded`` has been handled
         while self._unwritten:
             if (at := _find(_stored(values, self._unwritten[0]), encoded, done)) < 0:
                 break
@@ -86,7 +110,9 @@ class PlanValues:
                 done += len(own)
         rest += encoded[done:]
         data = records.encode(SharedRow(tuple(shared), bytes(rest))) if shared else encoded
-        self._written.update({i: (number, len(data) - len(rest) + at) for i, at in starts.items()})
+        header_size = len(data) - len(rest)
+        for index, start in starts.items():
+            self._written[index] = (number, header_size + start)
         return data
 
 
@@ -98,13 +124,15 @@ def _find(value: bytes, data: bytes, start: int) -> int:
 
 
 def _chain(values: Sequence[PlanValue], index: int) -> Iterator[int]:
-    """Yield an entry and its bases."""
+    """Yield the index of a listed value, then the index of its base, and so on."""
     yield index
-    while 0 <= (base := values[index].base) < index:
-        yield (index := base)
+    while 0 <= values[index].base < index:
+        index = values[index].base
+        yield index
 
 
 def _stored(values: Sequence[PlanValue], index: int) -> bytes:
+    """The stored form of a listed value, which includes its bases."""
     return b"".join(values[each].own for each in _chain(values, index))
 
 
@@ -134,7 +162,8 @@ def listed_values(plan: ForkPlan) -> Iterator[bytes]:
     Raises:
         InvalidInput: one is damaged, or an activation is larger than any that a node can record.
     """
-    sealer, sizes = Sealer(), dict[int, int]()
+    sealer = Sealer()
+    sizes: dict[int, int] = {}
     for index, value in enumerate(plan.values):
         try:
             plain = sealer.open(_stored(plan.values, index))
@@ -151,27 +180,32 @@ def listed_values(plan: ForkPlan) -> Iterator[bytes]:
 
 def packed(plan: ForkPlan, sealer: Sealer) -> ForkPlan:
     """Return a client's plan with its large values listed and sealed. The others stay plain."""
-    given, places = plain_values(plan), count()
-    values, candidates = list[PlanValue](), list[Candidate]()
+    given = plain_values(plan)
+    places = count()
+    values: list[PlanValue] = []
+    candidates: list[Candidate] = []  # possible bases; the ``row`` of each is its index in the list
     variables = {each.name: each for each in plan.commands if isinstance(each, SetVariable)}
 
     def list_value(place: int, value: bytes) -> bytes:
+        """List a value if it is large, and return what remains of it in its part."""
         if len(value) < DELTA_BYTES_MIN:
             return value
         best = most_similar(value, candidates)
-        made = best and sealer.seal_as_delta(value, _stored(values, best.row))
-        stored, base_length = made or (sealer.seal(value), 0)
+        delta = best and sealer.seal_as_delta(value, _stored(values, best.row))
+        stored, base_length = delta or (sealer.seal(value), 0)
         base = -1
-        if best and made:
+        if best and delta:
+            # The sealer may have used a base of the candidate instead. The length tells which.
             lengths = ((each, len(_stored(values, each))) for each in _chain(values, best.row))
             base = next(each for each, length in lengths if length == base_length)
-        new = Candidate(len(values), 0, len(stored), len(value), samples_of(value), bool(made))
+        new = Candidate(len(values), 0, len(stored), len(value), samples_of(value), bool(delta))
         candidates[:] = worth_keeping([*candidates, new])
         values.append(PlanValue(place, stored[: len(stored) - base_length], base))
         return b""
 
     def pack(part: T) -> T:
-        place, whole = next(places), given.whole(part)
+        place = next(places)
+        whole = given.whole(part)
         if isinstance(part, SetVariable) and variables[part.name] is part:
             return whole  # a variable's last value outlives the history
         return with_repeated_value(whole, lambda value: list_value(place, value))

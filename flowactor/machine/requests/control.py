@@ -181,12 +181,15 @@ class _Decision(_Control):
     remaining: bool = False
 
     def apply(self, state: MachineState) -> Reply:
-        """Refuse to reuse a result that does not exist."""
+        """Refuse to reuse a result, or to rerun a call, that does not exist."""
         run = state.open_run(self.workflow_id, self.run_id)
         if isinstance(run, Rejected):
             return run
         if (call := self._call_of(run)) and self.reuses and not decisions.offers_reuse(run.reason):
             text = f"no earlier result fits {call}: use rerun, or terminate the run"
+            return Rejected("InvalidInput", text)
+        if call and not self.reuses and decisions.is_about_end(run.reason):
+            text = "the retry has no call to rerun: use reuse to let it complete, or terminate it"
             return Rejected("InvalidInput", text)
         return Done(changed=self.change(run, state))
 

@@ -19,7 +19,12 @@ from flowactor.machine.forks.plan import ForkedFrom, ForkPlan, ForkStart, KeptAc
 from flowactor.machine.forks.plan_values import PlanValues
 from flowactor.machine.history import Arrived
 from flowactor.machine.interaction.updates import UPDATE_ANSWERS, PendingUpdate
-from flowactor.machine.level import CLAIMED_RETRIES, FAITHFUL_FORKS, RESUMED_STEPS
+from flowactor.machine.level import (
+    ACCOUNTED_RETRIES,
+    CLAIMED_RETRIES,
+    FAITHFUL_FORKS,
+    RESUMED_STEPS,
+)
 from flowactor.machine.messages.kinds import Rerun, SendUpdate, StartChild, id_of_message
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.replies import Rejected, Reply, Started
@@ -52,6 +57,8 @@ class ForkRun:
     start: StartRun
     plan: ForkPlan
     continues: ForkedFrom | None = since(CLAIMED_RETRIES, default=None)  # noqa: RUF009
+    is_strict: bool = since(ACCOUNTED_RETRIES, default=False)
+    """The node refuses the retry if it would only fail again, even if no call has failed."""
 
     @property
     def workflow_id(self) -> str:
@@ -64,6 +71,8 @@ class ForkRun:
     @property
     def level(self) -> int:
         """The lowest level of a group whose log may contain it."""
+        if self.is_strict:
+            return ACCOUNTED_RETRIES
         return max(CLAIMED_RETRIES if self.continues else 0, self.plan.level)
 
     @property
@@ -76,11 +85,14 @@ class ForkRun:
     def for_level(self, level: int) -> "ForkRun":
         """The request for a cluster of this level. See ``ForkPlan.for_level``."""
         continues = self.continues if level >= CLAIMED_RETRIES else None
-        return ForkRun(self.start, self.plan.for_level(level), continues)
+        is_strict = self.is_strict and level >= ACCOUNTED_RETRIES
+        return ForkRun(self.start, self.plan.for_level(level), continues, is_strict)
 
     @property
     def feature(self) -> str:
         """The feature that a refusal names if the level is too low."""
+        if any(call.needs_decision for call in self.plan.earlier):
+            return 'a retry with matching="strict"'
         if self.plan.values:
             return "a fork with so much history"
         if any(call.is_checked for call in self.plan.earlier):

@@ -9,13 +9,14 @@ from typing import Final
 from starlette.responses import Response
 
 from flowactor.client.bulk import outbox_warning
+from flowactor.client.forks.attended import begin_forks
 from flowactor.errors import (
     DeadlineExceeded,
     InvalidInput,
 )
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.replies import RunStatus
-from flowactor.web.actions import OPEN, Action, action_named
+from flowactor.web.actions import FORK, OPEN, Action, action_named, matching_in
 from flowactor.web.run_filter import RunFilter
 from flowactor.web.run_kinds import Kinds
 from flowactor.web.visit import Visit
@@ -50,13 +51,18 @@ async def act(visit: Visit) -> Response:
     action, wanted = await _asked(visit, visit.form.get("action", ""))
     selection = wanted.select(visit, await Kinds.of(visit), action.statuses, visit.number("until"))
     form = {name: value.strip() for name, value in visit.form.items()}
-    operation = await selection.begin(
-        action.name,
-        reason=form.get("reason", ""),
-        name=form.get("call") or form.get("before" if action.name == "fork" else action.name, ""),
-        option=form.get("option", ""),
-        arguments=form.get("arguments") or "[]",
-    )
+    if action is FORK:
+        operation = await begin_forks(
+            selection, matching_in(form), name=form.get("before", ""), repair=form.get("repair", "")
+        )
+    else:
+        operation = await selection.begin(
+            action.name,
+            reason=form.get("reason", ""),
+            name=form.get("call") or form.get(action.name, ""),
+            option=form.get("option", ""),
+            arguments=form.get("arguments") or "[]",
+        )
     with suppress(DeadlineExceeded):
         await operation.run.wait(_WAIT_SECONDS)
     return visit.redirect("/applied", id=operation.id, action=action.name, **wanted.query)

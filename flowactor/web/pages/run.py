@@ -32,6 +32,7 @@ from flowactor.web.actions import (
 from flowactor.web.history_rows import HistoryRows, Row
 from flowactor.web.pages.calls import handlers_of, kinds_of
 from flowactor.web.panels import PANELS, RunPage, read_run_page, types_of
+from flowactor.web.retry_dialog import retry_dialog
 from flowactor.web.visit import Visit
 from flowactor.workflow import members_of, message_of
 
@@ -46,19 +47,22 @@ async def show(visit: Visit) -> Response:
     handlers = await handlers_of(visit, run) if may_read_values else ()
     page = await read_run_page(visit, run, handlers, may_read_values=may_read_values)
     panels = [(panel, await panel.load(page)) for panel in PANELS]
+    may_fork = FORK.fits(run) and visit.user.may(FORK.needs, run.workflow_type)
+    shows_retry = may_fork and may_read_values and run.status is not RunStatus.COMPLETED
     return visit.page(
         "run.html",
         run=run,
         page=page,
         panels=[(panel, values) for panel, values in panels if values is not None],
         actions=[
-            fork_action(page.ended, page.history)
+            fork_action(page.ended, page.history, visit.asked("repair"))
             if action is FORK and page.ended
             else for_run(action, run)
             for action in ACTIONS
             if visit.user.may(action.needs, run.workflow_type) and action.fits(run)
             if action not in (SIGNAL, UPDATE)  # they have pages of their own
         ],
+        retry=await retry_dialog(visit, page) if shows_retry else None,
         parent_warning=await _parent_warning(visit, run),
         reported=_reported_run(page),
         call_kinds=kinds_of(page),
@@ -149,7 +153,7 @@ async def answer_promise(visit: Visit) -> Response:
 _KEEPS = "A new run (a fork) keeps the results of the earlier steps, and"
 
 
-def fork_action(ended: Ended, history: HistoryRows) -> Action:
+def fork_action(ended: Ended, history: HistoryRows, repair: str = "") -> Action:
     """The action ``FORK`` with the wording for this run."""
     if ended.status is RunStatus.COMPLETED:
         return evolve(
@@ -157,6 +161,13 @@ def fork_action(ended: Ended, history: HistoryRows) -> Action:
             title="Run again from a step",
             help=f"{_KEEPS} repeats everything from the step that you name.",
             fields=(Field("before", "Step", "its name in the timeline", is_required=True),),
+        )
+    if repair:
+        return evolve(
+            FORK,
+            title="Retry the failed calls",
+            help=f"{_KEEPS} starts at the first failure of {repair}.",
+            fields=(Field("repair", "Repair step", value=repair), FORK.fields[-1]),
         )
     sagas = [row for row in history.rows if row.kind == "saga"]
     if ended.status is RunStatus.CANCELLED:

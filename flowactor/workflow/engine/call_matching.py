@@ -1,14 +1,30 @@
 """The rule by which a retry, or a script that is executed again, recognizes its earlier calls.
 
-The *values* of a call are the numbers and strings in its arguments, its context and its target. A
-task is in a *repair* from a call that it repeats, because that call had failed, until it reuses the
-next one. In between it makes the calls that the error had skipped.
+A payroll calls ``pay`` and then ``mail`` for Ann, Bob and Cid, who are its *items*. Paying Bob
+fails, and the run raises that error at its end. The retry begins before ``pay("bob")``, with a list
+of the *earlier calls* that the failed run made from there on:
+
+    the retry calls    the earlier call    so the call
+    pay("bob")         had failed          is repeated, which begins a repair
+    mail("bob")        does not exist      runs, because it names the repaired item
+    pay("cid")         had finished        gets the recorded result, which ends the repair
+    mail("cid")        had finished        gets the recorded result
+
+A *repair* is thus the stretch in which a task makes the calls that the error had skipped. A call
+names its item by its *values* (``item_values``). A *rival* of a new call is a finished call that it
+may stand for, and whose work it would then do twice. The rules are:
 
 1. A call matches the equal earlier call, if there was only one. A repair cannot skip ahead to it.
-2. Any other call runs if no finished call is waiting that it could stand for, or if it belongs to
-   the repair: it has a value of the failed call that the waiting calls of its step lack, and it has
-   no value of the next earlier call that the failed call lacks.
+2. Any other call runs if it has no rival, or if it belongs to the repair: it has a value of the
+   failed call that its rivals lack, and it has no value of the next earlier call that the failed
+   call lacks.
 3. Everything else is a ``Doubt``, which a person must resolve.
+
+These rules assume that items are independent. Three more cover the work that spans items:
+
+4. A call that lists the repaired item beside finished ones is a doubt (``batch_calls``).
+5. In a strict retry, so is a closing call (``call_roles``), unless its step declares what to do.
+6. A retry must not complete unasked if it has left out an item's finished call (``left_out``).
 
 **Why.** A repaired item makes calls that it never reached, so positions shift. Equal calls, such as
 ``next_number()``, then belong to other items. That can happen far from the failure, for example in
@@ -17,32 +33,35 @@ other values may be new, or a finished one with a new timestamp or total.
 
 **Rejected.** A strict queue for each task never resynchronizes after a changed call. Refusing every
 retry with later work would refuse the usual batch job. Checking before the retry begins is
-impossible, because its calls depend on results that do not exist yet.
+impossible, because its calls depend on results that do not exist yet. Always rerunning closing
+calls would rewind cursors. Accounting for every finished call would stop each job that has an
+``if errors: alert()``.
 """
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
 from functools import cached_property
-from typing import Any, Final
+from typing import Final, Literal
 
 import cbor2
 from attrs import define, frozen
 
 from flowactor.codec.payloads.compact_form import comparable
-from flowactor.codec.payloads.context_envelope import context_of, without_context
 from flowactor.machine.commands import Likeness
-from flowactor.machine.events import CallDecided, EarlierCall
+from flowactor.machine.events import CallDecided, CallRole, EarlierCall
+from flowactor.workflow.engine.batch_calls import FinishedBatches, elements_of, regrouped_elements
+from flowactor.workflow.engine.item_values import (
+    ANY_TARGET,
+    HIDDEN_DATA,
+    Values,
+    is_string,
+    values_of,
+    values_of_payload,
+)
 
 Path = tuple[int, ...]
-Values = frozenset[str]
-
-ANY_TARGET: Final = "\0"
-"""The target of a new child whose id is generated. It matches a child with any id."""
-HIDDEN_DATA: Final = "?"
-"""Follows the digest of a function that has also captured objects whose data is not known."""
-_SHOWN_MAX: Final = 200
-"""How many characters of a call's values a message shows."""
+AfterRepair = Literal["reuse", "rerun"]
+"""What a step declares about its calls that finished after a repaired error."""
 
 
 @define
@@ -55,6 +74,7 @@ class Place:
         is_repairing: it is in a repair, or may be.
         failed: the call with which the repair began, if that is known.
         made: how many calls it has made since that one.
+        latest: its latest call that has values. It shows a person which item the task has reached.
     """
 
     path: Path = ()
@@ -62,6 +82,7 @@ class Place:
     is_repairing: bool = False
     failed: EarlierCall | None = None
     made: int = 0
+    latest: EarlierCall | None = None
 
     @property
     def is_at_start(self) -> bool:
@@ -78,19 +99,29 @@ class Evidence:
         is_in_loop: it is made inside the innermost loop around each failed call so far. Its
             position then says which item it belongs to.
         has_drawn: the repair has drawn random values that an earlier call may have used.
+        declared: the ``after_repair`` option of its step.
     """
 
     equal: Sequence[EarlierCall]
     is_in_loop: bool = False
     has_drawn: bool = False
+    declared: AfterRepair | None = None
 
 
 @frozen
 class Doubt:
-    """Why a call can be neither reused nor executed. ``rival`` is the call that it may repeat."""
+    """Why a call can be neither reused nor executed.
+
+    Attributes:
+        rival: the call that it may repeat.
+        is_closing: it certainly repeats the rival, but that closing call may have to run again.
+        is_batch: it lists items that are already finished.
+    """
 
     why: str
     rival: EarlierCall | None
+    is_closing: bool = False
+    is_batch: bool = False
 
 
 class Matching:
@@ -98,12 +129,21 @@ class Matching:
 
     Attributes:
         for_remaining: the decisions that hold for all later calls of a step.
+        repeated: the failed calls that the retry has repeated so far.
     """
 
     def __init__(self, calls: Sequence[EarlierCall]) -> None:
         self.left: Final = {call.number: call for call in calls}
         self.for_remaining: Final[dict[tuple[str, bool], CallDecided]] = {}
+        self.repeated: Final[list[EarlierCall]] = []
         self._calls: Final = calls
+        self._batches: Final = FinishedBatches(calls)
+        self._cleanup_batches: Final = [
+            call for call in calls if call.role is CallRole.CLEANUP_BATCH and call.needs_decision
+        ]
+        self._called: Final[set[tuple[str, bool]]] = set()
+        self._reruns: Final = Counter[tuple[str, bool]]()
+        self._displaced: Final = defaultdict[tuple[str, bool], set[str]](set)
         self._counts: Final = Counter(map(_sort_of, calls))
         self._of_kind: Final = defaultdict[tuple[str, bool], dict[int, EarlierCall]](dict)
         self._of_task: Final = defaultdict[Path, dict[int, EarlierCall]](dict)
@@ -136,6 +176,53 @@ class Matching:
         """The remaining calls of one step or message."""
         return list(self._of_kind[kind].values())
 
+    def finished(self, kind: tuple[str, bool]) -> list[EarlierCall]:
+        """The finished calls of one step or message, including those that have been matched."""
+        calls = [call for call in self._calls if call.has_work] + self._cleanup_batches
+        return [call for call in calls if call.kind == kind]
+
+    def call_before(self, call: EarlierCall) -> EarlierCall | None:
+        """The last call with values that preceded this one in its task, or in a task above it."""
+        for other in reversed(self._calls):
+            is_in_task = call.key[0][: len(other.key[0])] == other.key[0]
+            if other.number < call.number and is_in_task and values_of(other):
+                return other
+        return None
+
+    def note_call(
+        self, place: Place, new: EarlierCall, chosen: EarlierCall | None, *, is_rerun: bool
+    ) -> None:
+        """Note a call of the retry, for later questions.
+
+        Args:
+            place: where its task is.
+            new: the call.
+            chosen: the call with other values whose result a person has given it, if any.
+            is_rerun: it matches no earlier call, and runs because of a decision or a declaration.
+        """
+        self._called.add(new.kind)
+        self._reruns[new.kind] += is_rerun
+        if chosen:  # the other items of that batch are finished, and may turn up in a later batch
+            self._displaced[new.kind] |= elements_of(chosen) - elements_of(new)
+        if values_of(new):
+            place.latest = new
+
+    def left_out(self) -> list[EarlierCall]:
+        """The finished calls that a retry which ended now would not account for.
+
+        Each rerun call stands for one finished call of its step. A closing call counts only if the
+        retry has used its step, because it may be an alert that a successful run does not send.
+        """
+        used = self._called | {call.kind for call in self.repeated}
+        calls = [
+            call
+            for call in self.left.values()
+            if call.role is CallRole.OTHER_ITEM
+            or (call.role is CallRole.CLOSING and call.kind in used)
+        ]
+        missing = Counter(call.kind for call in calls) - self._reruns
+        return [call for call in calls if call.kind in missing]
+
     def has_calls_below(self, path: Path) -> bool:
         """True if this task or its branches have calls left, other than repeated cleanup."""
         return any(x.has_work or not x.is_handling for x in self._below[path].values())
@@ -154,7 +241,10 @@ class Matching:
         for index in self._indexes(call):
             del index[call.number]
         if not call.is_handling:
-            place.path, place.number = call.key[0], call.number
+            if call.outcome is None:
+                self.repeated.append(call)
+            place.path = call.key[0]
+            place.number = call.number
             place.is_repairing = call.outcome is None
             place.failed = call if place.is_repairing else None
 
@@ -171,6 +261,11 @@ class Matching:
         repeated with other values.
         """
         if match := self._equal_call(place, known):
+            is_outdated = known.declared == "rerun" and match.role is not CallRole.NONE
+            must_ask = match.needs_decision and known.declared is None
+            if match.outcome and (is_outdated or must_ask):
+                why = "it first ran without the work that this retry has repaired"
+                return Doubt(why, match, is_closing=True)
             return match
         following = self.next_call(place)
         if self._is_skipped_call(place, new, known, following):
@@ -181,6 +276,8 @@ class Matching:
         if known.has_drawn and place.failed is not None:
             why = "it may have a random value that a later call has used"
             return Doubt(why, self._likeliest(place, new, known))
+        if doubt := self._batch_doubt(place, new, known):
+            return doubt
         if place.failed and self._belongs(new, place.failed, place, following):
             return None
         if following and self._is_changed(place, new, following):
@@ -188,6 +285,18 @@ class Matching:
         if any(self._rivals(place, new)):
             why = "it may stand for a finished call whose values have changed"
             return Doubt(why, self._likeliest(place, new, known))
+        return None
+
+    def _batch_doubt(self, place: Place, new: EarlierCall, known: Evidence) -> Doubt | None:
+        why = "it lists items that a finished call has already handled"
+        displaced = self._displaced[new.kind]
+        if displaced and not displaced.isdisjoint(elements_of(new)):
+            return Doubt(why, self._likeliest(place, new, known), is_batch=True)
+        for cleanup in (call for call in self._cleanup_batches if call.kind == new.kind):
+            if not elements_of(cleanup).isdisjoint(regrouped_elements(new, cleanup)):
+                return Doubt(why, None, is_batch=True)
+        if place.failed and (batch := self._batches.overlapping(new, place.failed, self.left)):
+            return Doubt(why, batch, is_batch=True)
         return None
 
     def resolve(
@@ -198,17 +307,22 @@ class Matching:
         doubt: Doubt,
         given: CallDecided | None,
     ) -> tuple[EarlierCall | None, Likeness] | None:
-        """Apply the decision that was ``given`` for this call, or one for the remaining calls of
-        its step. Returns the earlier call that it then matches, or None if the doubt remains.
+        """Apply the decision that was ``given`` for this call, one for the remaining calls of its
+        step, or the step's declaration. Returns the earlier call that it then matches, or None if
+        the doubt remains.
         """
-        following, decision = self.next_call(place), given
+        following = self.next_call(place)
+        decision = given
         if given and given.is_for_remaining:
             self.for_remaining[new.kind] = given
         elif not given and not place.is_repairing:
             decision = self.for_remaining.get(new.kind)
-        if decision is None:
+        if decision is None and known.declared != "rerun":
             return None
-        if decision.reuses:
+        reuses = decision is not None and decision.reuses
+        if doubt.is_closing:
+            return doubt.rival, Likeness.EQUAL if reuses else Likeness.CHANGED
+        if reuses:
             if doubt.rival is None or not (given or doubt.rival is following):
                 return None
             return doubt.rival, Likeness.EQUAL if doubt.rival in known.equal else Likeness.CHOSEN
@@ -248,7 +362,7 @@ class Matching:
             return False
         if _has_hidden_data(call):
             return True
-        result = frozenset(_values_of_payload(call.outcome.result))
+        result = frozenset(values_of_payload(call.outcome.result))
         numbers = {number for value in result for number in self._with_value.get(value, ())}
         users = (values_of(self.left[x]) for x in numbers if x > call.number and x in self.left)
         return any(each - result and each.isdisjoint(values_of(call)) for each in users)
@@ -297,7 +411,8 @@ class Matching:
         self, new: EarlierCall, failed: EarlierCall, place: Place, following: EarlierCall | None
     ) -> bool:
         """True if the call names the item of the failed call, and not the next item."""
-        values, own = values_of(new), values_of(failed)
+        values = values_of(new)
+        own = values_of(failed)
         if not (shared := values & own):
             return False
         numbers = min((self._with_value.get(value, ()) for value in shared), key=len)
@@ -312,7 +427,7 @@ class Matching:
         )
         nearest = (values_of(x) for x in firsts if x.kind == new.kind and not x.is_handling)
         if following is None:  # a shared number may be a total that the failure has shifted
-            rivals = (x for x in nearest if not any(map(_is_string, shared - x)))
+            rivals = (x for x in nearest if not any(map(is_string, shared - x)))
             return all(((values - own) & x).isdisjoint(self._private) for x in rivals)
         has_next_item = any(x is not failed for x in self._of_kind[failed.kind].values())
         if following.has_work and following.kind == new.kind and not has_next_item:
@@ -329,7 +444,8 @@ class Matching:
             return False
         if not place.is_at_start and self.has_value_of_another(new, failed):
             return False  # it may have drawn the random value of another call
-        added, calls = values_of(new) - values_of(failed), self._of_kind[new.kind].values()
+        added = values_of(new) - values_of(failed)
+        calls = self._of_kind[new.kind].values()
         others = (x for x in calls if x.key[0] != failed.key[0] and _is_rival(x, new))
         if any(added & values_of(x) & self._private for x in others):
             return False  # in a pool of workers, it may be about the item of another task
@@ -345,7 +461,8 @@ class Matching:
 
     def _likeliest(self, place: Place, new: EarlierCall, known: Evidence) -> EarlierCall | None:
         """The call whose result to offer."""
-        values, following = values_of(new), self.next_call(place)
+        values = values_of(new)
+        following = self.next_call(place)
         rivals = [x for x in known.equal if x.has_work] or [
             x
             for x in self._of_kind[new.kind].values()
@@ -355,14 +472,9 @@ class Matching:
         def likeness(call: EarlierCall) -> tuple[int, ...]:
             shared = values & values_of(call)
             is_ahead = call.key[0] == place.path and call.number > place.number
-            return sum(map(_is_string, shared)), len(shared), call is following, is_ahead
+            return sum(map(is_string, shared)), len(shared), call is following, is_ahead
 
         return max(rivals, key=likeness, default=None)
-
-
-def _is_string(value: str) -> bool:
-    """A string is more likely to name an item than a number, which may be a total."""
-    return value[0] in "'\""
 
 
 def _has_hidden_data(call: EarlierCall) -> bool:
@@ -381,37 +493,3 @@ def _shares_checkpoints(failed: EarlierCall, new: EarlierCall) -> bool:
 
 def _is_rival(call: EarlierCall, new: EarlierCall) -> bool:
     return call.has_work and call.kind == new.kind and (new.is_handling or not call.is_handling)
-
-
-def values_of(call: EarlierCall) -> Values:
-    """The values by which a call can name its item."""
-    return frozenset(_values_in(call))
-
-
-def shown_values(call: EarlierCall) -> str:
-    """The values of a call, for a person who has to recognize it."""
-    text = ", ".join(_values_in(call)) or "no values"
-    return text if len(text) <= _SHOWN_MAX else f"{text[:_SHOWN_MAX]}..."
-
-
-def _values_in(call: EarlierCall) -> list[str]:
-    found = [repr(call.target)] if call.target not in ("", ANY_TARGET) else []
-    found += _values_of_payload(without_context(call.arguments))
-    context = cbor2.loads(call.context) if call.context else context_of(call.arguments)
-    return [*found, *(repr(value) for name, value in context.items() if name)]
-
-
-def _values_of_payload(data: bytes) -> list[str]:
-    with suppress(cbor2.CBORError, ValueError, RecursionError):
-        return list(_leaves(cbor2.loads(comparable(data))))
-    return []
-
-
-def _leaves(value: Any) -> Iterator[str]:
-    if isinstance(value, cbor2.CBORTag):
-        yield from _leaves(value.value)
-    elif isinstance(value, Mapping | list | tuple | set | frozenset):
-        for each in value.values() if isinstance(value, Mapping) else value:
-            yield from _leaves(each)
-    elif value not in (None, "") and not isinstance(value, bool):
-        yield repr(value)

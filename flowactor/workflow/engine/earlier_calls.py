@@ -1,7 +1,13 @@
 """Applies the rule of ``call_matching`` to the calls of a retry, and the operator's decisions.
 
-The command of a matched call names the earlier call, and the state machine supplies its outcome. A
-replay follows these records instead of applying the rule again, so it never has a doubt.
+Read ``call_matching`` first: it introduces earlier calls, repairs and doubts. This module connects
+that rule to the tasks of a running workflow. For example, when a retry awaits ``pay("cid")``:
+
+1. ``claim`` looks for the equal calls of the failed run, which is the retry's *origin*.
+2. ``Matching.judge`` picks the finished one, and the step's command gets a note with its number.
+3. The state machine completes the step with the earlier result, and no attempt is started.
+
+A replay follows these notes instead of applying the rule again, so it never has a doubt.
 
 A doubt makes the activation unrecordable, and the owner parks the run. The decision arrives in the
 inbox, and the activation is then executed again. So a call that the operator reruns can get fresh
@@ -12,7 +18,7 @@ original idempotency key belong to it. Other calls skip those keys.
 """
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -23,18 +29,19 @@ from flowactor.codec.record_layouts import without_later_fields
 from flowactor.errors import DeterminismViolation
 from flowactor.identity import StepKey, describe_key
 from flowactor.machine.commands import CallNote, Likeness, ScheduleStep, Send
-from flowactor.machine.events import CallDecided, EarlierCall
-from flowactor.machine.forks.decisions import parts_of, question
+from flowactor.machine.events import CallDecided, CallRole, EarlierCall
+from flowactor.machine.forks.decisions import END, parts_of, question, question_about_end
 from flowactor.machine.level import REUSED_CALLS
 from flowactor.workflow.engine.call_matching import (
-    ANY_TARGET,
+    AfterRepair,
     Doubt,
     Evidence,
     Matching,
     Place,
-    shown_values,
 )
 from flowactor.workflow.engine.calls_by_arguments import meaning_of
+from flowactor.workflow.engine.item_values import ANY_TARGET
+from flowactor.workflow.engine.retry_questions import explanation, shown_calls
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.engine.tasks import Task
 
@@ -97,11 +104,13 @@ class EarlierCalls:
         self._reruns: Final[list[CallDecided]] = []
         self._states: Final[list[tuple[Random, Any]]] = []
         self._notes: dict[tuple[object, ...], deque[CallNote | None]] | None = None
-        self._warned: Final[set[str]] = set()
+        self._warned: Final[set[tuple[str, bool]]] = set()
         for task in scheduler.tasks:
             self.spawned(task, None)
+        self._matching.repeated.extend(call for call in calls if call.is_kept)
         for call in calls:
             if call.is_kept and (branch := self._branches.get(call.key[0])):
+                branch.place.latest = call
                 self._begin_repair(branch, call)
 
     def spawned(self, task: Task, spawner: Task | None) -> None:
@@ -145,18 +154,25 @@ class EarlierCalls:
         new: EarlierCall,
         signature: Signature | None,
         note: CallNote | None,
+        declared: AfterRepair | None,
     ) -> Claim:
         """Match a call, which has the task's next key. A step may get another key."""
-        branch, note = self._branches[task.path], note or CallNote()
+        branch = self._branches[task.path]
+        note = note or CallNote()
         new = evolve(new, context=note.context, is_handling=note.is_handling)
         decision = self._decisions.pop((self._scheduler.info.run_id, self._name_of(new)), None)
         if decision and decision.is_for_remaining:
             self._matching.for_remaining[new.kind] = decision
         if recorded := self._recorded_note(new):
-            call, likeness = self._matching.left.get(recorded.earlier), recorded.likeness
+            call = self._matching.left.get(recorded.earlier)
+            likeness = recorded.likeness
         else:
-            call, likeness = self._choose(branch, new, signature, decision)
+            call, likeness = self._choose(branch, new, signature, decision, declared)
         key = new.key if new.is_message else self._key_for(task, new.key, call)
+        standing = decision or self._matching.for_remaining.get(new.kind)
+        may_rerun = declared == "rerun" or (standing is not None and not standing.reuses)
+        chosen = call if likeness is Likeness.CHOSEN else None
+        self._matching.note_call(branch.place, new, chosen, is_rerun=may_rerun and call is None)
         self._matching.take(branch.place, call)
         if call is None:
             return Claim(key, None if note == CallNote() else note)
@@ -166,11 +182,35 @@ class EarlierCalls:
                 self._reseed(other, key)
         if call.outcome is None and not call.is_handling:
             self._begin_repair(branch, call)
-        if call.outcome is not None and key[1] not in self._warned:
-            self._warned.add(key[1])
-            self._warn("the retry does not run %s, which had finished", describe_key(key))
+        if call.outcome is not None and likeness is not Likeness.CHANGED:
+            self._report_reuse(key, call, is_intended=bool(declared or standing))
         note = evolve(note, earlier=call.number, likeness=likeness)
         return Claim(key, note, None if likeness is Likeness.CHANGED else call)
+
+    def _report_reuse(self, key: StepKey, call: EarlierCall, *, is_intended: bool) -> None:
+        """Log the first reused call of each step, and its first undecided closing call."""
+        may_be_outdated = call.role is CallRole.CLOSING and not is_intended
+        if (key[1], may_be_outdated) in self._warned:
+            return
+        self._warned.add((key[1], may_be_outdated))
+        if may_be_outdated:
+            self._warn(
+                "the retry does not run %s, which had finished, although it ran without the"
+                ' repaired work. To choose, give the step after_repair="rerun" or "reuse"',
+                describe_key(key),
+            )
+        else:
+            self._warn("the retry does not run %s, which had finished", describe_key(key))
+
+    def check_end(self) -> None:
+        """Raise ``UndecidedCall`` if the retry may not complete, because it has left out work."""
+        left_out = self._matching.left_out()
+        if left_out and (self._scheduler.info.run_id, END) not in self._decisions:
+            steps = ", ".join(dict.fromkeys(call.key[1] for call in left_out))
+            raise UndecidedCall(
+                question_about_end(shown_calls(left_out)),
+                question_about_end(f"calls of {steps:.500}"),
+            )
 
     def _reseed(self, branch: _Branch, key: StepKey) -> None:
         """A call with other values was reused. It may have had the random values that this task
@@ -183,7 +223,8 @@ class EarlierCalls:
     def _begin_repair(self, branch: _Branch, failed: EarlierCall) -> None:
         """The error may have ended the task's spawners too."""
         for each in branch.lineage:
-            each.place.is_repairing, each.place.failed = True, failed
+            each.place.is_repairing = True
+            each.place.failed = failed
             each.note_state()
             for generator, state in self._states:
                 if generator is each.random():
@@ -218,9 +259,15 @@ class EarlierCalls:
         new: EarlierCall,
         signature: Signature | None,
         decision: CallDecided | None,
+        declared: AfterRepair | None,
     ) -> tuple[EarlierCall | None, Likeness]:
-        place, matching = branch.place, self._matching
-        known = Evidence(self._equal_to(new, signature), has_drawn=self._has_drawn(branch, new))
+        place = branch.place
+        matching = self._matching
+        known = Evidence(
+            self._equal_to(new, signature),
+            has_drawn=self._has_drawn(branch, new),
+            declared=declared,
+        )
         verdict = matching.judge(place, new, known)
         if isinstance(verdict, EarlierCall) and verdict.has_work and verdict in known.equal:
             if not verdict.is_known and new.context:
@@ -230,8 +277,11 @@ class EarlierCalls:
         if not isinstance(verdict, Doubt):
             return verdict, Likeness.EQUAL if verdict in known.equal else Likeness.CHANGED
         resolved = matching.resolve(place, new, known, verdict, decision)
-        if resolved is None:
-            self.doubt = self.doubt or _undecided(self._name_of(new), new, verdict)
+        # Older versions did not ask about batches, and a replay must send what they have sent.
+        was_sent = verdict.is_batch and self._scheduler.recorded is not None
+        if resolved is None and self.doubt is None and not was_sent:
+            lines = explanation(new, verdict, matching, place, signature.names if signature else ())
+            self.doubt = _undecided(self._name_of(new), lines, verdict)
         return resolved or (None, Likeness.EQUAL)
 
     def _name_of(self, new: EarlierCall) -> str:
@@ -243,7 +293,8 @@ class EarlierCalls:
 
     def _has_drawn(self, branch: _Branch, new: EarlierCall) -> bool:
         """An earlier retry may have moved a call, with this task's values, to another task."""
-        fresh, matching = [generator for generator, _ in self._states], self._matching
+        fresh = [generator for generator, _ in self._states]
+        matching = self._matching
         return any(
             each.place.failed is not None
             and each.random() not in fresh
@@ -281,11 +332,9 @@ def _resumes_step(call: EarlierCall) -> bool:
     return bool(call.first_key) and call.outcome is None and not call.is_message
 
 
-def _undecided(name: str, new: EarlierCall, doubt: Doubt) -> UndecidedCall:
+def _undecided(name: str, lines: Iterable[str], doubt: Doubt) -> UndecidedCall:
     rival = describe_key(doubt.rival.key) if doubt.rival else None
-    values = f"\nThis call has: {shown_values(new)}"
-    if doubt.rival:
-        values += f"\nThe earlier call had: {shown_values(doubt.rival)}"
+    values = "".join(f"\n{line}" for line in lines)
     return UndecidedCall(question(name, doubt.why, rival, values), question(name, doubt.why, rival))
 
 

@@ -76,7 +76,12 @@ from flowactor.machine.events import (
     UpdateReceived,
 )
 from flowactor.machine.failures import Failure
-from flowactor.machine.level import EVENTS_REACH_BUSY_CODE, RECORDED_READINGS, UPDATES
+from flowactor.machine.level import (
+    ACCOUNTED_RETRIES,
+    EVENTS_REACH_BUSY_CODE,
+    RECORDED_READINGS,
+    UPDATES,
+)
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
@@ -86,6 +91,7 @@ from flowactor.workflow.engine.causes import Cause, cause_of
 from flowactor.workflow.engine.cleanups import cleanup_among
 from flowactor.workflow.engine.context import ACTIVE, CallUserCode, call_directly, is_ctrl_c
 from flowactor.workflow.engine.earlier_calls import EarlierCalls
+from flowactor.workflow.engine.error_sources import calls_behind
 from flowactor.workflow.engine.failures import encode_failure
 from flowactor.workflow.engine.prechecks import PRECHECK, precheck
 from flowactor.workflow.engine.read_only import read_only_view
@@ -322,6 +328,10 @@ class Interpreter:
             ):
                 unread_from = work.turns - 1
             self._end()
+            if isinstance(scheduler.earlier, EarlierCalls) and work.recorded is None:
+                has_succeeded = isinstance(scheduler.commands[-1], CompleteRun | ContinueAsNew)
+                if has_succeeded and unread_from is None:
+                    scheduler.earlier.check_end()
         return Activation(
             (*scheduler.marks, *scheduler.commands),
             self.unfinished,
@@ -765,7 +775,9 @@ class Interpreter:
             if isinstance(error, Cancelled):
                 return RunEndedCancelled(self._scheduler.root.reason, site, cleanup)
         failure = encode_failure(error, level=self._scheduler.level)
-        return FailRun(failure, call_sites.of_traceback(error.__traceback__) or site, cleanup)
+        causes = calls_behind(error) if self._scheduler.level >= ACCOUNTED_RETRIES else ()
+        site = call_sites.of_traceback(error.__traceback__) or site
+        return FailRun(failure, site, cleanup, causes)
 
 
 def _warn_about_retry(scheduler: Scheduler, text: str, *values: str) -> None:

@@ -49,13 +49,14 @@ from flowactor.machine.level import (
 )
 from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew
 from flowactor.workflow.engine import call_sites
-from flowactor.workflow.engine.call_matching import ANY_TARGET, HIDDEN_DATA
+from flowactor.workflow.engine.call_matching import AfterRepair
 from flowactor.workflow.engine.calls_by_arguments import CallsByArguments
 from flowactor.workflow.engine.causes import Cause
 from flowactor.workflow.engine.cleanups import handled_error, inherit_handled_error
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.disposal import close_permanently, silence_ignored_exits
 from flowactor.workflow.engine.earlier_calls import Claim, EarlierCalls
+from flowactor.workflow.engine.item_values import ANY_TARGET, HIDDEN_DATA
 from flowactor.workflow.engine.outgoing import Outbox
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.engine.tasks import CancelStatus, Parent, Task, Wait, Yielded, suspend
@@ -386,6 +387,7 @@ class Scheduler:
         arguments: bytes,
         signature: Signature | None,
         function: object = None,
+        declared: AfterRepair | None = None,
     ) -> Claim:
         """Describe a call for a later retry. In a retry, also look for the same call of the origin.
 
@@ -396,6 +398,7 @@ class Scheduler:
             arguments: the encoded arguments.
             signature: their types, if they are known.
             function: the function of a ``compute``.
+            declared: the ``after_repair`` option of a step.
         """
         earlier, note = self.earlier, None
         is_noted = self.level >= CHECKED_RETRIES and self.info.version != ACTOR_VERSION
@@ -407,7 +410,7 @@ class Scheduler:
                 note = CallNote(encode_context(context) if context else b"", is_handling)
         if isinstance(earlier, EarlierCalls):
             return earlier.claim(
-                task, EarlierCall(-1, key, arguments, None, target), signature, note
+                task, EarlierCall(-1, key, arguments, None, target), signature, note, declared
             )
         given = None if target == ANY_TARGET else target
         return Claim(

@@ -25,8 +25,8 @@ from flowactor.machine.start_policy import IfTaken
 from flowactor.machine.values.input_digests import digest_in_advance
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.definition import definition_of
-from flowactor.workflow.engine.call_matching import ANY_TARGET
 from flowactor.workflow.engine.context import inside
+from flowactor.workflow.engine.item_values import ANY_TARGET
 from flowactor.workflow.engine.outgoing import Sent
 from flowactor.workflow.functions import Startable
 from flowactor.workflow.guards.awaits import must_await

@@ -211,7 +211,10 @@ async def call_handler(
     call = encoded_call(kind, handler, args)
     given = "" if call_id is None else checked_name(call_id, "call (its id)")
     message = SendUpdate(call.name, call.arguments, given)
-    end = (await reply_to(await send(to, message, call.signature, has_reply=True))).outcome
+    reply = await reply_to(await send(to, message, call.signature, has_reply=True))
+    end = reply.outcome
+    if end.failure is not None:
+        _failed_call = reply.key  # for ``error_sources``
     answer = AnswerUpdate(given, end.result, end.failure, end.refused)
     return updates.result_of(answer, call.name, call.returns, keeps_type=call.signature is not None)
 
@@ -234,6 +237,7 @@ def result_of(end: ReplyReceived, result_type: Any, keeps_type: bool) -> Any:
     why = outcome.reason if outcome.failure is None else summary(outcome.failure)
     error = kind(f"{name} {verb}: {why}" if why else f"{name} {verb}")
     error.workflow_id = end.workflow_id
+    _failed_call = end.key  # for ``error_sources``
     raise error from None if outcome.failure is None else recorded_error(outcome.failure)
 
 

@@ -8,6 +8,7 @@ from flowactor.errors import WorkflowMisuse
 from flowactor.machine.call_identities import STABLE_KEYS, digest_of
 from flowactor.machine.commands import CreatePromise
 from flowactor.machine.events import PromiseSettled
+from flowactor.machine.forks.failed_calls import promise_call
 from flowactor.machine.interaction.promises import token_of
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.context import current
@@ -55,6 +56,7 @@ class Promise(Generic[T]):
             await scheduler.count_turn()
         assert self._answer is not None, "only the answer wakes the task"
         if self._answer.failure is not None:
+            _failed_call = promise_call(self._answer.key)  # for ``error_sources``
             raise recorded_error(self._answer.failure)
         value: T = recorded_result(
             self._answer.value,

@@ -52,6 +52,7 @@ from flowactor.machine.start_policy import QueuePlace
 from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.definition import single_step
 from flowactor.workflow.engine import call_sites
+from flowactor.workflow.engine.call_matching import AfterRepair
 from flowactor.workflow.engine.cleanups import handled_error
 from flowactor.workflow.engine.context import ACTIVE, current
 from flowactor.workflow.engine.earlier_calls import as_recorded
@@ -182,6 +183,7 @@ class _Plan:
     on: str = ""
     place: QueuePlace | None = None
     cleanup_ns: int = 0
+    after_repair: AfterRepair | None = None
     is_replaced: bool = False
     declared: "_Plan | None" = None
     where: str = field(init=False)
@@ -240,6 +242,14 @@ def _cleanup_ns(where: str, on_cancel: object, timeout: Span | None, before_ns: 
     if limit_ns := _limit_ns(where, "cancel_timeout", timeout):
         return limit_ns
     raise ConfigurationError(f"{where}: cancel_timeout is {timeout!r}, but it must be finite")
+
+
+def _after_repair(where: str, choice: AfterRepair | None) -> AfterRepair | None:
+    if choice not in (None, *get_args(AfterRepair)):
+        raise ConfigurationError(
+            f'{where}: after_repair is {choice!r:.80}, but it must be "reuse" or "rerun"'
+        )
+    return choice
 
 
 def _place(
@@ -362,6 +372,7 @@ class Step(Generic[P, R]):
         on: str | None = None,
         on_cancel: OnCancel = "abandon",
         cancel_timeout: Span | None = None,
+        after_repair: AfterRepair | None = None,
     ) -> None:
         _check_function(function)
         if loop is not None:
@@ -371,6 +382,11 @@ class Step(Generic[P, R]):
                     f"{function.__qualname__} runs in no event loop, so it takes no loop={loop!r}:"
                     " only async functions do"
                 )
+        if at_most_once and after_repair == "rerun":
+            raise ConfigurationError(
+                f"step {function.__qualname__}: an at-most-once step must not run again. Remove"
+                ' either after_repair="rerun" or at_most_once=True'
+            )
         if process:
             _check_importable(function)
         self.name = checked_name(name or function.__name__, "step", ConfigurationError)
@@ -395,6 +411,7 @@ class Step(Generic[P, R]):
             slots=_slots(f"step {self.name}", slots),
             on="" if on is None else checked_label(f"step {self.name}: on", on),
             cleanup_ns=_cleanup_ns(f"step {self.name}", on_cancel, cancel_timeout),
+            after_repair=_after_repair(f"step {self.name}", after_repair),
         )
         if on is not None:
             STEPS_WITH_LABELS.add(self.name)
@@ -502,6 +519,7 @@ class Step(Generic[P, R]):
                 " workflow, or put the options into @fa.step(...)"
             )
         run: Callable[..., Coroutine[Any, Any, R]] = single_step(self.name, self, self.signature)
+        vars(run)["after_repair"] = self._plan.after_repair  # for ``fa.run``
         return run
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
@@ -625,6 +643,7 @@ def step(
     on: str | None = None,
     on_cancel: OnCancel = "abandon",
     cancel_timeout: Span | None = None,
+    after_repair: AfterRepair | None = None,
 ) -> _Decorator: ...
 @overload
 def step(
@@ -640,6 +659,7 @@ def step(
     on: str | None = None,
     on_cancel: OnCancel = "abandon",
     cancel_timeout: Span | None = None,
+    after_repair: AfterRepair | None = None,
 ) -> _AsyncDecorator: ...
 @overload
 def step(
@@ -655,6 +675,7 @@ def step(
     on: str | None = None,
     on_cancel: OnCancel = "abandon",
     cancel_timeout: Span | None = None,
+    after_repair: AfterRepair | None = None,
 ) -> _PlainDecorator: ...
 def step(
     function: Callable[..., Any] | None = None,
@@ -672,6 +693,7 @@ def step(
     on: str | None = None,
     on_cancel: OnCancel = "abandon",
     cancel_timeout: Span | None = None,
+    after_repair: AfterRepair | None = None,
 ) -> Any:
     """Declare a function as a durable step.
 
@@ -707,6 +729,11 @@ def step(
             awaited in the same way. With ``"abandon"``, the workflow continues at once.
         cancel_timeout: how long to wait for that, in seconds; 60 by default. The wait also ends if
             the step's node or worker stops, or the run moves to another node.
+        after_repair: what the retry of a failed run does with a call of this step that had finished
+            after the error. ``"rerun"`` executes it again, which suits a report that must include
+            the repaired work. ``"reuse"`` keeps the result of an equal call, which suits a saved
+            cursor. Without a declaration, the retry asks or warns, unless the call belongs to
+            another item.
 
     Raises:
         ConfigurationError: ``function`` is not a function, or a setting is invalid.
@@ -728,6 +755,7 @@ def step(
             on=on,
             on_cancel=on_cancel,
             cancel_timeout=cancel_timeout,
+            after_repair=after_repair,
         )
 
     return decorate if function is None else decorate(function)
@@ -889,7 +917,9 @@ async def _perform(
     key, note, earlier = task.next_key(plan.name), None, None
     if scheduler.earlier or plan.local or task.values or handled_error() is not None:
         function = plan.function if plan.local else None
-        key, note, earlier = scheduler.claim(task, key, "", arguments, signature, function)
+        key, note, earlier = scheduler.claim(
+            task, key, "", arguments, signature, function, plan.after_repair
+        )
     site, identity = call_sites.here(task.site), scheduler.identity_of(task, key)
     size = len(arguments)
     scheduler.note_call(key)
@@ -924,6 +954,7 @@ async def _perform(
             logger.warning("%s may still be running: %s", plan.where, outcome.message)
         raise pending.cancellation
     if isinstance(outcome, Failure):
+        _failed_call = key  # for ``error_sources``
         raise recorded_error(outcome)
     return recorded_result(
         outcome,

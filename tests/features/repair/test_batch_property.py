@@ -5,13 +5,10 @@ For more seeds: ``python -m tests.features.repair.test_batch_property FIRST COUN
 """
 
 import logging
-import os
 import sys
 import tempfile
 from collections import Counter
-from contextlib import suppress
 from functools import partial
-from itertools import count
 from pathlib import Path
 
 import cbor2
@@ -20,42 +17,29 @@ import trio
 import trio.testing
 
 import flowactor as fa
-from flowactor.codec.payloads.context_envelope import without_context
-from flowactor.codec.sealing import Sealer
+from flowactor.machine.forks.decisions import is_about_end
 from flowactor.machine.replies import RunStatus
-from flowactor.protocol.requests import Ended
-from flowactor.script_journal import journal as journals
-from flowactor.script_journal import matching, retries
-from flowactor.script_journal.entries import FinishedCall
-from flowactor.workflow import definition_of
+from flowactor.script_journal import retries
 from flowactor.workflow.engine import earlier_calls
 from flowactor.workflow.engine.call_matching import Matching
 from tests.cluster.harness import cluster
 from tests.features.repair.batch_jobs import APP, LEDGER, TASK, Batch, Job, summarize
-from tests.processes.test_script_jobs import NoSignals
+from tests.features.repair.retrying import IDS, execute_script, settled, without_a_process
 
-SEALER = Sealer(None, compress=False, token_hex=None)
 DOUBTS = []
 """The task of each doubtful call, and the earlier call that was offered for it."""
 
 
 def watch_doubts(patch):
-    def watched(original, *args):
-        DOUBTS.append((TASK.get(), args[-1].rival))
-        return original(*args)
+    def watched(original, new, doubt, *more):
+        DOUBTS.append((TASK.get(), doubt.rival))
+        return original(new, doubt, *more)
 
-    for module, name in ((earlier_calls, "_undecided"), (matching, "question")):
-        patch.setattr(module, name, partial(watched, getattr(module, name)))
+    for module in (earlier_calls, retries):
+        patch.setattr(module, "explanation", partial(watched, module.explanation))
 
 
 # -- runs -----------------------------------------------------------------------------------------
-
-
-async def settled(run):
-    while (status := (await run.describe()).status) is RunStatus.RUNNING:
-        with suppress(fa.DeadlineExceeded):
-            await run.wait(0.05)
-    return status
 
 
 async def retry_run(client, job, tally):
@@ -74,6 +58,10 @@ async def retry_run(client, job, tally):
         tally["asked"] += await settled(run) is RunStatus.PARKED
         while await settled(run) is RunStatus.PARKED:
             assert not job.needs_no_decision, (job, (await run.describe()).reason)
+            if is_about_end((await run.describe()).reason):
+                tally["left out"] += 1
+                assert await run.decide("reuse")
+                continue
             task, rival = DOUBTS[-1]
             offered = rival and rival.outcome and rival.outcome.result
             if rival and rival.has_checkpoints:
@@ -108,96 +96,61 @@ def check_runs(seeds, **options):
 # -- scripts --------------------------------------------------------------------------------------
 
 
-def finish(coroutine):
-    with pytest.raises(StopIteration) as end:
-        coroutine.send(None)
-    return end.value.value
-
-
 class Script(Batch):
     """Makes its calls as ``fa.run`` does, with a real journal but without a node."""
 
-    ids = count(1000)
-
-    def __init__(self, journal):
+    def __init__(self, call):
         super().__init__()
-        self.journal = journal
+        self.call = call
 
     def key(self):
-        return f"key {next(self.ids)}"
+        return f"key {next(IDS)}"
 
     def time(self):
-        return next(self.ids)
+        return next(IDS)
 
     async def compute(self, task, _):
         return await self.do(task, summarize, int(task.split()[1]))
 
-    async def call(self, step, *args):
-        call = fa.call(step.run, *args)
-        begun = self.journal.begin(call, definition_of(step.run).run, SEALER, reuses=True)
-        if not (finished := begun.finished):
-            name, run_id = f"id {next(self.ids)}", f"{next(self.ids):032x}"
-            self.journal.claimed(begun, name)
-            try:
-                result = cbor2.dumps(await step.function(*args))
-                ended = Ended(run_id, RunStatus.COMPLETED, result, None, "")
-            except ConnectionError:
-                ended = Ended(run_id, RunStatus.FAILED, b"", None, "")
-            finished = FinishedCall(call.name, without_context(call.arguments), name, ended)
-            self.journal.finished(begun, finished)
-            self.journal.delivered(run_id)
-        if finished.ended.status is RunStatus.FAILED:
-            raise ConnectionError
-        return cbor2.loads(finished.ended.result)
 
-
-def execute(path, patch, choice=""):
+def execute(path, choice=""):
     """Returns the error with which the script has ended."""
-    patch.setenv(retries.VARIABLE, choice)
-    journal, error = journals.ScriptJournal(path, []), None
-    try:
-        finish(Script(journal).run())
-    except (ExceptionGroup, fa.DeterminismViolation) as raised:
-        error = raised
-    patch.setattr(sys, "last_value", error, raising=False)
-    journal.close()
-    if journal._file:
-        journal._file.close()
-    return error
+    return execute_script(path, lambda call: Script(call).run(), choice)
 
 
-def retry_script(path, patch, job, tally):
-    error = execute(path, patch)
+def retry_script(path, job, tally):
+    error = execute(path)
     while error:
         assert LEDGER.broken, job
         if not path.exists():  # it has failed at its first call
             assert not LEDGER.done, job
         LEDGER.repair()
-        error = execute(path, patch)
+        error = execute(path)
         tally.update(retries=1, asked=isinstance(error, fa.DeterminismViolation))
         for _ in range(60):
             if not isinstance(error, fa.DeterminismViolation):
                 break
             assert not job.needs_no_decision, (job, error)
+            if "about the end of the script" in str(error):
+                tally["left out"] += 1
+                error = execute(path, "reuse")
+                continue
             task, rival = DOUBTS[-1]
             if (choice := LEDGER.choice(task, rival and rival.outcome.result)) is None:
                 tally["given up"] += 1
                 return False
-            error = execute(path, patch, choice)
+            error = execute(path, choice)
         assert not isinstance(error, fa.DeterminismViolation), job
     return True
 
 
 def check_scripts(seeds):
     tally = Counter()
-    with pytest.MonkeyPatch.context() as patch, tempfile.TemporaryDirectory() as folder:
+    with pytest.MonkeyPatch.context() as patch, without_a_process() as folder:
         watch_doubts(patch)
-        patch.setattr(os, "fsync", lambda _: None)
-        patch.setattr(journals, "_signals", NoSignals)
-        patch.delattr(sys, "last_exc", raising=False)
         for seed in seeds:
             LEDGER.begin(job := Job.draw(seed, is_script=True))
-            LEDGER.check(is_complete=retry_script(Path(folder, f"{seed}"), patch, job, tally))
+            LEDGER.check(is_complete=retry_script(Path(folder, f"{seed}"), job, tally))
     return tally
 
 

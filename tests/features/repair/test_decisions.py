@@ -9,7 +9,7 @@ import flowactor as fa
 from flowactor.machine.level import CHECKED_RETRIES
 from flowactor.testing import assert_replays
 from tests.cluster.harness import OUTSIDE
-from tests.features.repair.test_batch_property import settled
+from tests.features.repair.retrying import settled
 from tests.features.repair.test_finished_work import KEYS, failed, node, pay, payroll
 from tests.features.repair.workflows import BROKEN, counts, work
 

@@ -1,7 +1,9 @@
 """Repair on the command line and in the dashboard."""
 
+import html
 import os
 import pty
+import re
 import subprocess
 import sys
 from contextlib import suppress
@@ -9,7 +11,9 @@ from contextlib import suppress
 import pytest
 
 import flowactor as fa
+from flowactor.cli.commands import bulk
 from tests.cli.conftest import Commands
+from tests.features.repair import closing_jobs
 from tests.features.repair import test_decisions as decisions
 from tests.features.repair import test_fork_sagas as sagas
 from tests.features.repair.workflows import APP, BROKEN, Line
@@ -239,3 +243,53 @@ def test_a_fork_with_another_id_marks_its_origin(node):
     with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
         assert "repaired by copy-2</a>" in visitor.get("/?status=failed").text
         assert "Repaired by" in visitor.get("/run?id=marked").text
+
+
+def wait_for_question(run):
+    for _ in range(1500):
+        if reason := run.describe().reason:
+            return reason
+        with suppress(fa.DeadlineExceeded):
+            run.wait(0.02)
+    return ""
+
+
+@pytest.mark.long
+def test_the_dashboard_and_a_terminal_ask_about_closing_calls(tmp_path, monkeypatch):
+    """The dialog lists the calls beforehand. A command without a terminal does not ask."""
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True, web="127.0.0.1:0")
+    with fa.sync.Node(closing_jobs.APP, config) as node:
+        command = Commands(node.address)
+        client = node.client
+        closing_jobs.BROKEN.add("b")
+        for name in ("cron", "terminal", "web"):
+            client.start(closing_jobs.nightly, "publish", id=name).wait(30)
+        for name in ("news-cli", "news-web"):
+            client.start(closing_jobs.newsletter, "own", id=name).wait(30)
+        client.start(closing_jobs.fill_seats, id="seats").wait(30)
+        closing_jobs.BROKEN.clear()
+        command.json("retry", "cron")
+        command.json("retry", "news-cli", "--repair", "load")
+        monkeypatch.setattr(bulk, "is_terminal", lambda _: True)
+        command.json("retry", "terminal")
+        with Visitor(base_url=f"http://{node.web_address}", timeout=30) as visitor:
+            page = html.unescape(visitor.get("/run?id=web").text)
+            assert dict(re.findall(r'id="retry-(\w+)".*?<code>(.*?)</code>', page, re.DOTALL)) == {
+                "kept": "load('a')",
+                "repeated": "load('b')",
+                "reused": "load('c')",
+                "closing": "publish('sales')",
+            }
+            visitor.send_form("/run?id=web", action="fork")
+            assert "repair=load" in visitor.get("/run?id=news-web").text
+            assert "retry-repeated" in visitor.get("/run?id=news-web&retry=1&repair=load").text
+            visitor.send_form("/run?id=news-web", action="fork", repair="load")
+            visitor.send_form("/run?id=seats", action="fork")
+            assert "its end" in wait_for_question(client.get_handle("seats"))
+            page = visitor.get("/run?id=seats").text
+            assert ("Complete anyway" in page, "do-rerun" in page) == (True, False)
+            visitor.send_form("/run?id=seats", action="reuse", call="its end#0")
+        for name in ("terminal", "web"):
+            assert "about publish" in wait_for_question(client.get_handle(name))
+        for name in ("cron", "news-cli", "news-web", "seats"):
+            client.get_handle(name).result(30)

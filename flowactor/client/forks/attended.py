@@ -1,0 +1,99 @@
+"""Supports the retries that a person starts, in the dashboard or at a terminal."""
+
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
+
+from attrs import frozen
+
+from flowactor.client.bulk import BulkOperation
+from flowactor.client.exports import ExportedHistory
+from flowactor.client.forks.finished_work import Work
+from flowactor.client.forks.planning import (
+    Matching,
+    later_calls,
+    retry_point,
+    unexplained_failures,
+    with_cause,
+)
+from flowactor.client.selection import Selection
+from flowactor.errors import Refused
+from flowactor.machine.events import CallRole, EarlierCall
+from flowactor.machine.level import ACCOUNTED_RETRIES
+
+T = TypeVar("T")
+
+
+async def with_matching(matching: Matching | None, retry: Callable[[Matching], Awaitable[T]]) -> T:
+    """Start a retry. Unless a ``matching`` was chosen, it is strict, because somebody is there to
+    answer its questions.
+
+    A cluster that has not finished its upgrade cannot ask. It gets an ordinary retry instead.
+    """
+    if matching is not None:
+        return await retry(matching)
+    try:
+        return await retry("strict")
+    except Refused as refusal:
+        if f"needs level {ACCOUNTED_RETRIES}" not in str(refusal):
+            raise
+    return await retry("checked")
+
+
+async def begin_forks(
+    selection: Selection, matching: Matching | None, **given: Any
+) -> BulkOperation:
+    """Like ``with_matching``, for a bulk operation. ``given`` is for ``Selection.begin``."""
+    return await with_matching(
+        matching,
+        lambda how: selection.begin("fork", option="" if how == "checked" else how, **given),
+    )
+
+
+@frozen
+class RetryPreview:
+    """What a retry would do with the calls of a run, if its code makes the same calls again.
+
+    Attributes:
+        kept: the calls that finished before the fork point.
+        repeated: the calls that had not finished, or were compensated.
+        cleanup: the calls that handled the error. They run again if the retry reaches them.
+        reused: the later calls whose results the retry takes.
+        closing: the later calls that ran without the failed work.
+        unexplained: the steps whose failed calls are only repeated with ``repair``.
+    """
+
+    kept: list[EarlierCall]
+    repeated: list[EarlierCall]
+    cleanup: list[EarlierCall]
+    reused: list[EarlierCall]
+    closing: list[EarlierCall]
+    unexplained: list[str]
+
+
+def preview(origin: ExportedHistory, repair: str = "") -> RetryPreview:
+    """Describe the retry of a closed run. Raises like ``fork_request``."""
+    origin = with_cause(origin, repair)
+    history = origin.activations()
+    work = Work(origin)
+    point = retry_point(history, origin.status, work)
+    finished = [call for call in later_calls(history, work, point, {}, "checked") if call.outcome]
+    settled = work.settled_before(point) - set(point.redo) | {call.key for call in finished}
+    kept = []
+    repeated = []
+    cleanup = []
+    for effect in work.calls():
+        call = work.described(effect)
+        if point.keeps(effect) and effect.key in work.outcomes:
+            kept.append(call)
+        elif effect.key in work.cleanup:
+            cleanup.append(call)
+        elif effect.key not in settled:
+            repeated.append(call)
+    return RetryPreview(
+        kept,
+        repeated,
+        cleanup,
+        reused=[call for call in finished if call.role is not CallRole.CLOSING],
+        closing=[call for call in finished if call.role is CallRole.CLOSING],
+        unexplained=list(dict.fromkeys(key[1] for key in unexplained_failures(history, point))),
+    )
