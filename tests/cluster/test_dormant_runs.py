@@ -1,20 +1,31 @@
 """Clients cannot tell that a run is dormant, except by its owner."""
 
 from collections import Counter
+from contextlib import closing
 
 import pytest
 import trio
 from attrs import evolve
 
 import flowactor as fa
+from flowactor.backups.restore import restore_backup
+from flowactor.cluster.group.compaction import Compaction
 from flowactor.cluster.runs.pending_proposals import PendingProposals
 from flowactor.cluster.runs.unloading import UnloadPolicy
 from flowactor.identity import slot_of
-from flowactor.limits import DEPLOY_SAMPLE_RUNS, IDLE_RUNS_MAX, WAITING_RUNS_PER_VOTER
-from flowactor.machine.level import DORMANT_RUNS
+from flowactor.limits import (
+    DEPLOY_SAMPLE_RUNS,
+    IDLE_RUNS_MAX,
+    WAITING_RUNS_PER_VOTER,
+    WAKES_AT_ONCE_MAX,
+)
+from flowactor.machine.level import DORMANT_RUNS, LEVEL
+from flowactor.observability.events import SnapshotInstalled
 from flowactor.placement.operations import CreateGroup
 from flowactor.protocol.problems import problems_of
-from tests.cluster.harness import cluster
+from flowactor.stores import MemoryStore
+from flowactor.testing import check_deployment, skipping_time
+from tests.cluster.harness import InlineDisk, Member, SeededEntropy, cluster
 
 pytestmark = pytest.mark.long
 
@@ -189,6 +200,108 @@ async def test_every_kind_of_wait_ends(tmp_path, autojump_clock, event):
         assert sum(each.open for each in await client.versions()) == len(everyone) + len(sets)
         for runs in sets:
             await finish_each_kind(client, runs)
+
+
+async def test_every_kind_of_wait_survives_a_restore(tmp_path, autojump_clock, monkeypatch):
+    """The previous owner of the runs does not exist in the restored cluster."""
+    monkeypatch.setattr("flowactor.cluster.runs.deploy_sample.DEPLOY_SAMPLE_RUNS", 0)
+    store = MemoryStore()
+    async with cluster(tmp_path, APP, 1, waiting_runs=0, level=LEVEL) as c:
+        names = list(await start_each_kind(c.client(1)))
+        await until_dormant(c)
+        before = await visible(c.client(1))
+        backup = await c.client(1).backup(store)
+        await c.stop()
+        member = c.members[2] = Member(2, APP, tmp_path, seed="memory:1")
+        with closing(InlineDisk(member.data)) as disk:
+            entropy = SeededEntropy("restore")
+            restore_backup(store, backup, disk, address=member.address, entropy=entropy, now_ns=0)
+        await c.start(2)
+        await c.settle()
+        assert (await visible(c.client(2)))["views"] == before["views"]
+        runs = {name: c.client(2).get_handle(name) for name in names}
+        await finish_each_kind(c.client(2), runs)
+        for run in runs.values():
+            await expect_result(run)
+
+
+async def test_a_snapshot_ends_the_wait_for_a_result(tmp_path, autojump_clock):
+    """The follower never sees the run in memory: it is dormant before, and closed afterwards."""
+    eager = Compaction(entries_max=10, trailing_entries=2, held_times_max=1, cache_bytes_max=0)
+    async with cluster(tmp_path, APP, waiting_runs=0, compaction=eager, level=LEVEL) as c:
+        client = c.client(c.leader())
+        away = next(number for number in c.running if number != c.leader())
+        run = await client.start(Waiter.run, "signal")
+        await until_dormant(c)
+        with trio.fail_after(60) as patience:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(expect_result, c.client(away).get_handle(run.id))
+                await trio.sleep(0.5)
+                c.isolate(away, silent=False)
+                await run.signal(Waiter.give, 1)
+                for number in range(40):
+                    await client.variable("filler", int).set(number)
+                    await trio.sleep(0.1)
+                c.events.clear()
+                c.heal()
+                await c.until(lambda: c.seen(SnapshotInstalled, away))
+                patience.deadline = trio.current_time() + 1
+        await c.converge()
+
+
+async def test_a_dormant_run_can_be_forked(tmp_path, autojump_clock):
+    """Its fork becomes dormant too, and each of them continues without the other."""
+    async with cluster(tmp_path, APP, 1, waiting_runs=0) as c:
+        run = await c.client(1).start(Waiter.run, "backoff")
+        await until_dormant(c)
+        fork = await run.fork(flaky, id="fork")
+        await until_dormant(c)
+        for each in (fork, run):
+            assert await each.retry_now()
+            await expect_result(each)
+
+
+async def test_the_check_of_a_deploy_covers_dormant_runs(tmp_path, autojump_clock):
+    """It replays them without waking them."""
+    async with cluster(tmp_path, APP, 1, waiting_runs=0) as c:
+        run = await c.client(1).start(Waiter.run, "signal")
+        await until_dormant(c)
+        before = await run.describe()
+        for app, parked in ((APP, 0), (fa.App([changed]), 1), (fa.App([hot]), 1)):
+            report = await check_deployment(app, c.client(1), types=("Waiter",))
+            assert (report.checked, len(report.would_park)) == (1, parked)
+        assert await run.describe() == before
+
+
+async def test_metrics_count_each_run_once(tmp_path, autojump_clock):
+    """Unloading does not count as an end, and waking does not count as a start."""
+    async with cluster(tmp_path, APP, 1, waiting_runs=0, level=LEVEL) as c:
+        runs = await start_each_kind(c.client(1))
+        await until_dormant(c)
+        await runs["timer"].terminate()
+        metrics = c.node(1).metrics
+        assert {
+            'flowactor_runs_started_total{type="Waiter"} 10',
+            'flowactor_runs_open{type="Waiter"} 9',
+            'flowactor_runs_closed_total{type="Waiter",status="terminated"} 1',
+            "flowactor_promises_open 1",
+        } <= set(metrics.text(await metrics.read()).splitlines())
+
+
+async def test_skipping_time_fires_the_timers_of_dormant_runs(tmp_path, monkeypatch):
+    """More runs are due together than can wake at once, and the skip waits for all of them."""
+    monkeypatch.setattr(UnloadPolicy, "of_node", lambda *_: UnloadPolicy(0, 0, 0))
+    count = WAKES_AT_ONCE_MAX + 5
+    config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
+    with skipping_time() as clock, trio.fail_after(60):
+        async with fa.Node(APP, config) as node:
+            async with trio.open_nursery() as nursery:
+                for _ in range(count):
+                    nursery.start_soon(node.client.start, Waiter.run, "signal")
+            while node.group.machine.dormant.count < count:  # noqa: ASYNC110  # it has no event
+                await trio.sleep(0.01)
+            await clock.skip(DAY)
+            assert await node.client.select(type=Waiter, status="completed").count() == count
 
 
 async def test_the_code_still_checks_updates_and_promises(tmp_path, autojump_clock):

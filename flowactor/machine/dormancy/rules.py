@@ -148,6 +148,12 @@ class Dormancy:
             self._fire(due)
         return True
 
+    def wake_if_overdue(self, run_id: RunId) -> bool:
+        """Like ``wake``, but only for a run that is waiting for its turn to wake."""
+        dormant = self._live.dormant.get(run_id)
+        is_overdue = dormant is not None and 0 < dormant.due_ns <= self._live.clock_ns
+        return is_overdue and self.wake(run_id)
+
     def wake_due(self) -> None:
         """Load as many of the runs that are due as the pace allows. The caller fires their timers,
         in order with those of the other loaded runs.

@@ -32,8 +32,10 @@ class SettlePromise:
         """The first answer goes to the run's inbox. Later ones change nothing."""
         promises = state.live.promises
         found = state.live.find(self.workflow_id, self.run_id)
-        if found is not None and promises.is_settled(found.run_id, self.key):
-            return Done(changed=False)
+        if found is not None:
+            with state.live.inspect(found.run_id):
+                if promises.is_settled(found.run_id, self.key):
+                    return Done(changed=False)
         run = state.open_run(self.workflow_id, self.run_id)
         if isinstance(run, Rejected):
             return run

@@ -136,6 +136,8 @@ class StartRun:
     ) -> Reply:
         live, policy = state.live, self.policy or _DEFAULT
         existing = None if self._is_malformed else live.find(self.workflow_id, "")
+        if existing is not None and state.dormancy.wake_if_overdue(existing.run_id):
+            existing = live.find(self.workflow_id, "")  # it may have timed out
         if existing is not None and (reply := self._instead(state, existing)):
             return reply
         run = self.open(state, existing, stays=bool(cause and self.origin))

@@ -4,7 +4,7 @@ import pytest
 
 from flowactor.limits import WAKE_NS_MAX, WAKE_NS_PER_BUSY_RUN, WAKES_AT_ONCE_MAX
 from flowactor.machine import Machine, Parking
-from flowactor.machine.commands import ArmTimer
+from flowactor.machine.commands import ArmTimer, CreatePromise
 from flowactor.machine.entries import Batch, ClientOperation
 from flowactor.machine.level import LEVEL, RaiseLevel
 from flowactor.machine.operations import (
@@ -16,7 +16,9 @@ from flowactor.machine.operations import (
     ReassignRuns,
     UnloadRuns,
 )
+from flowactor.machine.replies import Done
 from flowactor.machine.requests import SignalRun, StartRun
+from flowactor.machine.requests.promise import SettlePromise
 from tests.machine.rows import Rows
 
 SECOND = 10**9
@@ -150,3 +152,23 @@ def test_a_signal_does_not_overtake_the_overdue_timers_of_its_run(times_out):
     else:
         events = [type(event).__name__ for event in machine.runs[late].inbox.values()]
         assert events == ["TimerFired", "SignalReceived"]
+
+
+def test_a_start_does_not_attach_to_a_run_whose_timeout_is_overdue():
+    """A loaded run would have timed out by now, so a signal with a start gets a new run."""
+    machine = with_sleepers(Rows(), WAKES_AT_ONCE_MAX + 1, timeout_ns=TIMER.due_ns)
+    apply(machine, TIMER.due_ns)
+    (late,) = machine.dormant
+    signal = SignalRun(late, "", "go", b"", start=StartRun(late, "next", "T", 1, b"", 1, 0))
+    applied = apply(machine, 0, ClientOperation("s", 99, 99, signal))
+    assert applied.replies[0][2] == Done()
+    assert machine.find(late, "").run_id == "next"
+
+
+def test_a_promise_that_is_open_again_can_be_answered(sleeper):
+    """The answer to the earlier promise with the same key must not count for the dormant run."""
+    for _ in range(2):
+        sleeper.advance(CreatePromise("key", "int"))
+        sleeper.apply(unloading(sleeper.machine))
+        assert "w" in sleeper.machine.dormant
+        assert sleeper.ask(SettlePromise("w", "", "key", b"")) == Done()
