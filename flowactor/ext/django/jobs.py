@@ -3,6 +3,7 @@
 import socket
 import traceback
 from collections.abc import Mapping, Sequence
+from copy import deepcopy
 from dataclasses import dataclass, field, fields
 from datetime import UTC, datetime
 from typing import Any, Final, NoReturn
@@ -212,7 +213,8 @@ def run_task(job: Job) -> Any:
         for signal in signals_named("task_started"):
             signal.send(sender, task_result=running)
         context = [TaskContext(task_result=running)] if task.takes_context else []
-        value = portable(task.call(*context, *job.args, **job.kwargs))
+        # The task gets copies, because it may change them, and ``finish`` needs valid JSON.
+        value = portable(task.call(*context, *deepcopy(job.args), **deepcopy(job.kwargs)))
         # The signal must not report a value that the node then refuses.
         encode_value(value, Any, f"result of task {job.task}")
         progress.value = value

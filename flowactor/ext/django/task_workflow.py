@@ -54,8 +54,7 @@ def task_workflow(config: conf.Config) -> object:
         find = functools.partial(step_for, job, checks_arguments=fitted_at_enqueue(job.task))
         step = require_code(find) or run_task
         if job.enqueued_at == NOT_ENQUEUED:
-            started = datetime.fromtimestamp(fa.workflow_info().started_ns / 1e9, UTC)
-            job = dataclasses.replace(job, enqueued_at=fa.scheduled_time() or started)
+            job = _with_times(job)
         return await step(job)
 
     for_workers = [
@@ -64,6 +63,16 @@ def task_workflow(config: conf.Config) -> object:
         for process in (False, True)
     ]
     return as_job(django_task, is_task=True, steps=for_workers)
+
+
+def _with_times(job: Job) -> Job:
+    """Fill in the times of a stored call. A run cannot tell a delay or a debounce from the wait in
+    its queue. A task must not expire before it is due, so none of that time counts.
+    """
+    if scheduled := fa.scheduled_time():
+        return dataclasses.replace(job, enqueued_at=scheduled)
+    started = datetime.fromtimestamp(fa.workflow_info().started_ns / 1e9, UTC)
+    return dataclasses.replace(job, enqueued_at=started, run_after=fa.now())
 
 
 def _step(options: TaskOptions) -> fa.Step[[Job], Any]:

@@ -37,6 +37,14 @@ def sleep(seconds):
     EVENTS.append("ended")
 
 
+@task
+def stamp(order, *, fails):
+    EVENTS.append(list(order))
+    order["sent_at"] = timezone.now()
+    if fails:
+        raise KeyError("address")
+
+
 def with_tenant(function):
     @functools.wraps(function)
     def wrapper(*args, tenant="", **kwargs):
@@ -234,3 +242,30 @@ def test_a_stored_call_of_a_task_can_be_retried(stack):
     fork = run.fork()
     node.run()
     assert fork.describe().status is fa.RunStatus.FAILED
+
+
+def test_a_task_may_change_its_arguments(stack):
+    """They are no longer JSON afterwards, which must neither repeat the task nor hide its error."""
+    node = node_with(stack, {})
+    results = [stamp.enqueue({}, fails=False), stamp.enqueue(order={}, fails=True)]
+    node.run(10)
+    assert EVENTS == [[], []]
+    assert list(map(outcome, results)) == [None, KeyError]
+
+
+def test_the_delay_of_a_stored_call_does_not_make_it_expire(stack):
+    """Nor does the quiet period of a debounce."""
+    node = node_with(stack, {"*": {"expires": 0.01}})
+    node.client.start(fa.call(sleep, 0), delay=3600)
+    node.client.debounce(fa.call(sleep, 0), id="debounced", quiet=600)
+    WAKE.wait(0.2)  # a task reads the real clock
+    node.run(hours=2)
+    assert EVENTS.count("ended") == 2
+
+
+def test_an_infinite_duration_means_no_limit(stack):
+    """The settings accept it, so the step must accept it too."""
+    node = node_with(stack, {"*": {"expires": float("inf"), "start_to_close": float("inf")}})
+    result = sleep.enqueue(0)
+    node.run()
+    assert outcome(result) is None
