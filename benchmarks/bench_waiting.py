@@ -7,7 +7,8 @@ slowest of them is reported. Compare the figures with those for 100 runs, which 
     python benchmarks/bench_waiting.py [--nodes 3] [--runs 100 100000] [--kind sleeping]
                                        [--events kill deploy signal storms] [--data FOLDER]
 
-Starting the runs takes most of the time. With ``--data``, a later call can use them again.
+Starting the runs takes most of the time. With ``--data``, a later call can use them again, and
+``copy_waiting.py`` can multiply them.
 """
 
 import argparse

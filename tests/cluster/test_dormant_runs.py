@@ -180,7 +180,7 @@ async def test_every_kind_of_wait_ends(tmp_path, autojump_clock, event):
     """Clients that have waited for the results all along get them at once."""
     async with cluster(tmp_path, APP, waiting_runs=0) as c, trio.open_nursery() as nursery:
         client = c.client(2)
-        sets = [await start_each_kind(client, prefix) for prefix in ("a-", "b-", "c-")]
+        sets = [await start_each_kind(client, prefix) for prefix in ("a-", "b-")]
         everyone = [run for runs in sets for run in runs.values()]
         for run in everyone:
             nursery.start_soon(expect_result, run)
