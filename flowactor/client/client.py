@@ -46,7 +46,7 @@ from flowactor.client.selection import Selection
 from flowactor.client.streams import EventStream
 from flowactor.client.version_uses import VersionUse, version_uses
 from flowactor.codec.payloads import api as payloads
-from flowactor.concurrency.bridge import Home
+from flowactor.concurrency.bridge import LoopPortal
 from flowactor.errors import InvalidInput
 from flowactor.identity import DEBOUNCE_TYPE, UNIQUE_ID_PREFIX, NodeId, RunId
 from flowactor.limits import REQUEST_TIMEOUT_SECONDS
@@ -113,7 +113,7 @@ class Client:
         *,
         entropy: Entropy | None = None,
         request_timeout: Span = REQUEST_TIMEOUT_SECONDS,
-        home: Home | None = None,
+        home: LoopPortal | None = None,
     ) -> None:
         self._sender = RequestSender(
             channel, entropy or SystemEntropy(), to_seconds(request_timeout), home

@@ -12,9 +12,9 @@ def without_waiting(client: "Client") -> "Client":
     """
     sender = client._sender  # noqa: SLF001  # part of the client
     if sender.impatient_client is None:
-        channel, home = sender._channel, sender._home  # noqa: SLF001
+        channel, portal = sender._channel, sender._portal  # noqa: SLF001
         made = type(client)(
-            channel, entropy=sender.entropy, request_timeout=sender.timeout, home=home
+            channel, entropy=sender.entropy, request_timeout=sender.timeout, home=portal
         )
         made._sender.waits_for_groups, sender.impatient_client = False, made  # noqa: SLF001
     found: Client = sender.impatient_client

@@ -12,7 +12,7 @@ from flowactor.errors import WorkflowMisuse
 from flowactor.ports import Entropy
 from flowactor.protocol.requests import Answer, Request
 from flowactor.protocol.validation import Serve
-from flowactor.steps.inline_calls import InlineHome
+from flowactor.steps.inline_calls import InlinePortal
 from flowactor.workflow.engine.context import ACTIVE
 from flowactor.workflow.steps.calls import current_step, outside_a_step
 
@@ -68,12 +68,12 @@ def inline_client(serve: Serve, entropy: Entropy, tasks: trio.Nursery) -> Client
     """The client for step bodies that run inline, as in a simulation. ``serve`` answers its
     requests.
     """
-    return Client(_ServedChannel(serve), entropy=entropy, home=InlineHome(tasks))
+    return Client(_ServedChannel(serve), entropy=entropy, home=InlinePortal(tasks))
 
 
 @frozen
 class _ServedChannel:
-    """A ``Channel`` without the shortcut of a ``DirectChannel``, which needs ``Home.ask``."""
+    """A ``Channel`` without the shortcut of a ``DirectChannel``, which needs ``LoopPortal.ask``."""
 
     serve: Serve
 

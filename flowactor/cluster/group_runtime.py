@@ -138,7 +138,7 @@ class GroupRuntime:
             group=self.group,
             run_actors=self.run_actors,
             states=replica.states,
-            loan_of=runner.loan_of,
+            remote_attempt_of=runner.remote_attempt_of,
         )
 
     def _run_actors(

@@ -315,7 +315,7 @@ LIBRARY_ERRORS: Final = 7
 contents, and an attribute of an error that was not stored is not replaced by a string.
 """
 STEP_HOLDERS: Final = 7
-"""In runs that start at this level or a later one, the log records which worker was lent a step,
+"""In runs that start at this level or a later one, the log records which worker was given a step,
 and only that worker may adopt it.
 """
 LASTING_VERSIONS: Final = 7

@@ -38,7 +38,7 @@ from flowactor.cluster.group.replicas import Replica, Replicas
 from flowactor.cluster.peers.connections import PeerConnections
 from flowactor.cluster.user_code import UserCode
 from flowactor.cluster.workers.connected import WorkerPool
-from flowactor.concurrency.bridge import Home
+from flowactor.concurrency.bridge import LoopPortal
 from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.errors import FlowactorError
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, GroupId, NodeId, SessionId
@@ -109,7 +109,7 @@ class _Parts:
     acceptor: ConnectionAcceptor
     steps: StepExecutor
     code: UserCode
-    home: Home
+    portal: LoopPortal
 
 
 class NodeMetrics:
@@ -185,10 +185,10 @@ class NodeMetrics:
         acceptor: ConnectionAcceptor,
         steps: StepExecutor,
         code: UserCode,
-        home: Home,
+        portal: LoopPortal,
     ) -> None:
-        """Take readings from these parts. ``home`` is the event loop of the node."""
-        self._parts = _Parts(identity, replicas, links, acceptor, steps, code, home)
+        """Take readings from these parts. ``portal`` leads to the event loop of the node."""
+        self._parts = _Parts(identity, replicas, links, acceptor, steps, code, portal)
 
     # -- what a scrape calls ----------------------------------------------------------------------
 
@@ -197,14 +197,14 @@ class NodeMetrics:
         parts = self._parts
         if parts is None:
             return {}
-        return await parts.home.call(self._read, parts)
+        return await parts.portal.call(self._read, parts)
 
     async def other_pages(self, seconds: float) -> dict[int, str]:
         """Return the metrics of the other processes of this machine, by their numbers from 1. For
         any event loop.
         """
         parts = self._parts
-        return {} if parts is None else await parts.home.call(_other_pages, parts, seconds)
+        return {} if parts is None else await parts.portal.call(_other_pages, parts, seconds)
 
     async def own_page(self) -> str:
         """Return the metrics of this process. For the event loop of the node."""

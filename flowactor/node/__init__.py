@@ -45,7 +45,7 @@ from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import (
     Call,
     EventLoop,
-    Home,
+    LoopPortal,
     current_loop,
     has_mock_clock,
     in_own_thread,
@@ -230,8 +230,8 @@ class Node:
         return self._parts.replicas
 
     @property
-    def _home(self) -> Home | None:
-        return (self._shared or self._assembly).home
+    def _portal(self) -> LoopPortal | None:
+        return (self._shared or self._assembly).portal
 
     @property
     def _is_elsewhere(self) -> bool:
@@ -269,10 +269,10 @@ class Node:
         or a cancellation, so an embedded node also does this then. Another cancellation aborts it.
         """
         if error is None or (self._embedded and not isinstance(error, GeneratorExit)):
-            assert self._home is not None, "a node that winds down has a home"
+            assert self._portal is not None, "a node that winds down has a portal"
             # CallerError: the node has failed, and the block raises the reason.
             with suppress(CallerError), nullcontext() if error is None else shielded():
-                await self._home.ask(Call.run, partial(self._wind_down, error))
+                await self._portal.ask(Call.run, partial(self._wind_down, error))
 
     async def open_resources(self, opening: AsyncExitStack) -> None:
         """Enter the app's lifespan here, if steps share this event loop with the program."""
@@ -391,8 +391,8 @@ class Node:
             CallerError: the node is not running.
         """
         seconds = self._drain_seconds(timeout)
-        assert self._home is not None, "a running node has a home"
-        await self._home.call(self._drain, seconds)
+        assert self._portal is not None, "a running node has a portal"
+        await self._portal.call(self._drain, seconds)
 
     def _drain_seconds(self, timeout: float | timedelta | None) -> float:
         """Validate a call of ``drain``, and return its time limit."""

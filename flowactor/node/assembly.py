@@ -56,7 +56,7 @@ from flowactor.cluster.user_code.untyped_calls import Receivers
 from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import Promise
-from flowactor.concurrency.bridge import EventLoop, Home, has_mock_clock
+from flowactor.concurrency.bridge import EventLoop, LoopPortal, has_mock_clock
 from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.errors import DeadlineExceeded
 from flowactor.identity import GroupId, NodeId
@@ -90,14 +90,14 @@ class Assembly:
         is_running: the node has started, and its tasks have not ended yet.
         failure: failing this promise stops the node with that error.
         runtimes: what executes the runs of each execution group on this node.
-        home: lets other event loops and threads call into the node.
+        portal: lets other event loops and threads call into the node.
     """
 
     # Set by ``running``.
     address: str
     web_address: str | None = None
     metrics_address: str | None = None
-    home: Home | None = None
+    portal: LoopPortal | None = None
     is_running = False
     client: Client
     membership: Membership
@@ -197,7 +197,7 @@ class Assembly:
                 closing.callback(marker.update)  # a key may have come into use a moment ago
                 self._open_code(nursery, closing)
                 self._recorder = closing.enter_context(open_recorder(disk))
-                home = self._assemble(nursery, closing)
+                portal = self._assemble(nursery, closing)
                 if self.sealer.is_on:
                     nursery.start_soon(self._watch_sealing, marker, name="keys")
                 nursery.start_soon(self.failure.wait, name="failure of the node")
@@ -206,7 +206,7 @@ class Assembly:
                 if not self._is_simulated:
                     report_hash_seed(self._app, observe)
                 async with (
-                    dashboard(self, self.router.request, home) as self.web_address,
+                    dashboard(self, self.router.request, portal) as self.web_address,
                     probes(self) as self.metrics_address,
                 ):
                     try:
@@ -351,7 +351,7 @@ class Assembly:
             count=self.metrics.count_attempt,
         )
 
-    def _assemble(self, nursery: trio.Nursery, closing: ExitStack) -> Home:
+    def _assemble(self, nursery: trio.Nursery, closing: ExitStack) -> LoopPortal:
         """Recover from disk, connect all parts, and start their tasks."""
         world, membership = self._world, self.membership
         identity = membership.identity
@@ -366,8 +366,8 @@ class Assembly:
         replicas.recover(identity.founders)
         controller = self.controller = self._create_controller(nursery)
         router = self.router = self._create_router(closing)
-        home = self.home = Home(nursery)
-        self.client = Client(router, entropy=world.entropy, home=home)
+        portal = self.portal = LoopPortal(nursery)
+        self.client = Client(router, entropy=world.entropy, home=portal)
         self._step_client = self.client
         if has_mock_clock():
             self._step_client = inline_client(router.request, world.entropy, nursery)
@@ -398,12 +398,12 @@ class Assembly:
         self.metrics.admission, self.metrics.workers = router.admission, self.workers
         if self._config.core is not None:
             self.metrics.has_cores, self.metrics.core = True, self._config.core.index
-        self.metrics.attach(identity, replicas, links, acceptor, self.steps, self._code, home)
+        self.metrics.attach(identity, replicas, links, acceptor, self.steps, self._code, portal)
         nursery.start_soon(self.workers.run, name="workers")
         nursery.start_soon(acceptor.watch_tokens, name="tokens")
         self._start_schedule_failover(nursery)
         self._acceptor.set(acceptor)
-        return home
+        return portal
 
     def _start_schedule_failover(self, nursery: trio.Nursery) -> None:
         for schedule in self._app.schedules:

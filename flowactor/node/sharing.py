@@ -46,7 +46,7 @@ from flowactor.client import Client
 from flowactor.client.connection.connect import dial_one_cluster
 from flowactor.client.connection.remote import RemoteChannel
 from flowactor.concurrency import single_error
-from flowactor.concurrency.bridge import Home
+from flowactor.concurrency.bridge import LoopPortal
 from flowactor.errors import (
     ConfigurationError,
     DeadlineExceeded,
@@ -95,11 +95,11 @@ class SharedNode:
 
     Attributes:
         client: works whichever process runs the node.
-        home: lets other event loops and threads call into this one.
+        portal: lets other event loops and threads call into this one.
     """
 
     client: Client
-    home: Home
+    portal: LoopPortal
 
     def __init__(
         self,
@@ -147,8 +147,8 @@ class SharedNode:
             (_ADDRESS,), self._dial, self._entropy.seed(), self._levels, SHARED_POLL_SECONDS
         )
         async with trio.open_nursery() as nursery:
-            self.home = Home(nursery)
-            self.client = Client(channel, entropy=self._entropy, home=self.home)
+            self.portal = LoopPortal(nursery)
+            self.client = Client(channel, entropy=self._entropy, home=self.portal)
             nursery.start_soon(self._compete, name="holder of the shared node")
             nursery.start_soon(channel.run_lazily, name="client of the shared node")
             await self._wait_for_node(channel.has_connected)

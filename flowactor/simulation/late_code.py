@@ -55,7 +55,7 @@ class LateCode:
 
     Args:
         chance: draws the delays.
-        agenda: the events of the simulation.
+        event_queue: the events of the simulation.
         bring: passes an answer to the process, which calls it when it runs.
     """
 
@@ -64,11 +64,11 @@ class LateCode:
     def __init__(
         self,
         chance: Random,
-        agenda: EventQueue,
+        event_queue: EventQueue,
         bring: Callable[[Callable[[], None]], None],
     ) -> None:
         self._chance: Final = chance
-        self.agenda: Final = agenda
+        self.event_queue: Final = event_queue
         self._bring: Final = bring
         self._late_odds: Final = chance.choice(LATE_ODDS)
         self._block_odds: Final = chance.choice(BLOCK_ODDS)
@@ -113,9 +113,9 @@ class LateCode:
         most_ns = MILLISECOND_NS
         if self._chance.random() < self._late_odds:
             most_ns = LATE_NS_MAX
-        due_ns = max(after_ns, self.agenda.now_ns + int(self._chance.random() ** 4 * most_ns))
+        due_ns = max(after_ns, self.event_queue.now_ns + int(self._chance.random() ** 4 * most_ns))
         due_ns = -(-due_ns // self._batch_ns) * self._batch_ns
-        self.agenda.at(due_ns, lambda: self._bring(action))
+        self.event_queue.at(due_ns, lambda: self._bring(action))
         return due_ns
 
 
@@ -136,7 +136,7 @@ class _LateRun:
         elif not isinstance(request, Query) and self._side.blocks(self._run_id):
             self.close()
             self._run, answer = None, Blocked("it blocks by chance", counts=True)
-            self._last_ns = self._side.agenda.now_ns + BLOCKED_NS
+            self._last_ns = self._side.event_queue.now_ns + BLOCKED_NS
         else:
             answer = self._run.handle(ticket, request)
         if answer is not None:
@@ -153,7 +153,7 @@ class _LateRun:
 @contextmanager
 def open_late_code(
     chance: Random,
-    agenda: EventQueue,
+    event_queue: EventQueue,
     tasks: trio.Nursery,
     *_: object,
 ) -> Iterator[UserCode]:
@@ -176,4 +176,4 @@ def open_late_code(
                 answers.popleft()()
 
     tasks.start_soon(receive, name="answers of workflows")
-    yield LateCode(chance, agenda, bring)
+    yield LateCode(chance, event_queue, bring)

@@ -32,7 +32,7 @@ class ProcessPlace:
     Args:
         life: the process.
         world: the outside world.
-        agenda: true time.
+        event_queue: true time.
         chance: decides by how much each pause is extended.
         point: called at each point at which an exhaustive search could strike.
         exited: called with a run whose step ends the process.
@@ -42,7 +42,7 @@ class ProcessPlace:
         self,
         life: Life,
         world: World,
-        agenda: EventQueue,
+        event_queue: EventQueue,
         chance: Random,
         point: Callable[[RunId, int], None],
         exited: Callable[[RunId], None],
@@ -50,7 +50,7 @@ class ProcessPlace:
         self.world: Final = world
         self.node: Final = life.number
         self._life: Final = life
-        self._agenda: Final = agenda
+        self._event_queue: Final = event_queue
         self._chance: Final = chance
         self._point: Final = point
         self._exited: Final = exited
@@ -66,7 +66,7 @@ class ProcessPlace:
 
     def now_ns(self) -> int:
         """See ``Place``."""
-        return self._agenda.now_ns
+        return self._event_queue.now_ns
 
     async def pause(self, seconds: float) -> None:
         """See ``Place``."""

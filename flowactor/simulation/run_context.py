@@ -62,7 +62,7 @@ class RunContext:
 
     Args:
         scenario: what to simulate.
-        agenda: schedules the faults.
+        event_queue: schedules the faults.
         trace: receives the record of the run.
         strike: one extra fault at one point.
         windows: flow-control limits of all Raft cores.
@@ -77,7 +77,7 @@ class RunContext:
     def __init__(
         self,
         scenario: Scenario,
-        agenda: EventQueue,
+        event_queue: EventQueue,
         trace: Trace,
         strike: Strike | None,
         windows: Windows = USUAL,
@@ -88,7 +88,7 @@ class RunContext:
         self.checkers: Final = Checkers(
             scenario.app,
             scenario.nodes,
-            agenda,
+            event_queue,
             trace,
             self.marks,
             self._point,
@@ -96,7 +96,7 @@ class RunContext:
             keys=ClusterKeys(scenario.sealing, scenario.seed),
         )
         self.points = 0
-        self._agenda: Final = agenda
+        self._event_queue: Final = event_queue
         self._strike: Final = strike
         self._active: Final[dict[int, Fault | Change]] = {}
         self._begun = 0
@@ -108,8 +108,8 @@ class RunContext:
         self.checkers.watch(target.groups)
         self.checkers.write(0, Kind.PHASE, "faults")
         for one in (*self.scenario.changes, *self.scenario.faults):
-            self._agenda.at(_ns(one.at), partial(self._begin, one))
-        self.checkers.keys.schedule(self._agenda, self.scenario.seconds, self.marks)
+            self._event_queue.at(_ns(one.at), partial(self._begin, one))
+        self.checkers.keys.schedule(self._event_queue, self.scenario.seconds, self.marks)
 
     def heal(self) -> tuple[int, ...]:
         """End the fault phase and return the healed nodes.
@@ -142,7 +142,7 @@ class RunContext:
         if hasattr(one, "until"):
             self._active[number] = one
             end = end_of(one, last) if isinstance(one, Fault) else change_ends(one, last)
-            self._agenda.at(_ns(end), partial(self._end, number))
+            self._event_queue.at(_ns(end), partial(self._end, number))
         self._target.begin(one)
 
     def _end(self, number: int) -> None:
@@ -165,7 +165,7 @@ class RunContext:
         if strike is None or strike.point != self.points:
             return
         struck = strike.node or self.checkers.owner_of(run_id) or node
-        at = self._agenda.now_ns / NANOSECONDS
+        at = self._event_queue.now_ns / NANOSECONDS
         if strike.kind == "partition":
             others = tuple(n for n in range(1, self.scenario.machines + 1) if n != struck)
             self._begin(Partition(((struck,), others), at, at + strike.seconds))

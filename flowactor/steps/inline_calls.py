@@ -19,7 +19,7 @@ from typing import Any, Final, Protocol, TypeVar, TypeVarTuple
 
 import sniffio
 
-from flowactor.concurrency.bridge import Home
+from flowactor.concurrency.bridge import LoopPortal
 from flowactor.errors import WorkflowMisuse
 from flowactor.steps.asyncio_inline import call_trio
 
@@ -53,13 +53,13 @@ OUTSIDE_BODY: Final[ContextVar[OutsideBody | None]] = ContextVar("flowactor body
 """Set in the body of a real step."""
 
 
-class InlineHome(Home):
-    """The ``Home`` of a client for inline bodies. Each call runs in the body's own Trio task or in
-    a child of it. Only ``start_soon`` uses the tasks of this home. It does not support ``ask``.
+class InlinePortal(LoopPortal):
+    """The portal of a client for inline bodies. Each call runs in the body's own Trio task or in
+    a child of it. Only ``start_soon`` uses the tasks of this portal. It does not support ``ask``.
     """
 
     async def call(self, function: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:
-        """See ``Home``."""
+        """See ``LoopPortal``."""
         if (outside := OUTSIDE_BODY.get()) is not None:
             return await outside.call(partial(function, *args))
         if sniffio.current_async_library() == "asyncio":
@@ -67,7 +67,7 @@ class InlineHome(Home):
         return await function(*args)
 
     def call_blocking(self, function: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:
-        """See ``Home``."""
+        """See ``LoopPortal``."""
         if (outside := OUTSIDE_BODY.get()) is not None:
             return outside.call_blocking(partial(function, *args))
         if not _HAS_GREENLET:

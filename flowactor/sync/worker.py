@@ -13,7 +13,7 @@ from weakref import WeakSet
 
 from flowactor._support.fork_safety import after_fork, notice_fork
 from flowactor.concurrency import single_error
-from flowactor.concurrency.bridge import Home, OwnThread
+from flowactor.concurrency.bridge import LoopPortal, OwnThread
 from flowactor.concurrency.bridge.inherited_context import InheritedContext
 from flowactor.errors import CallerError
 from flowactor.limits import WORKER_DRAIN_SECONDS, WORKER_LEASE_SECONDS, WORKER_SLOTS
@@ -64,7 +64,7 @@ class Worker:
             on_event=on_event,
         )
         self._lock = RLock()  # held while starting or stopping; a signal handler may reenter
-        self._thread: OwnThread[Home] | None = None
+        self._thread: OwnThread[LoopPortal] | None = None
         self._inherited: Final = InheritedContext()
         _WORKERS.add(self)
 
@@ -142,7 +142,7 @@ class Worker:
         self._worker._forget()  # noqa: SLF001  # its other half
 
 
-def _end_now(thread: OwnThread[Home]) -> None:
+def _end_now(thread: OwnThread[LoopPortal]) -> None:
     thread.cancel()
     thread.ended.wait_blocking()
 

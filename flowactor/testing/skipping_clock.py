@@ -34,7 +34,7 @@ from flowactor.client.connection.redirection import CLIENT_REDIRECTION
 from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group_runtime import GroupRuntime
 from flowactor.cluster.system_clock import SystemClock
-from flowactor.concurrency.bridge import Home
+from flowactor.concurrency.bridge import LoopPortal
 from flowactor.errors import (
     CallerError,
     ConfigurationError,
@@ -134,12 +134,12 @@ class _TestNodes:
     def at_end(self, callback: Callable[[], None]) -> None:
         self._ending.callback(callback)
 
-    def holder(self) -> tuple[Home, Assembly] | None:
+    def holder(self) -> tuple[LoopPortal, Assembly] | None:
         """The parts of the running node, or None if no node is running."""
         for node in list(self.running):
             assembly = node._assembly  # noqa: SLF001  # this module is the node's other half
-            if assembly.is_running and assembly.home is not None:
-                return assembly.home, assembly
+            if assembly.is_running and assembly.portal is not None:
+                return assembly.portal, assembly
         return None
 
 
@@ -253,7 +253,7 @@ class SkippingClock:
             raise InvalidInput(f"skip: a test can skip {SKIP_YEARS_MAX} years at most")
         return math.ceil(span_ns)
 
-    def _holder(self) -> tuple[Home, Assembly] | None:
+    def _holder(self) -> tuple[LoopPortal, Assembly] | None:
         """The parts of the running node, or None if it has stopped."""
         nodes = self._nodes
         if REDIRECTIONS.active is not nodes:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, overload
 from flowactor.client import Client
 from flowactor.client.connection.system import SystemEntropy
 from flowactor.cluster.system_clock import SystemClock
-from flowactor.concurrency.bridge import Home, has_mock_clock, in_own_thread
+from flowactor.concurrency.bridge import LoopPortal, has_mock_clock, in_own_thread
 from flowactor.errors import ConfigurationError
 from flowactor.node_config import NodeConfig
 from flowactor.observability import Observer
@@ -87,7 +87,7 @@ def _check_client(function: str, client: object) -> None:
         )
 
 
-_Dashboard = Callable[["MeasuredNode", Serve, Home], AbstractAsyncContextManager[str | None]]
+_Dashboard = Callable[["MeasuredNode", Serve, LoopPortal], AbstractAsyncContextManager[str | None]]
 
 
 @overload
@@ -132,11 +132,11 @@ def _bind_dashboard(
     logins = None if tokens is None else Logins(tokens, SystemClock(), SystemEntropy())
 
     def serve_pages(
-        node: "MeasuredNode", serve: Serve, home: Home
+        node: "MeasuredNode", serve: Serve, portal: LoopPortal
     ) -> AbstractAsyncContextManager[str]:
         if has_mock_clock():
             raise ConfigurationError("a node in virtual time cannot serve a dashboard: unset web")
-        visitors = NodeVisitors(serve, home, observe, logins)
+        visitors = NodeVisitors(serve, portal, observe, logins)
         more = [mounted(Api(visitors, app, webhooks=config.webhooks))] if config.api else []
         build = partial(build_site, visitors, (*routes(node), *more), prefix)
         return in_own_thread(partial(serving, build, listener, tls), "flowactor web")

@@ -12,7 +12,7 @@ from starlette.requests import Request
 
 from flowactor.client import Client
 from flowactor.cluster.api.access import Access
-from flowactor.concurrency.bridge import Home
+from flowactor.concurrency.bridge import LoopPortal
 from flowactor.observability.events import AccountActed, AccountRefused, Observer
 from flowactor.protocol.validation import Serve
 from flowactor.security import Account, Role
@@ -84,13 +84,15 @@ class NodeVisitors:
     """Knows visitors by their token, or else by their certificate.
 
     Args:
-        serve, observe: answer requests and take events, in the event loop ``home`` of the node.
+        serve, observe: answer requests and take events, in the node's loop, behind ``portal``.
     """
 
-    def __init__(self, serve: Serve, home: Home, observe: Observer, logins: Logins | None) -> None:
+    def __init__(
+        self, serve: Serve, portal: LoopPortal, observe: Observer, logins: Logins | None
+    ) -> None:
         self.logins = logins
         self._serve: Final = serve
-        self._home: Final = home
+        self._portal: Final = portal
         self._observe: Final = observe
         self._clients: Final = lru_cache(_CLIENTS_MAX)(self._new_client)  # each has a session
 
@@ -117,7 +119,7 @@ class NodeVisitors:
         return self._clients(account, remote)
 
     def _new_client(self, account: Account, remote: str) -> Client:
-        return Client(Access(account, self._serve, self._observe, remote), home=self._home)
+        return Client(Access(account, self._serve, self._observe, remote), home=self._portal)
 
     async def report(self, event: AccountActed | AccountRefused, /) -> None:
         if isinstance(event, AccountRefused):  # it quotes the address, which may have a token
@@ -127,4 +129,4 @@ class NodeVisitors:
         async def observe() -> None:
             self._observe(event)
 
-        await self._home.call(observe)
+        await self._portal.call(observe)

@@ -43,7 +43,7 @@ from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import (
     Call,
     EventLoop,
-    Home,
+    LoopPortal,
     current_loop,
     has_mock_clock,
     in_own_thread,
@@ -166,7 +166,7 @@ class Worker:
         self._entropy: Final = entropy or SystemEntropy()
         self._probe = BodyProbe()
         self._links: Links | None = None
-        self._home: Home | None = None
+        self._portal: LoopPortal | None = None
 
     @property
     def name(self) -> str:
@@ -196,7 +196,7 @@ class Worker:
                     resources = Resources()
                     with copying_changes_to(context):
                         resources.value = await opening.enter_async_context(app.lifespan())
-                served: AbstractAsyncContextManager[Home]
+                served: AbstractAsyncContextManager[LoopPortal]
                 if has_mock_clock():
                     served = self.serve(None, resources)
                 elif isinstance(self._transport, WebSocketTransport):
@@ -213,10 +213,10 @@ class Worker:
         """Programs are often stopped by an exception or a cancellation, so the worker also drains
         then. Another cancellation aborts that.
         """
-        if self._home is not None and not isinstance(error, GeneratorExit):
+        if self._portal is not None and not isinstance(error, GeneratorExit):
             # CallerError: the worker has failed, and the block raises the reason.
             with suppress(CallerError), nullcontext() if error is None else shielded():
-                await self._home.ask(Call.run, self.drain)
+                await self._portal.ask(Call.run, self.drain)
 
     async def __aexit__(
         self,
@@ -232,7 +232,7 @@ class Worker:
     @asynccontextmanager
     async def serve(
         self, host: EventLoop | None = None, resources: Resources | None = None
-    ) -> AsyncIterator[Home]:
+    ) -> AsyncIterator[LoopPortal]:
         """Run the worker in this Trio event loop until the block ends, which cancels its bodies.
 
         Args:
@@ -265,8 +265,8 @@ class Worker:
                 executor = closing.enter_context(opened)
                 if app.lifespan is not None and resources is None:
                     await executor.open_resources(app.lifespan, shared, tasks)
-                home = Home(tasks)
-                client = self._step_client(tasks, home)
+                portal = LoopPortal(tasks)
+                client = self._step_client(tasks, portal)
                 calls = {step.name: partial(_call_of, app, self._steps) for step in self._steps}
                 bodies = Bodies(tasks, executor, calls, self._lease, lambda: client, observer)
                 bodies.probe = self._probe
@@ -274,10 +274,10 @@ class Worker:
                     closing.enter_context(forwarding_logs(bodies))
                 random, seeds = Random(self._entropy.seed()), self._options.addresses
                 self._links = Links(tasks, seeds, self.dial, self._join(), bodies, random)
-                self._home = home
+                self._portal = portal
                 closing.callback(self._forget)
                 await self._links.open()
-                yield home
+                yield portal
                 tasks.cancel_scope.cancel()
 
     async def drain(self) -> None:
@@ -309,7 +309,7 @@ class Worker:
             self._transport = redirected
 
     def _forget(self) -> None:
-        self._links = self._home = None
+        self._links = self._portal = None
 
     def _join(self) -> Join:
         steps = tuple(dict.fromkeys((step.on, step.name) for step in self._steps if step.on))
@@ -324,14 +324,14 @@ class Worker:
             sink.call_apart()
         return sink
 
-    def _step_client(self, tasks: trio.Nursery, home: Home) -> Client:
+    def _step_client(self, tasks: trio.Nursery, portal: LoopPortal) -> Client:
         options, levels = self._options, dict[str, int]()
         dial = dial_one_cluster(self._transport, levels, _token_fact(options))
         remote = RemoteChannel(options.addresses, dial, self._entropy.seed(), levels)
         channel = _ChannelOnDemand(remote, tasks)
         if has_mock_clock():
             return inline_client(channel.request, self._entropy, tasks)
-        return Client(channel, entropy=self._entropy, home=home)
+        return Client(channel, entropy=self._entropy, home=portal)
 
 
 class _ChannelOnDemand:

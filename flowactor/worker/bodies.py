@@ -127,7 +127,7 @@ class BodyProbe:
     def began(self, body: Body, begin: Begin, taken: TakenSlots) -> None:
         """An attempt starts a body in these slots."""
 
-    def lent(self, begin: Begin) -> None:
+    def assigned(self, begin: Begin) -> None:
         """A node has sent an attempt."""
 
     def adopted(self, body: Body, begin: Begin) -> None:
@@ -207,7 +207,7 @@ class Bodies:
         """
         if begin.step not in self._calls or not isinstance(begin.arguments, bytes):
             raise MalformedDataError("the node sent a step that this worker cannot execute")
-        self.probe.lent(begin)
+        self.probe.assigned(begin)
         self._forget_results()
         body = self._bodies.get(begin.key) or self._results.get(begin.key, (None, 0))[0]
         if body is not None and begin.attempt > 1 and may_hold(body):

@@ -60,8 +60,8 @@ def worker_adopts_a_body_that_streamed(original: Original, body: Body) -> bool:
 @mutant(WorkerPool._on_beat, rule="only_the_holder_adopts", workload=Workload(_owner_crashes))
 def any_worker_adopts(original: Original, pool: Any, link: Any, beat: Any) -> None:
     """Every worker claims every step, and the node believes it."""
-    for loan in pool._repeated.values():
-        loan.holder = None
+    for remote in pool._repeated.values():
+        remote.holder = None
     original(pool, link, evolve(beat, keys=tuple(pool._repeated)))
 
 
@@ -72,7 +72,7 @@ def unclaimed_body_runs_forever(original: Original, claimant: Any, lease: float)
 
 
 @mutant(bodies.Bodies.begin, rule="worker_keeps_its_slots", workload=CROWDED)
-def worker_lends_busy_slots(
+def worker_assigns_busy_slots(
     original: Original, all_bodies: Any, claimant: Any, begin: Any, taken: TakenSlots | None
 ) -> None:
     """A worker counts the slots of a body as free as soon as the body has begun."""

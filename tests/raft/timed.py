@@ -73,7 +73,7 @@ class TimedCluster:
         self.leaders: list[tuple[float, int]] = []
         self._proposed = 0.0
         self._order = count()
-        self._agenda: list[tuple[float, int, int, RaftEvent]] = []
+        self._event_queue: list[tuple[float, int, int, RaftEvent]] = []
         for node in nodes:
             self._post(self.random.uniform(0, TICK_SECONDS), node, Tick())
 
@@ -97,8 +97,8 @@ class TimedCluster:
         seconds have passed.
         """
         end = self.now + seconds
-        while self._agenda and self._agenda[0][0] <= end:
-            self.now, _, node, event = heapq.heappop(self._agenda)
+        while self._event_queue and self._event_queue[0][0] <= end:
+            self.now, _, node, event = heapq.heappop(self._event_queue)
             if isinstance(event, Tick):
                 self._post(self.now + TICK_SECONDS, node, event)
             if isinstance(event, WritePersisted):
@@ -120,7 +120,7 @@ class TimedCluster:
         return self.now - begun
 
     def _post(self, at: float, node: int, event: RaftEvent) -> None:
-        heapq.heappush(self._agenda, (at, next(self._order), node, event))
+        heapq.heappush(self._event_queue, (at, next(self._order), node, event))
 
     def _step(self, node: int, event: RaftEvent) -> None:
         core = self.cores[node]

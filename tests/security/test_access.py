@@ -138,15 +138,15 @@ async def test_log_lines_stay_with_the_type_that_wrote_them(tmp_path):
     """They outlast their run, and clients choose ids: a later run may have the same two."""
     config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True)
     async with fa.Node(APP, config) as node:
-        admin, home = node.client, node.client._sender._home
-        clerk = fa.Client(access(node), home=home)
+        admin, portal = node.client, node.client._sender._portal
+        clerk = fa.Client(access(node), home=portal)
         pay = await admin.start(Payroll, id="pay")
         await clerk.start(Order, id="mine")
         async for event in pay.events():
             if event.kind == "timer_armed":
                 break
         entitled = access(node, account=Account("hr", Role.READER, ("Payroll",)))
-        assert len((await fa.Client(entitled, home=home).get_handle("pay").logs()).lines) == 2
+        assert len((await fa.Client(entitled, home=portal).get_handle("pay").logs()).lines) == 2
         for workflow_id in ("pay", "", "mine"):
             with pytest.raises((fa.Forbidden, fa.NotFound)):
                 await clerk.get_handle(workflow_id, pay.run_id).logs()

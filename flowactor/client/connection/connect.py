@@ -15,7 +15,7 @@ from flowactor.client.connection.redirection import CLIENT_REDIRECTION
 from flowactor.client.connection.remote import Dial, RemoteChannel
 from flowactor.client.connection.system import SystemEntropy
 from flowactor.concurrency.bridge import (
-    Home,
+    LoopPortal,
     current_loop,
     in_own_thread,
     refuse_green_sockets,
@@ -118,8 +118,8 @@ async def _connected(
                 await nursery.start(channel.run)
             if connecting.cancelled_caught:
                 raise Unavailable(f"no node can be reached: {channel.describe_errors()}")
-        home = Home(nursery)
-        yield Client(channel, entropy=entropy, request_timeout=request_timeout, home=home)
+        portal = LoopPortal(nursery)
+        yield Client(channel, entropy=entropy, request_timeout=request_timeout, home=portal)
         nursery.cancel_scope.cancel()
 
 

@@ -40,7 +40,7 @@ from flowactor.client.connection.channel import Channel
 from flowactor.client.connection.session import ClientSession
 from flowactor.client.connection.system import SystemEntropy
 from flowactor.codec.escaping import escaped
-from flowactor.concurrency.bridge import Call, Home
+from flowactor.concurrency.bridge import Call, LoopPortal
 from flowactor.concurrency.window import Window
 from flowactor.errors import (
     DeadlineExceeded,
@@ -141,7 +141,7 @@ class RequestSender:
     """Sends reads and changes through a channel. Many tasks can use it at once.
 
     Args:
-        home: the event loop of the channel, if tasks of other loops may use this sender.
+        portal: leads to the channel's event loop, if tasks of other loops may use this sender.
     """
 
     def __init__(
@@ -149,10 +149,10 @@ class RequestSender:
         channel: Channel,
         entropy: Entropy,
         timeout_seconds: float = REQUEST_TIMEOUT_SECONDS,
-        home: Home | None = None,
+        portal: LoopPortal | None = None,
     ) -> None:
         self.entropy = entropy
-        self._home = home
+        self._portal = portal
         self._channel = channel
         self._direct = channel if isinstance(channel, DirectChannel) else None
         self.timeout = timeout_seconds
@@ -174,7 +174,7 @@ class RequestSender:
     @property
     def is_closed(self) -> bool:
         """True if the event loop of the channel no longer serves this sender."""
-        return self._home is not None and self._home.is_closed
+        return self._portal is not None and self._portal.is_closed
 
     async def run(
         self,
@@ -183,9 +183,9 @@ class RequestSender:
         **options: P.kwargs,
     ) -> T:
         """Run ``function(self, *args, **options)`` in the event loop of the channel."""
-        if self._home is None:
+        if self._portal is None:
             return await function(self, *args, **options)
-        return await self._home.call(lambda: function(self, *args, **options))
+        return await self._portal.call(lambda: function(self, *args, **options))
 
     def run_blocking(
         self,
@@ -194,8 +194,8 @@ class RequestSender:
         **options: P.kwargs,
     ) -> T:
         """Like ``run``, but blocks the calling thread, which must not be running an event loop."""
-        assert self._home is not None, "the channel lives in the event loop of another thread"
-        return self._home.call_blocking(lambda: function(self, *args, **options))
+        assert self._portal is not None, "the channel lives in the event loop of another thread"
+        return self._portal.call_blocking(lambda: function(self, *args, **options))
 
     def forget_session(self) -> None:
         """Open a new session for the next change. Call this when the cluster's time has jumped: the
@@ -268,11 +268,11 @@ class RequestSender:
         """Give up a turn to update a variable. Any thread may call this, and it does not wait. If
         the message is lost, the turn expires.
         """
-        if self._home is not None:
+        if self._portal is not None:
             request = Request(
                 0, self._attempt_ms, NO_SESSION, 0, 0, EndVariableUpdate(name, ticket)
             )
-            self._home.start_soon(partial(self._channel.request, request))
+            self._portal.start_soon(partial(self._channel.request, request))
 
     async def change(self, body: Mutation) -> Answer:
         """Send a change. It is applied at most once, however often it is sent.
@@ -285,8 +285,8 @@ class RequestSender:
             Overloaded: the cluster had no room for it in time. It was not applied.
             FlowactorError: the change was refused and not applied.
         """
-        if self._direct is not None and self._home is not None and _is_small_write(body):
-            answer: Answer = await self._home.ask(self._change_directly, body)
+        if self._direct is not None and self._portal is not None and _is_small_write(body):
+            answer: Answer = await self._portal.ask(self._change_directly, body)
             return answer
         with request_span(body, self.entropy) as trace:
             return await self.run(RequestSender.send_change, body, trace)
@@ -474,7 +474,7 @@ class RequestSender:
         ``place`` in a window if its group is stopped.
         """
         unknown = False
-        pause, pardons = PAUSE_SECONDS_MIN, STANDSTILLS_MAX
+        pause, extensions_left = PAUSE_SECONDS_MIN, STANDSTILLS_MAX
         began = asked_at = trio.current_time()
         original = request
         while True:
@@ -496,8 +496,16 @@ class RequestSender:
                 unknown = error.outcome_unknown = unknown or error.outcome_unknown
                 seconds = _pause_when_busy(request, pause) if is_busy else pause
                 now = trio.current_time()
-                if pardons and now > asked_at + request.timeout_ms / 1000 + STANDSTILL_SECONDS:
-                    pardons, deadline = pardons - 1, max(deadline, now + self.timeout)
+                # The attempt took far longer than its own timeout, so this process was probably
+                # paused. That time should not count against the request.
+                if (
+                    extensions_left
+                    and now > asked_at + request.timeout_ms / 1000 + STANDSTILL_SECONDS
+                ):
+                    extensions_left, deadline = (
+                        extensions_left - 1,
+                        max(deadline, now + self.timeout),
+                    )
                 left = deadline - now - seconds
                 if is_busy and left < self._reserve_seconds:
                     if unknown:  # ``Overloaded`` would say that nothing has happened

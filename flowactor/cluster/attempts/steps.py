@@ -4,7 +4,7 @@ A body runs on the owner, after the activation that scheduled it is committed. I
 elsewhere (at least once), unless the step is at-most-once; its outcome is recorded once.
 
 An attempt first waits for step slots, and then checks that it is still due, because the run may
-have changed in the meantime. A step with a label is lent to a worker instead (``cluster.workers``).
+have changed in the meantime. A step with a label runs on a worker instead (``cluster.workers``).
 If slots are free and there is nothing else to wait for, such as a timeout or a heartbeat,
 ``direct_attempt`` takes a shortcut that needs no task.
 
@@ -38,7 +38,7 @@ from flowactor.cluster.runs.run_spans import RunSpans
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.cluster.user_code import UserCode
 from flowactor.cluster.workers.connected import WorkerPool
-from flowactor.cluster.workers.loans import Loan, NotHeld
+from flowactor.cluster.workers.remote_attempts import NotHeld, RemoteAttempt
 from flowactor.codec.sealing import Sealer
 from flowactor.concurrency import single_error
 from flowactor.errors import StepTimedOut, UnsealError
@@ -81,7 +81,7 @@ class Attempt:
     name: str
     call: StepCall
     info: StepInfo
-    taken: TakenSlots | Loan
+    taken: TakenSlots | RemoteAttempt
     forget: Callable[[], None]
     body_end: trio.Event | None = None
 
@@ -125,7 +125,7 @@ class StepRunner:
         workers: WorkerPool | None = None,
     ) -> None:
         self._workers: Final = workers
-        self._loans: Final[dict[tuple[RunId, StepKey], Loan]] = {}
+        self._remote_attempts: Final[dict[tuple[RunId, StepKey], RemoteAttempt]] = {}
         self.large_values: Final = LargeValues()
         self.run_by_size: RunBySize = run_at_once
         self.cluster: Callable[[], tuple[str, str] | None] = lambda: None
@@ -180,7 +180,7 @@ class StepRunner:
             reports.is_claimed = True
             return await self._in_engine(call, due(), self._serve)
         if self._workers is not None and self._workers.is_remote(call):
-            return await self._lend(self._workers, call, due, reports, starts)
+            return await self._execute_on_worker(self._workers, call, due, reports, starts)
         begun, takes_turns = await self._take_slots(call, due), False
         if begun is not None and _may_kill_in_a_thread(call, begun[0]):
             run, _, taken = begun
@@ -283,7 +283,7 @@ class StepRunner:
         call: StepCall,
         run: RunState,
         pending: PendingStep,
-        taken: TakenSlots | Loan,
+        taken: TakenSlots | RemoteAttempt,
         trial: Trial | None,
         reports: AttemptReports,
     ) -> Attempt:
@@ -320,7 +320,7 @@ class StepRunner:
         self._observer(StepStarted(run.run_id, name, attempt))
         if cleanup_ns := pending.command.cleanup_ns:
             reports.body_end = trio.Event()
-        if isinstance(taken, Loan):  # its body cannot crash this process
+        if isinstance(taken, RemoteAttempt):  # its body cannot crash this process
             taken.cleanup_ns, taken.body_end = cleanup_ns, reports.body_end
             if pending.command.is_task:
                 # A worker also reports the end when it gives up waiting, so it must wait longer.
@@ -336,7 +336,7 @@ class StepRunner:
         call: StepCall,
         run: RunState,
         pending: PendingStep,
-        taken: TakenSlots | Loan,
+        taken: TakenSlots | RemoteAttempt,
         trial: Trial | None,
         reports: AttemptReports,
     ) -> bytes | Failure | None:
@@ -363,7 +363,7 @@ class StepRunner:
         call: StepCall,
         run: RunState,
         pending: PendingStep,
-        taken: TakenSlots | Loan,
+        taken: TakenSlots | RemoteAttempt,
         trial: Trial | None,
         reports: AttemptReports,
     ) -> bytes | Failure:
@@ -408,17 +408,17 @@ class StepRunner:
 
     def _probed(self, call: StepCall, attempt: Attempt) -> ProbedStep:
         where = "in another process" if call.in_process else ""
-        if isinstance(attempt.taken, Loan):
+        if isinstance(attempt.taken, RemoteAttempt):
             where = "on a worker"
         elif isinstance(self._executor, IsolatedSteps) and self._executor.is_on_executor(call):
             where = "on an executor"
         return ProbedStep(call, _is_at_most_once(call, attempt.pending), where)
 
     def _runner(self, attempt: Attempt) -> RunBody:
-        executor = attempt.taken if isinstance(attempt.taken, Loan) else self._executor
+        executor = attempt.taken if isinstance(attempt.taken, RemoteAttempt) else self._executor
         if self._spans is None or not self._spans.is_on:
             return executor.run
-        if isinstance(executor, Loan):
+        if isinstance(executor, RemoteAttempt):
             info = attempt.info
             executor.trace = self._spans.trace_of_step(attempt.run, executor.key, info.attempt)
         return partial(self._spans.run_step, executor, attempt.run)
@@ -456,11 +456,11 @@ class StepRunner:
 
     # -- on workers -------------------------------------------------------------------------------
 
-    def loan_of(self, run_id: RunId, step: StepKey) -> Loan | None:
+    def remote_attempt_of(self, run_id: RunId, step: StepKey) -> RemoteAttempt | None:
         """The attempt of this step, if it needs a worker or has one."""
-        return self._loans.get((run_id, step))
+        return self._remote_attempts.get((run_id, step))
 
-    async def _lend(
+    async def _execute_on_worker(
         self,
         workers: WorkerPool,
         call: StepCall,
@@ -481,16 +481,18 @@ class StepRunner:
                 None,
             )
             holder = self._group.machine.progress.of(run.run_id, step).holder
-            loan = workers.ask(call, key, run.workflow_type, attempt, holder, may_adopt=not is_once)
-            self._loans[run.run_id, step] = loan
+            remote = workers.ask(
+                call, key, run.workflow_type, attempt, holder, may_adopt=not is_once
+            )
+            self._remote_attempts[run.run_id, step] = remote
             try:
-                if not await self._is_granted_in_time(loan, pending):
+                if not await self._is_granted_in_time(remote, pending):
                     awaited = f"a worker with the label {call.on}"
                     return due() and self._gave_up_waiting(run, pending, awaited)
                 if (current := due()) is None:
                     return None
-                if loan.is_adoption or self.large_values.has_room_for_results:
-                    given = (call, *current, loan, None, reports)
+                if remote.is_adoption or self.large_values.has_room_for_results:
+                    given = (call, *current, remote, None, reports)
                     if is_once:
                         outcome = await self._execute_once(starts(), due, *given)
                     else:
@@ -502,19 +504,19 @@ class StepRunner:
                 reports.alive_at = math.inf
                 workers.expect_retry(key, attempt)
             finally:
-                if self._loans.get((run.run_id, step)) is loan:
-                    del self._loans[run.run_id, step]
-                workers.end(loan, cancels=outcome is not None or self._has_ended(run, step))
+                if self._remote_attempts.get((run.run_id, step)) is remote:
+                    del self._remote_attempts[run.run_id, step]
+                workers.end(remote, cancels=outcome is not None or self._has_ended(run, step))
         return None
 
-    async def _is_granted_in_time(self, loan: Loan, pending: PendingStep) -> bool:
+    async def _is_granted_in_time(self, remote: RemoteAttempt, pending: PendingStep) -> bool:
         """Wait for a worker. Return False if ``schedule_to_close`` ends first."""
         if not pending.deadline_ns:
-            await loan.granted.wait()
+            await remote.granted.wait()
             return True
         while (left_ns := pending.deadline_ns - self._group.clock.now_ns()) > 0:
             with trio.move_on_after(max(left_ns / NANOSECONDS, LOOK_SECONDS)):
-                await loan.granted.wait()
+                await remote.granted.wait()
                 return True
         return False
 

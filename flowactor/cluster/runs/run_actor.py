@@ -862,7 +862,9 @@ class RunActor:
     def count_local_steps(self, run: RunState) -> int:
         """How many attempts would be cut off if this node stopped now. Workers keep theirs."""
         steps = self._steps_in_progress(run) if self.is_owner else ()
-        return sum(self._steps.runner.loan_of(self.run_id, step) is None for step in steps)
+        return sum(
+            self._steps.runner.remote_attempt_of(self.run_id, step) is None for step in steps
+        )
 
     def ask_steps_to_finish(self) -> None:
         """Tell the bodies in progress that a handover is waiting for them."""

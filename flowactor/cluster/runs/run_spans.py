@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 from attrs import evolve
 
 from flowactor.cluster.group.actor import ExecutionGroup
-from flowactor.cluster.workers.loans import Loan
+from flowactor.cluster.workers.remote_attempts import RemoteAttempt
 from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, NodeId
 from flowactor.machine.commands import ContinueAsNew, MarkPatch
 from flowactor.machine.failure_members import members_of
@@ -88,7 +88,7 @@ class RunSpans:
 
     async def run_step(
         self,
-        executor: StepExecutor | Loan,
+        executor: StepExecutor | RemoteAttempt,
         run: RunState,
         call: StepCall,
         info: StepInfo,

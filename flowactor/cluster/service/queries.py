@@ -35,7 +35,7 @@ from flowactor.cluster.service.views import (
     with_waits,
 )
 from flowactor.cluster.user_code import UserCode
-from flowactor.cluster.workers.loans import Loan
+from flowactor.cluster.workers.remote_attempts import RemoteAttempt
 from flowactor.codec import records
 from flowactor.codec.sealing import HEAD
 from flowactor.concurrency import Promise
@@ -112,7 +112,7 @@ class RunQueries:
 
     Args:
         states: the state files of the group.
-        loan_of: returns the attempt of a step that waits for a worker, or runs on one.
+        remote_attempt_of: returns the attempt of a step that waits for a worker, or runs on one.
     """
 
     def __init__(
@@ -121,9 +121,9 @@ class RunQueries:
         group: ExecutionGroup,
         run_actors: RunActors,
         states: StateFiles,
-        loan_of: Callable[[RunId, StepKey], Loan | None] = lambda *_: None,
+        remote_attempt_of: Callable[[RunId, StepKey], RemoteAttempt | None] = lambda *_: None,
     ) -> None:
-        self._loan_of: Final = loan_of
+        self._remote_attempt_of: Final = remote_attempt_of
         self._group: Final = group
         self._run_actors: Final = run_actors
         self._states: Final = states
@@ -159,11 +159,11 @@ class RunQueries:
         return actor_view(view, self._group.machine.actors) if is_actor else view
 
     def _with_worker(self, run: RunState, step: StepKey, view: StepView) -> StepView:
-        loan = self._loan_of(run.run_id, step)
-        if loan is None:
+        remote = self._remote_attempt_of(run.run_id, step)
+        if remote is None:
             return view
-        state = view.state if loan.granted.done else WAITING_FOR_A_WORKER
-        return evolve(view, state=state, label=loan.kind.label, worker=loan.worker)
+        state = view.state if remote.granted.done else WAITING_FOR_A_WORKER
+        return evolve(view, state=state, label=remote.kind.label, worker=remote.worker)
 
     def run_variable(self, summary: RunSummary, name: str) -> PayloadAnswer:
         """Return the committed value of a run's variable, also after the run is closed.

@@ -1,7 +1,16 @@
 """The workers that are connected to a node, and the attempts that wait for them.
 
-Nothing here is replicated. The log only sees the outcomes of attempts, as it does for local bodies.
-``workers.offers`` decides who gets an attempt, and ``workers.loans`` follows it from there.
+``workers.offers`` decides which worker gets an attempt, and ``workers.remote_attempts`` follows it
+from there. Nothing here is replicated: the log sees the outcome of an attempt, as for a local step.
+
+**Adoption.** A worker regularly sends each node a *beat*, which lists the idempotency keys of the
+step functions (*bodies*) that it holds. That lets a body survive the restart of a node:
+
+1. Node A gives attempt 1 to a worker, and records in the log that this worker is the *holder*.
+2. Node A stops. Node B takes over the run, and calls ``ask`` for attempt 2.
+3. If the holder's last beat listed the step, B asks it to *adopt* the body as attempt 2.
+4. Otherwise B postpones the attempt long enough for another beat to arrive. If the holder still has
+   not listed the step, B offers it to all suitable workers, and the body starts again.
 
 **Leases.** A node gives up on a worker a lease after the last message that it *received*. The
 worker gives up on a node a lease after it *sent* the last beat that was answered, which is never
@@ -31,8 +40,8 @@ import trio
 
 from flowactor.cluster.runs.recent_logs import RecentLogs
 from flowactor.cluster.user_code import UserCode
-from flowactor.cluster.workers.loans import CountAttempt, Loan
 from flowactor.cluster.workers.offers import Offers, StepQueue, Taker
+from flowactor.cluster.workers.remote_attempts import CountAttempt, RemoteAttempt
 from flowactor.cluster.workers.values import value_bytes
 from flowactor.codec import records
 from flowactor.codec.changes.envelope import without_descriptions
@@ -104,7 +113,7 @@ _RETRIES_MAX: Final = 10_000
 
 
 class _Link:
-    """The connection of one worker. It is a ``Borrower``.
+    """The connection of one worker. It is a ``WorkerLink``.
 
     Attributes:
         held: the keys in the worker's last beat.
@@ -115,8 +124,8 @@ class _Link:
     def __init__(self, connection: Connection, join: Join, account: Account) -> None:
         self.remote: Final = connection.remote
         self.outbox: Final = Outbox(sys.maxsize)  # nothing may be dropped; offers bound its size
-        self.taker: Taker[Loan] = Taker(join, account, self.send)
-        self.loans: dict[int, Loan] = {}
+        self.taker: Taker[RemoteAttempt] = Taker(join, account, self.send)
+        self.attempts: dict[int, RemoteAttempt] = {}
         self.held: set[str] = set()
         self.requests, self.is_waiting = 0, False
         self._loading: Final = trio.Lock()
@@ -129,16 +138,18 @@ class _Link:
         self.outbox.put(records.encode(message))
 
     async def answer(
-        self, loan: Loan, asked: SaveCheckpoint | LoadCheckpoints, info: StepInfo
+        self, remote: RemoteAttempt, asked: SaveCheckpoint | LoadCheckpoints, info: StepInfo
     ) -> None:
-        """A page of checkpoints may be large, so the next one waits until there is room for it."""
+        """Answer a request to save or load checkpoints. A page of loaded checkpoints may be large,
+        so loads take turns, and each waits until the send buffer has room.
+        """
         if isinstance(asked, SaveCheckpoint):
-            await loan.answer(asked, info)
+            await remote.answer(asked, info)
         else:
             async with self._loading:
                 while self.outbox.statistics().bytes > FRAME_BYTES_MAX:  # noqa: ASYNC110  # rare
                     await trio.sleep(LOOK_SECONDS)
-                await loan.answer(asked, info)
+                await remote.answer(asked, info)
         self.requests -= 1
 
     def hear(self) -> None:
@@ -157,7 +168,7 @@ class _Link:
 
 
 class WorkerPool:
-    """Lends the bodies of steps with a label to workers. Each node has one, for all of its groups.
+    """Assigns the steps that have a label to workers. Each node has one, for all of its groups.
 
     Args:
         labels: the labels whose steps the node executes itself.
@@ -186,55 +197,60 @@ class WorkerPool:
         self._observer: Final = observer
         self._addresses: Final = addresses
         self._logs: Final = logs
-        self._offers: Final[Offers[Loan]] = Offers()
+        self._offers: Final[Offers[RemoteAttempt]] = Offers()
         self._links: Final[list[_Link]] = []
-        self._loans: Final[dict[str, Loan]] = {}
-        self._repeated: Final[dict[str, Loan]] = {}  # they wait, and a worker may hold their bodies
-        # Attempts that another owner may have lent, with the time since when they wait for a beat.
-        self._postponed: Final[OrderedDict[Loan, float]] = OrderedDict()
+        self._remote_attempts: Final[dict[str, RemoteAttempt]] = {}
+        self._repeated: Final[
+            dict[str, RemoteAttempt]
+        ] = {}  # they wait, and a worker may hold their bodies
+        # Attempts that wait for a beat of their holder, with the time when they began to wait.
+        self._postponed: Final[OrderedDict[RemoteAttempt, float]] = OrderedDict()
         self._retries: Final[OrderedDict[str, int]] = OrderedDict()  # see ``expect_retry``
-        self._unrecorded: Final[OrderedDict[Loan, float]] = OrderedDict()  # see ``_on_begun``
+        self._unrecorded: Final[OrderedDict[RemoteAttempt, float]] = (
+            OrderedDict()
+        )  # see ``_on_begun``
         self._begun_at = -math.inf
         self._reconnected_at = math.inf
-        self._stirred = trio.Event()
+        self._timers_needed = trio.Event()
         self._is_draining = False
 
     async def run(self) -> None:
         """Keep the timers. Runs as long as the node, from the time when workers can connect."""
         self._reconnected_at = trio.current_time() + WORKER_RECONNECT_SECONDS
         while True:
-            await self._stirred.wait()
+            await self._timers_needed.wait()
             await trio.sleep(WORKER_OFFER_SECONDS)
             now = trio.current_time()
             self._end_postponing(now)
             self._record_holders(now - WORKER_OFFER_SECONDS)
             if not self._offers.widen(now) and not self._postponed and not self._unrecorded:
-                self._stirred = trio.Event()
+                self._timers_needed = trio.Event()
 
     def _end_postponing(self, now: float) -> None:
+        """Queue the postponed attempts whose holders have had enough time to report them."""
         while self._postponed and now >= self._reconnected_at:
             if now < next(iter(self._postponed.values())) + _HOLDER_SECONDS:
                 return
             self._queue(self._postponed.popitem(last=False)[0])
 
-    def _on_begun(self, loan: Loan) -> None:
+    def _on_begun(self, remote: RemoteAttempt) -> None:
         """Record the holder of a body. On a busy node that waits for a moment, so that short steps
         need no further entry in the log. Until then, a new owner would start the body again.
         """
         now, last = trio.current_time(), self._begun_at
         self._begun_at = now
         if now - last >= WORKER_OFFER_SECONDS or self._is_draining:
-            loan.record_holder()
+            remote.record_holder()
         else:
-            self._unrecorded[loan] = now
-            self._stirred.set()
+            self._unrecorded[remote] = now
+            self._timers_needed.set()
 
     def _record_holders(self, begun_until: float = math.inf) -> None:
         while self._unrecorded and next(iter(self._unrecorded.values())) <= begun_until:
             self._unrecorded.popitem(last=False)[0].record_holder()
 
     def drain(self) -> None:
-        """Lend no more bodies. Those that are lent continue, and their next owner adopts them."""
+        """Assign no more attempts. Running bodies continue, and their next owner adopts them."""
         self._is_draining = True
         self._record_holders()
         for link in self._links:
@@ -252,8 +268,10 @@ class WorkerPool:
                 labels=tuple(sorted({label for label, _ in link.taker.join.steps})),
                 steps=tuple(sorted({step for _, step in link.taker.join.steps})),
                 slots=link.taker.join.slots,
-                slots_taken=sum(link.taker.slots_for(loan.kind) for loan in link.loans.values()),
-                running=len(link.loans),
+                slots_taken=sum(
+                    link.taker.slots_for(remote.kind) for remote in link.attempts.values()
+                ),
+                running=len(link.attempts),
                 is_draining=link.taker.is_draining and not self._is_draining,
                 connected_ms=round((now - link.joined_at) * 1000),
                 nodes=nodes,
@@ -267,17 +285,17 @@ class WorkerPool:
         """
         now = trio.current_time()
         demands = [self._waiting_in(queue, now) for queue in self._offers.queues.values()]
-        for kind, count in Counter(loan.kind for loan in self._postponed).items():
+        for kind, count in Counter(remote.kind for remote in self._postponed).items():
             demands.append(LabelView(kind.label, waiting=count, slots_wanted=count * kind.slots))
         for link in self._links:
-            for kind, count in Counter(loan.kind for loan in link.loans.values()).items():
+            for kind, count in Counter(remote.kind for remote in link.attempts.values()).items():
                 slots = count * link.taker.slots_for(kind)
                 demands.append(
                     LabelView(kind.label, running=count, slots_taken=slots, slots_wanted=slots)
                 )
         return summed_up(self.workers((node,)), demands)
 
-    def _waiting_in(self, queue: StepQueue[Loan], now: float) -> LabelView:
+    def _waiting_in(self, queue: StepQueue[RemoteAttempt], now: float) -> LabelView:
         kind, count = queue.kind, len(queue.waiting)
         if not count:
             return LabelView(kind.label)
@@ -291,9 +309,9 @@ class WorkerPool:
             unserved_steps=() if is_served else (kind.step,),
         )
 
-    def loan_of(self, key: str) -> Loan | None:
+    def remote_attempt_of(self, key: str) -> RemoteAttempt | None:
         """The attempt of the step with this idempotency key, if it needs a worker or has one."""
-        return self._loans.get(key)
+        return self._remote_attempts.get(key)
 
     # -- for the runner ---------------------------------------------------------------------------
 
@@ -316,25 +334,27 @@ class WorkerPool:
         holder: str,
         *,
         may_adopt: bool,
-    ) -> Loan:
-        """Look for a worker. The caller waits for ``Loan.granted``, and must call ``end``.
+    ) -> RemoteAttempt:
+        """Look for a worker. The caller waits for ``RemoteAttempt.granted``, and must call ``end``.
         ``holder`` is the identity of the worker that the log names for the step, if any.
         """
-        loan = Loan(call, key, workflow_type, self._code, self._count, self._on_begun)
-        self._loans[key], loan.may_adopt = loan, may_adopt
-        loan.holder = holder if call.run_level >= STEP_HOLDERS else None
-        if may_adopt and attempt > 1 and loan.holder != "":
+        remote = RemoteAttempt(call, key, workflow_type, self._code, self._count, self._on_begun)
+        self._remote_attempts[key], remote.may_adopt = remote, may_adopt
+        remote.holder = holder if call.run_level >= STEP_HOLDERS else None
+        # A worker may still run an earlier attempt. An empty holder means that the log names no
+        # worker, and None that the run is too old to record holders.
+        if may_adopt and attempt > 1 and remote.holder != "":
             is_expected = self._retries.pop(key, None) == attempt
             for link in self._links:
-                if key in link.held and self._adopt(link, loan):
-                    return loan
-            self._repeated[key] = loan
+                if key in link.held and self._adopt(link, remote):
+                    return remote
+            self._repeated[key] = remote
             if not is_expected:
-                self._postponed[loan] = trio.current_time()
-                self._stirred.set()
-                return loan
-        self._queue(loan)
-        return loan
+                self._postponed[remote] = trio.current_time()
+                self._timers_needed.set()
+                return remote
+        self._queue(remote)
+        return remote
 
     def expect_retry(self, key: str, attempt: int) -> None:
         """Note that this attempt is not caused by a change of owner, so it need not wait until
@@ -344,34 +364,34 @@ class WorkerPool:
         if len(self._retries) > _RETRIES_MAX:
             self._retries.popitem(last=False)
 
-    def end(self, loan: Loan, *, cancels: bool) -> None:
+    def end(self, remote: RemoteAttempt, *, cancels: bool) -> None:
         """Forget an attempt. ``cancels`` is False if its body may be adopted; see ``Stop``."""
-        if not loan.granted.done:
-            self._stop_waiting(loan)
-        if self._loans.get(loan.key) is loan:
-            del self._loans[loan.key]
-        self._unrecorded.pop(loan, None)
-        loan.close(cancels=cancels)
+        if not remote.granted.done:
+            self._stop_waiting(remote)
+        if self._remote_attempts.get(remote.key) is remote:
+            del self._remote_attempts[remote.key]
+        self._unrecorded.pop(remote, None)
+        remote.close(cancels=cancels)
 
-    def _queue(self, loan: Loan) -> None:
-        self._offers.add(loan, loan.kind, trio.current_time())
-        self._stirred.set()
+    def _queue(self, remote: RemoteAttempt) -> None:
+        self._offers.add(remote, remote.kind, trio.current_time())
+        self._timers_needed.set()
 
-    def _stop_waiting(self, loan: Loan) -> None:
-        self._offers.discard(loan, loan.kind)
-        self._stirred.set()  # withdrawn offers leave room for other queues
-        self._postponed.pop(loan, None)
-        if self._repeated.get(loan.key) is loan:
-            del self._repeated[loan.key]
+    def _stop_waiting(self, remote: RemoteAttempt) -> None:
+        self._offers.discard(remote, remote.kind)
+        self._timers_needed.set()  # withdrawn offers leave room for other queues
+        self._postponed.pop(remote, None)
+        if self._repeated.get(remote.key) is remote:
+            del self._repeated[remote.key]
 
-    def _adopt(self, link: _Link, loan: Loan) -> bool:
+    def _adopt(self, link: _Link, remote: RemoteAttempt) -> bool:
         """Send an attempt to the worker that holds its body, if that worker may have it."""
-        if not link.taker.suits(loan.kind) or loan.holder not in (None, link.taker.identity):
+        if not link.taker.suits(remote.kind) or remote.holder not in (None, link.taker.identity):
             return False
-        link.held.discard(loan.key)  # the worker is not asked again before its next beat
-        self._stop_waiting(loan)
+        link.held.discard(remote.key)  # the worker is not asked again before its next beat
+        self._stop_waiting(remote)
         link.taker.number += 1
-        loan.grant(link, link.taker.number, adopts=True)
+        remote.grant(link, link.taker.number, adopts=True)
         return True
 
     # -- connections ------------------------------------------------------------------------------
@@ -420,11 +440,11 @@ class WorkerPool:
             reason = reason or getattr(connection, "refusal", "") or "the node stops"
             self._links.remove(link)
             self._offers.leave(link.taker)
-            self._stirred.set()
-            self._observer(WorkerLeft(join.name, len(link.loans), reason))
+            self._timers_needed.set()
+            self._observer(WorkerLeft(join.name, len(link.attempts), reason))
             self._record_holders()  # the worker may come back for its bodies
-            for loan in list(link.loans.values()):
-                loan.on_lost(reason)
+            for remote in list(link.attempts.values()):
+                remote.on_lost(reason)
 
     async def _receive(
         self,
@@ -453,15 +473,15 @@ class WorkerPool:
         self, link: _Link, message: Report | SaveCheckpoint, tasks: trio.Nursery
     ) -> int:
         """Handle a message with values, and return their size. Later messages wait for it."""
-        size, loan = value_bytes(message), link.loans.get(message.number)
+        size, remote = value_bytes(message), link.attempts.get(message.number)
         valid: Report | SaveCheckpoint | None = message
-        if loan is not None and loan.info is not None:
+        if remote is not None and remote.info is not None:
             link.is_waiting = True
-            valid = await loan.checked(message, loan.info, is_large=size >= LARGE_BYTES_MIN)
+            valid = await remote.checked(message, remote.info, is_large=size >= LARGE_BYTES_MIN)
             link.is_waiting = False
             link.hear()
             if valid is None and isinstance(message, Report):
-                self._keep_lines(message.lines, loan.info)
+                self._keep_lines(message.lines, remote.info)
         if valid is not None:
             self._handle(link, valid, tasks)
         return size
@@ -475,32 +495,32 @@ class WorkerPool:
         if isinstance(message, Take):
             self._on_take(link, message.number)
             return
-        loan = link.loans.get(message.number)
-        if loan is None:
-            return  # it has crossed a Stop
-        if loan.info is None:
+        remote = link.attempts.get(message.number)
+        if remote is None:
+            return  # the worker sent this before it received our Stop
+        if remote.info is None:
             raise MalformedDataError(f"{type(message).__name__} came before Begin")
         if isinstance(message, Ended):
-            loan.on_ended(message, loan.info)
+            remote.on_ended(message, remote.info)
         elif isinstance(message, Report):
-            self._keep_lines(message.lines, loan.info)
-            loan.on_report(message, loan.info)
+            self._keep_lines(message.lines, remote.info)
+            remote.on_report(message, remote.info)
         elif isinstance(message, Unknown):
-            loan.on_unknown()
+            remote.on_unknown()
         else:
             link.requests += 1
             if link.requests > FRAME_MESSAGES_MAX or abs(message.request) > REQUEST_NUMBER_MAX:
                 raise MalformedDataError("too many requests for checkpoints, or a number too large")
-            tasks.start_soon(link.answer, loan, message, loan.info)
+            tasks.start_soon(link.answer, remote, message, remote.info)
 
     def _on_take(self, link: _Link, number: int) -> None:
-        loan = self._offers.take(link.taker, number)
-        if loan is not None:
-            if self._repeated.get(loan.key) is loan:
-                del self._repeated[loan.key]
-            loan.grant(link, number, adopts=False)
+        remote = self._offers.take(link.taker, number)
+        if remote is not None:
+            if self._repeated.get(remote.key) is remote:
+                del self._repeated[remote.key]
+            remote.grant(link, number, adopts=False)
         self._offers.refill(link.taker, trio.current_time())
-        self._stirred.set()
+        self._timers_needed.set()
 
     def _on_beat(self, link: _Link, beat: Beat) -> None:
         if abs(beat.count) > 2 * REQUEST_NUMBER_MAX:
@@ -519,7 +539,7 @@ class WorkerPool:
     def _stop_offering(self, link: _Link) -> None:
         link.taker.is_draining = True
         self._offers.withdraw_all(link.taker)
-        self._stirred.set()
+        self._timers_needed.set()
 
     def _keep_lines(self, lines: tuple[Logged, ...], info: StepInfo) -> None:
         if self._logs is None:
@@ -541,7 +561,9 @@ def _messages_in(frame: bytes) -> list[FromWorker]:
 
 
 def _check_join(join: Join) -> None:
-    """The messages are short, because the reason for closing a WebSocket has 120 bytes at most."""
+    """Validate a worker's first message. The error texts are short, because the reason for closing
+    a WebSocket is limited to about 120 bytes.
+    """
     least, most = int(WORKER_LEASE_SECONDS_MIN * 1000), WORKER_LEASE_SECONDS_MAX * 1000
     problem = ""
     if not 0 < len(join.name.encode()) <= NAME_BYTES_MAX or not join.name.isprintable():

@@ -2,7 +2,7 @@
 
 - ``Crossing``: a queue of calls to the event loop of another thread, delivered in batches.
 - ``EventLoop``: a Trio or asyncio loop with an inbox for other threads; see ``current_loop``.
-- ``Home``: runs async functions in the loop that owns their state, whichever loop awaits them.
+- ``LoopPortal``: runs async functions in the loop that owns their state, for callers in any loop.
 - ``Latch``: a flag that is set once, which any loop or thread can wait for.
 - ``in_own_thread``: runs a Trio context manager in its own thread.
 - ``refuse_green_threads``: detects monkey patches of gevent and eventlet that break Trio.
@@ -14,7 +14,7 @@ or in-memory connections, a node stays in the caller's loop. ``connect`` stays i
 under Trio, and has its own thread under asyncio.
 
 Typed calls, payloads and users' classes stay in the caller's loop, and only one record crosses in
-each direction. Retries and timeouts stay in the node's loop. ``Home`` knows which loop owns a
+each direction. Retries and timeouts stay in the node's loop. ``LoopPortal`` knows which loop owns a
 function, and answers each call once.
 
 - **Errors.** If the node fails, the block around it is cancelled and raises the reason. If the
@@ -25,7 +25,7 @@ function, and answers each call once.
 - **Exit.** When Python exits, a node that is still open is cancelled and has 5 s to close its
   files. If asyncio closes its loop first, the node keeps serving and retries that loop's steps in a
   loop of its own.
-- **Forks.** A child of ``os.fork`` has none of these threads, so every ``Home`` raises
+- **Forks.** A child of ``os.fork`` has none of these threads, so every ``LoopPortal`` raises
   ``CallerError`` there. ``_support.fork_safety`` replaces the child's copies of flowactor's sockets
   and pipes with ``/dev/null``.
 
@@ -43,7 +43,7 @@ from typing import TYPE_CHECKING
 from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
-    from flowactor.concurrency.bridge.calls import Call, Home
+    from flowactor.concurrency.bridge.calls import Call, LoopPortal
     from flowactor.concurrency.bridge.crossing import Crossing, PassEnd
     from flowactor.concurrency.bridge.event_loops import (
         AsyncioLoop,
@@ -65,7 +65,7 @@ __all__ = [
     "Call",
     "Crossing",
     "EventLoop",
-    "Home",
+    "LoopPortal",
     "OwnThread",
     "PassEnd",
     "checkpoint",

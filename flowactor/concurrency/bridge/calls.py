@@ -23,7 +23,7 @@ _FORKED: Final = (
 )
 
 
-class Home:
+class LoopPortal:
     """The Trio loop in which a connection or a node lives. Other loops and threads call functions
     there; a call from the loop itself is a plain ``await``.
 
@@ -39,7 +39,7 @@ class Home:
 
     @property
     def is_closed(self) -> bool:
-        """True once this home has ended."""
+        """True once this portal has ended."""
         return self._calls.is_closed
 
     async def call(self, function: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:
@@ -47,7 +47,7 @@ class Home:
         cancelled, so is the function, and the task does not wait for it.
 
         Raises:
-            CallerError: this home has ended, or the caller is in a forked child.
+            CallerError: this portal has ended, or the caller is in a forked child.
         """
         if current_loop() is self._loop and FORKS.depth == self._fork_depth:
             return await function(*args)
@@ -55,7 +55,7 @@ class Home:
         return result
 
     async def ask(self, begin: "Callable[[Call, T], None]", argument: T) -> Any:
-        """Like ``call``, but without starting a task: ``begin(call, argument)`` runs in the home
+        """Like ``call``, but without starting a task: ``begin(call, argument)`` runs in the portal
         loop, and must make sure that the call is answered.
         """
         if FORKS.depth != self._fork_depth:
@@ -100,7 +100,7 @@ class Home:
             raise
 
     def start_soon(self, function: Callable[[], Awaitable[object]]) -> None:
-        """Call ``function`` in the home loop without waiting for it, and discard its outcome. Any
+        """Call ``function`` in the owning loop without waiting for it, and discard its outcome. Any
         thread may call this, and so may a task that is cancelled.
         """
         if FORKS.depth != self._fork_depth:
@@ -114,7 +114,7 @@ class Home:
 
 
 class _OpenCalls:
-    """The calls that have reached a home and have no answer yet."""
+    """The calls that have reached a portal and have no answer yet."""
 
     def __init__(self, tasks: trio.Nursery) -> None:
         self.loop: Final = current_loop()
@@ -146,7 +146,7 @@ class _OpenCalls:
             call.fail(error)
 
     async def close_at_end(self) -> None:
-        """Refuse all open calls when the home closes. No call is lost: either it was queued before
+        """Refuse open calls when the portal closes. No call is lost: either it was queued before
         and is answered here or by ``begin``, or its caller sees ``is_closed``.
         """
         try:
@@ -160,10 +160,10 @@ class _OpenCalls:
 
 
 class Call:
-    """A call from another loop, or from a thread without one, as its home sees it.
+    """A call from another loop, or from a thread without one, as its portal sees it.
 
     Attributes:
-        on_cancel: called if the caller is cancelled, or the home closes, before there is an answer.
+        on_cancel: called if the caller is cancelled, or the portal closes, before the answer.
     """
 
     __slots__ = ("_caller", "_calls", "_reply", "on_cancel")
@@ -207,7 +207,7 @@ class Call:
             on_cancel()
 
     def refuse(self, *, has_begun: bool = False) -> None:
-        """Fail the call because its home has closed. Thread-safe. The code that entered the node
+        """Fail the call because its portal has closed. Thread-safe. The code that entered the node
         learns first that the node has stopped. If the call ``has_begun``, its outcome is unknown.
         """
         self._calls.end.then(partial(self._refuse, has_begun))

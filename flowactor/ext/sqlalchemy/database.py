@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session, scoped_session
 import flowactor as fa
 from flowactor.ext import databases, outbox
 from flowactor.ext.sqlalchemy import engines, sessions, tables, waking
-from flowactor.ext.sqlalchemy.loan import Loan
+from flowactor.ext.sqlalchemy.connection_guard import ConnectionGuard
 from flowactor.ext.sqlalchemy.once import Transactions
 
 if TYPE_CHECKING:  # importing these needs greenlet
@@ -165,9 +165,9 @@ class Database:
     async def _use_tables(self, function: Callable[[outbox.Tables], R], /) -> R:
         def use(connection: sql.Connection) -> R:
             engine = getattr(self._engine, "sync_engine", self._engine)
-            loan = Loan(connection)
+            connection_guard = ConnectionGuard(connection)
             try:
-                loan.begin()
+                connection_guard.begin()
                 if connection.dialect.name in databases.MYSQL:
                     connection.exec_driver_sql(databases.READ_COMMITTED)
                     sql.event.listen(
@@ -180,7 +180,7 @@ class Database:
                 connection.commit()
                 return result
             finally:
-                loan.end()
+                connection_guard.end()
 
         def use_in_thread() -> R:
             with self._engine.connect() as connection:

@@ -16,8 +16,8 @@ from flowactor._support.lazy_annotations import read_annotations, read_signature
 from flowactor.ext import system
 from flowactor.ext.once import Once, OnceCall
 from flowactor.ext.sqlalchemy import engines
+from flowactor.ext.sqlalchemy.connection_guard import ConnectionGuard
 from flowactor.ext.sqlalchemy.joining import JoinedSession, prepare
-from flowactor.ext.sqlalchemy.loan import Loan
 
 if TYPE_CHECKING:  # importing this needs greenlet
     from sqlalchemy.ext.asyncio import AsyncEngine
@@ -120,13 +120,13 @@ class _Transaction:
         self._is_postgres: Final = connection.dialect.name == "postgresql"
         self._ids: Final = {"workflow_id": call.workflow_id, "run_id": call.run_id}
         self._row: Final = {**self._ids, "key": call.key, "step": call.step, "at": system.now()}
-        self._loan: Final = Loan(connection)
+        self._connection_guard: Final = ConnectionGuard(connection)
         self._options: dict[str, Any] = {}
 
     def claim(self) -> sql.Row[Any] | None:
         """Begin the transaction with the step's row, or return the row that already exists."""
         connection, table, call = self._connection, self._steps, self._call
-        self._loan.begin()
+        self._connection_guard.begin()
         self._options = engines.home_options(connection.engine, table, connection)
         is_ours = table.c.key == call.key
         try:
@@ -138,7 +138,7 @@ class _Transaction:
                 self._execute(table.update().where(is_ours).values(self._ids))
                 connection.commit()
             return earlier
-        self._loan.watch()
+        self._connection_guard.watch()
         return None
 
     def commit(self, joined: JoinedSession, result: object) -> None:
@@ -152,7 +152,7 @@ class _Transaction:
                     f"step {self._call.step} has rolled back its connection, so nothing is"
                     " committed. Call session.rollback() instead"
                 )
-            self._loan.prepare_commit()
+            self._connection_guard.prepare_commit()
             self._connection.commit()
             is_committed = True
 
@@ -165,7 +165,7 @@ class _Transaction:
 
     def clean_up(self) -> None:
         """Roll back whatever is left, and restore the connection's settings."""
-        self._loan.end()
+        self._connection_guard.end()
 
     def _store(self, result: bytes) -> bool:
         """Write the result to the row from ``claim``. Returns False if that row is gone."""

@@ -79,9 +79,9 @@ class StepsChecker:
             raise CheckFailed("I22", f"at-most-once step {step} of run {run_id} began twice")
         if book.last_attempt is not None and attempt > book.last_attempt:
             raise CheckFailed("I22", f"step {step} of run {run_id} began again after its cancel")
-        # If a worker has no body to adopt, the node lends the same attempt again.
-        is_lent_again = book.is_remote and book.attempts.get(attempt) == "cancelled"
-        if attempt in book.attempts and not is_lent_again:
+        # If a worker has no body to adopt, the node assigns the same attempt again.
+        is_assigned_again = book.is_remote and book.attempts.get(attempt) == "cancelled"
+        if attempt in book.attempts and not is_assigned_again:
             raise CheckFailed("I22", f"attempt {attempt} of step {step} of run {run_id} ran twice")
         book.attempts[attempt] = ""
         return book.call

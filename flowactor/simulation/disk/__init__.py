@@ -5,6 +5,6 @@ lose. ``SimulatedDisk`` implements ``ports.Disk`` for a single process, with wor
 threads. When the process dies, ``SimulatedDisk.crash`` returns the device for the next one::
 
     device = Device(random)
-    disk = SimulatedDisk(device, agenda, clock, "disk of node 1")   # a process starts
+    disk = SimulatedDisk(device, event_queue, clock, "disk of node 1")   # a process starts
     device = disk.crash(power_cut=True)                             # and dies
 """

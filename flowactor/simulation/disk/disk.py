@@ -24,7 +24,7 @@ class SimulatedDisk:
 
     Args:
         device: the machine's device; in use until ``close`` or ``crash``.
-        agenda: schedules the work of its workers.
+        event_queue: schedules the work of its workers.
         clock: the clock that SQLite reads.
         where: name of the directory in error messages.
 
@@ -32,7 +32,7 @@ class SimulatedDisk:
         StorageRefused: the device is in use.
     """
 
-    def __init__(self, device: Device, agenda: EventQueue, clock: Clock, where: str) -> None:
+    def __init__(self, device: Device, event_queue: EventQueue, clock: Clock, where: str) -> None:
         if device.in_use:
             raise StorageRefused(
                 f"the data directory {where} is in use by another node process:"
@@ -40,7 +40,7 @@ class SimulatedDisk:
             )
         device.in_use = True
         self._device: Final = device
-        self._agenda: Final = agenda
+        self._event_queue: Final = event_queue
         self._where: Final = where
         self._vfs: Final = SimulatedVFS(device, clock)
         self._workers: Final[list[SimulatedWorker]] = []
@@ -86,7 +86,7 @@ class SimulatedDisk:
 
     def worker(self, name: str) -> Worker:
         """A worker in virtual time. Workers share the disk's speed, but run independently."""
-        worker = SimulatedWorker(name, self._agenda, self._device.pace)
+        worker = SimulatedWorker(name, self._event_queue, self._device.pace)
         self._workers.append(worker)
         return worker
 

@@ -18,13 +18,13 @@ class SimulatedWorker:
 
     Args:
         name: name for error messages.
-        agenda: schedules the jobs.
+        event_queue: schedules the jobs.
         pace: speed of the disk.
     """
 
-    def __init__(self, name: str, agenda: EventQueue, pace: DiskSpeed) -> None:
+    def __init__(self, name: str, event_queue: EventQueue, pace: DiskSpeed) -> None:
         self._name: Final = name
-        self._agenda: Final = agenda
+        self._event_queue: Final = event_queue
         self._pace: Final = pace
         self._jobs: Final[deque[tuple[Callable[[], Any], Callable[[Any], None]]]] = deque()
         self._outcomes: Final[deque[tuple[Callable[[Any], None], Any]]] = deque()
@@ -80,8 +80,8 @@ class SimulatedWorker:
 
     def _later(self, delay_ns: int, action: Callable[[], None]) -> None:
         """Call ``action`` after this time; if the disk is stalled then, when it continues."""
-        due_ns = self._agenda.now_ns + delay_ns
-        self._agenda.at(due_ns, partial(self._pace.when_moving, action))
+        due_ns = self._event_queue.now_ns + delay_ns
+        self._event_queue.at(due_ns, partial(self._pace.when_moving, action))
 
     # -- single jobs ------------------------------------------------------------------------------
 

@@ -160,9 +160,9 @@ class Endpoint:
 
     def send_error(self, number: int) -> None:
         """Break the other endpoint. The error is as slow as data, but may overtake it."""
-        agenda = self.path.agenda
-        due_ns = agenda.now_ns + self.path.delay_ns(0.0)
-        agenda.at(due_ns, partial(self._error_arrives, number))
+        event_queue = self.path.event_queue
+        due_ns = event_queue.now_ns + self.path.delay_ns(0.0)
+        event_queue.at(due_ns, partial(self._error_arrives, number))
 
     def _error_arrives(self, number: int) -> None:
         if not self.path.blocked:
@@ -236,8 +236,8 @@ class Endpoint:
     def doubt(self) -> None:
         """Schedule a keep-alive probe, because the other side may have vanished silently."""
         if self.alive:
-            agenda = self.path.agenda
-            agenda.at(agenda.now_ns + self._silence_ns, self._probe)
+            event_queue = self.path.event_queue
+            event_queue.at(event_queue.now_ns + self._silence_ns, self._probe)
 
     def _probe(self) -> None:
         if self.alive and self.flow.idle:

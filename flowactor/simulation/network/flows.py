@@ -85,7 +85,7 @@ class Flow:
     def put(self, item: Item) -> None:
         """Send an item."""
         path = self._path
-        due_ns = path.agenda.now_ns + path.delay_ns(self._lag)
+        due_ns = path.event_queue.now_ns + path.delay_ns(self._lag)
         due_ns = self._last_ns = due_ns if due_ns > self._last_ns else self._last_ns
         self._items.append((due_ns, item))
         if due_ns < self.wake_ns:

@@ -37,7 +37,7 @@ class Network:
     """A network of numbered machines. Deterministic: everything follows from the arguments.
 
     Args:
-        agenda: virtual time.
+        event_queue: virtual time.
         chance: a single seed is drawn from it; each path gets its own generator.
         nodes: machines 1 to ``nodes`` are cluster nodes, the others are clients. A partition
             isolates nodes that it does not name, but never clients.
@@ -50,7 +50,7 @@ class Network:
 
     def __init__(
         self,
-        agenda: EventQueue,
+        event_queue: EventQueue,
         chance: Random,
         *,
         nodes: int = NODES,
@@ -59,7 +59,7 @@ class Network:
         silence_seconds: float = CONNECT_TIMEOUT_SECONDS,
         told: Told = nobody,
     ) -> None:
-        self._agenda: Final = agenda
+        self._event_queue: Final = event_queue
         self._seed: Final = chance.getrandbits(64)
         self._nodes: Final = range(1, nodes + 1)
         self._latency_seconds: Final = latency_seconds
@@ -215,7 +215,7 @@ class Network:
         low, high = sorted((source, target))
         usual_seconds = Random(f"{self._seed} pair {low} {high}").uniform(*self._latency_seconds)
         return Path(
-            self._agenda,
+            self._event_queue,
             Random(f"{self._seed} path {source} {target}"),
             int(usual_seconds * 1e9),
             self._machine(source),

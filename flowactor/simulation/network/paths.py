@@ -46,7 +46,7 @@ class Path:
     """One direction between two machines. All arrivals at the same moment share one event.
 
     Args:
-        agenda: virtual time.
+        event_queue: virtual time.
         chance: used by this path only, so that traffic elsewhere has no influence.
         usual_ns: the usual latency.
         source, target: the two machines.
@@ -58,9 +58,9 @@ class Path:
     """
 
     def __init__(
-        self, agenda: EventQueue, chance: Random, usual_ns: int, source: Kernel, target: Kernel
+        self, event_queue: EventQueue, chance: Random, usual_ns: int, source: Kernel, target: Kernel
     ) -> None:
-        self.agenda: Final = agenda
+        self.event_queue: Final = event_queue
         self.chance: Final = chance
         self.source: Final = source
         self.target: Final = target
@@ -104,10 +104,10 @@ class Path:
         heappush(self._arrivals, (due_ns, self._number, flow))
         if due_ns < self._armed_ns:
             self._armed_ns = due_ns
-            self.agenda.at(due_ns, self._arrive)
+            self.event_queue.at(due_ns, self._arrive)
 
     def _arrive(self) -> None:
-        arrivals, now_ns = self._arrivals, self.agenda.now_ns
+        arrivals, now_ns = self._arrivals, self.event_queue.now_ns
         self._armed_ns = BUSY
         while arrivals and arrivals[0][0] <= now_ns:
             due_ns, _, flow = heappop(arrivals)
@@ -116,4 +116,4 @@ class Path:
         self._armed_ns = NEVER
         if arrivals:
             self._armed_ns = arrivals[0][0]
-            self.agenda.at(self._armed_ns, self._arrive)
+            self.event_queue.at(self._armed_ns, self._arrive)

@@ -21,14 +21,14 @@ class NodeClock(Clock):
     """``ports.Clock`` of a machine. It keeps running while the machine is down.
 
     Args:
-        agenda: true time.
+        event_queue: true time.
     """
 
-    def __init__(self, agenda: EventQueue) -> None:
-        self._agenda: Final = agenda
+    def __init__(self, event_queue: EventQueue) -> None:
+        self._event_queue: Final = event_queue
         self._offset_ns = 0
         self._rates: Final[list[int]] = []
-        self._true_ns = self._shown_ns = agenda.now_ns
+        self._true_ns = self._shown_ns = event_queue.now_ns
         self._drifted_ns = 0  # the difference of these two
         self._furthest_ns = 0
         self._gained_ns = 0
@@ -40,8 +40,8 @@ class NodeClock(Clock):
     def monotonic_ns(self) -> int:
         """See ``ports.Clock``."""
         if not self._rates:
-            return self._agenda.now_ns + self._drifted_ns
-        passed = self._agenda.now_ns - self._true_ns
+            return self._event_queue.now_ns + self._drifted_ns
+        passed = self._event_queue.now_ns - self._true_ns
         for rate in self._rates:
             passed = passed * rate // BILLION
         return self._shown_ns + passed
@@ -51,7 +51,7 @@ class NodeClock(Clock):
     @property
     def true_ns(self) -> int:
         """The time that the wall clock would show if it were correct."""
-        return EPOCH_NS + self._agenda.now_ns
+        return EPOCH_NS + self._event_queue.now_ns
 
     @property
     def furthest_ns(self) -> int:
@@ -61,7 +61,7 @@ class NodeClock(Clock):
     @property
     def gained_ns(self) -> int:
         """Total time that the monotonic clock has gained on true time."""
-        passed_ns = self._agenda.now_ns - self._true_ns
+        passed_ns = self._event_queue.now_ns - self._true_ns
         return self._gained_ns + max(0, self.monotonic_ns() - self._shown_ns - passed_ns)
 
     # -- sleep and faults -------------------------------------------------------------------------
@@ -81,7 +81,7 @@ class NodeClock(Clock):
             awaited = False
             return trio.lowlevel.Abort.SUCCEEDED
 
-        self._agenda.at(self._agenda.now_ns + round(seconds * NANOSECONDS), wake)
+        self._event_queue.at(self._event_queue.now_ns + round(seconds * NANOSECONDS), wake)
         await trio.lowlevel.wait_task_rescheduled(abort)
 
     def begin(self, fault: ClockOffset | ClockDrift | ClockJump) -> None:
@@ -111,7 +111,7 @@ class NodeClock(Clock):
     def _rebase(self) -> None:
         self._gained_ns = self.gained_ns
         self._shown_ns = self.monotonic_ns()
-        self._true_ns = self._agenda.now_ns
+        self._true_ns = self._event_queue.now_ns
         self._drifted_ns = self._shown_ns - self._true_ns
 
 

@@ -334,8 +334,8 @@ class _Probe(BodyProbe):
     def began(self, body: Body, begin: Begin, taken: TakenSlots) -> None:
         self._guarded(self._checker.began, self._life.watched, body, begin, taken)
 
-    def lent(self, begin: Begin) -> None:
-        self._guarded(self._checker.lent, self._life.watched, begin)
+    def assigned(self, begin: Begin) -> None:
+        self._guarded(self._checker.assigned, self._life.watched, begin)
 
     def adopted(self, body: Body, begin: Begin) -> None:
         self._guarded(self._checker.adopted, self._life.watched, body, begin, self._marks)

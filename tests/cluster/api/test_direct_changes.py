@@ -4,7 +4,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.concurrency.bridge import Home
+from flowactor.concurrency.bridge import LoopPortal
 from flowactor.errors import CallerError
 from flowactor.limits import HELD_SECONDS_MAX, LINGER_SECONDS_EACH
 from tests.cluster.harness import Cluster, cluster
@@ -14,7 +14,7 @@ APP = fa.App([])
 
 async def direct(c: Cluster, number: int, nursery: trio.Nursery):
     """A variable at version 1, and its session, as a node with a real clock has them."""
-    client = fa.Client(c.client(number)._sender._channel, home=Home(nursery))
+    client = fa.Client(c.client(number)._sender._channel, home=LoopPortal(nursery))
     variable = client.variable("v", int)
     assert await variable.set(0) == 1
     return variable, client._sender._session
@@ -76,7 +76,7 @@ async def test_a_session_that_the_group_lacks(tmp_path, autojump_clock, nursery,
 
 
 @pytest.mark.long
-async def test_the_end_of_the_home_ends_the_call(tmp_path, autojump_clock):
+async def test_the_end_of_the_portal_ends_the_call(tmp_path, autojump_clock):
     """Nobody is left waiting, and the error says that the write may still be applied."""
 
     async def refused():
@@ -85,12 +85,12 @@ async def test_the_end_of_the_home_ends_the_call(tmp_path, autojump_clock):
         assert raised.value.outcome_unknown
 
     async with cluster(tmp_path, APP) as c:
-        async with trio.open_nursery() as writing, trio.open_nursery() as home:
-            variable, _ = await direct(c, 1, home)
+        async with trio.open_nursery() as writing, trio.open_nursery() as portal:
+            variable, _ = await direct(c, 1, portal)
             c.isolate(1)
             writing.start_soon(refused)
             await trio.sleep(0.1)
-            home.cancel_scope.cancel()
+            portal.cancel_scope.cancel()
         c.heal()
 
 

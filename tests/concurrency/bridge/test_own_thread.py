@@ -9,7 +9,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.concurrency.bridge import Home, OwnThread, in_own_thread
+from flowactor.concurrency.bridge import LoopPortal, OwnThread, in_own_thread
 
 RUNNERS = {"trio": trio.run, "asyncio": lambda main, *args: asyncio.run(main(*args))}
 SLEEPS = {"trio": trio.sleep, "asyncio": asyncio.sleep}
@@ -27,7 +27,7 @@ class Office:
     async def open(self):
         try:
             async with trio.open_nursery() as nursery:
-                self.home = Home(nursery)
+                self.portal = LoopPortal(nursery)
                 nursery.start_soon(self._fail)
                 yield self
                 self.log.append("left")
@@ -74,11 +74,11 @@ def test_calls_run_in_the_thread(library, office):
         VARIABLE.set("set")
         async with in_own_thread(office.open, "office") as entered:
             assert entered is office
-            assert await office.home.call(office.where) == "office, set"
+            assert await office.portal.call(office.where) == "office, set"
             with pytest.raises(fa.InvalidInput, match="no"):
-                await office.home.call(office.refuse)
+                await office.portal.call(office.refuse)
         with pytest.raises(fa.CallerError, match="closed"):
-            await office.home.call(office.where)
+            await office.portal.call(office.where)
 
     RUNNERS[library](main)
     assert office.log == ["left", "closed"]
@@ -91,7 +91,7 @@ def test_an_error_of_the_thread_cancels_the_block(library, office):
     async def main() -> None:
         async with in_own_thread(office.open, "office"):
             try:
-                await office.home.call(office.fail)
+                await office.portal.call(office.fail)
             except BaseException as error:
                 told.append(type(error))
                 raise
@@ -126,15 +126,15 @@ def test_a_time_out_cancels_the_call(library, office):
         async with in_own_thread(office.open, "office"):
             if library == "trio":
                 with trio.move_on_after(0.01):
-                    await office.home.call(office.wait)
+                    await office.portal.call(office.wait)
             else:
                 with pytest.raises(TimeoutError):
-                    await asyncio.wait_for(office.home.call(office.wait), 0.01)
+                    await asyncio.wait_for(office.portal.call(office.wait), 0.01)
                 with pytest.raises(TimeoutError):
                     async with asyncio.timeout(0.01):
-                        await office.home.call(office.wait)
+                        await office.portal.call(office.wait)
             await SLEEPS[library](0.01)
-            assert await office.home.call(office.where) == "office, unset"
+            assert await office.portal.call(office.where) == "office, unset"
 
     RUNNERS[library](main)
     waited = {"trio": 1, "asyncio": 2}[library]
@@ -142,18 +142,18 @@ def test_a_time_out_cancels_the_call(library, office):
 
 
 def test_other_loops_and_threads_may_call(office):
-    """A loop in another thread, a thread without one, and the home loop itself."""
+    """A loop in another thread, a thread without one, and the owning loop itself."""
 
     async def main() -> None:
         async with in_own_thread(office.open, "office"):
-            call = office.home.call
+            call = office.portal.call
             assert await trio.to_thread.run_sync(lambda: asyncio.run(call(office.where)))
-            assert await trio.to_thread.run_sync(office.home.call_blocking, office.where)
+            assert await trio.to_thread.run_sync(office.portal.call_blocking, office.where)
             assert await call(call, office.where) == "office, unset"
             with pytest.raises(fa.InvalidInput):
-                await trio.to_thread.run_sync(office.home.call_blocking, office.refuse)
+                await trio.to_thread.run_sync(office.portal.call_blocking, office.refuse)
         with pytest.raises(fa.CallerError, match="closed"):
-            office.home.call_blocking(office.where)
+            office.portal.call_blocking(office.where)
 
     trio.run(main)
 
@@ -169,7 +169,7 @@ def test_a_program_may_close_its_loop_first(office):
     with asyncio.Runner() as first:
         opened = first.run(enter())
     with asyncio.Runner() as second:
-        assert second.run(office.home.call(office.where)) == "office, unset"
+        assert second.run(office.portal.call(office.where)) == "office, unset"
         second.run(opened.__aexit__(None, None, None))
     assert office.log == ["left", "closed"]
 
@@ -178,7 +178,7 @@ def test_a_thread_without_a_loop_may_own_it(office):
     """Nothing is awaited: the moments are."""
     thread = OwnThread(office.open, "office")
     assert thread.opened.wait_blocking(10)
-    assert thread.value.home.call_blocking(office.where) == "office, unset"
+    assert thread.value.portal.call_blocking(office.where) == "office, unset"
     thread.leave()
     assert thread.ended.wait_blocking(10)
     thread.check()
@@ -194,15 +194,15 @@ def test_calls_of_one_pass_share_a_wake_up(library, office):
 
     async def main() -> None:
         async with in_own_thread(office.open, "office"):
-            inbox, wakes = office.home._loop.inbox, []
+            inbox, wakes = office.portal._loop.inbox, []
             wake = inbox._wake
             inbox._wake = lambda deliver: (wakes.append(deliver), wake(deliver))
             if library == "trio":
                 async with trio.open_nursery() as nursery:
                     for _ in range(100):
-                        nursery.start_soon(office.home.call, note)
+                        nursery.start_soon(office.portal.call, note)
             else:
-                await asyncio.gather(*(office.home.call(note) for _ in range(100)))
+                await asyncio.gather(*(office.portal.call(note) for _ in range(100)))
             assert len(begun) == 100
             assert len(wakes) <= 3
 

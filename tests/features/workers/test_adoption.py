@@ -291,7 +291,7 @@ async def test_held_results_are_bounded_in_size_and_time(sites, autojump_clock, 
         for _ in range(8):
             await site.client.start(remote.nap.run, 0.05)
             await trio.sleep(0.02)
-            keys += site.pool()._loans
+            keys += site.pool()._remote_attempts
             await trio.sleep(0.05)
         await trio.sleep(1.5)
         held = site.pool()._links[0].held
@@ -302,12 +302,12 @@ async def test_held_results_are_bounded_in_size_and_time(sites, autojump_clock, 
 
 
 @pytest.mark.parametrize("event", ["the holder fails", "the node restarts", "nobody had it"])
-async def test_a_worker_cannot_adopt_a_step_that_it_was_not_lent(sites, autojump_clock, event):
+async def test_a_worker_cannot_adopt_a_step_that_it_was_not_assigned(sites, autojump_clock, event):
     """Its key is not a secret, so listing it in a beat proves nothing."""
     async with sites() as site:
         await site.client.start(ship.run, PARCEL, id="s")
         await trio.sleep(0.1)
-        (key,) = site.pool()._loans
+        (key,) = site.pool()._remote_attempts
         if event != "nobody had it":
             holder = await site.raw(JOIN_JSON)
             begin = await holder.take()

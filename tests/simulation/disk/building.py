@@ -30,7 +30,7 @@ from tests.storage.building import (
 HERE = ClusterId("orders")
 
 
-class HeapAgenda:
+class HeapEventQueue:
     """Virtual time with a heap of events."""
 
     def __init__(self):
@@ -78,8 +78,8 @@ def make_device(seed=1):
     return Device(Random(seed))
 
 
-def make_disk(device, agenda=None, where="node 1"):
-    return SimulatedDisk(device, agenda or HeapAgenda(), StoppedClock(), where)
+def make_disk(device, event_queue=None, where="node 1"):
+    return SimulatedDisk(device, event_queue or HeapEventQueue(), StoppedClock(), where)
 
 
 def recover(device):
@@ -124,11 +124,11 @@ class Life:
     groups, and a state of at least ``durable_index``.
     """
 
-    def __init__(self, device, random, agenda=None):
+    def __init__(self, device, random, event_queue=None):
         self.device, self.random = device, random
-        self.agenda = agenda or HeapAgenda()
+        self.event_queue = event_queue or HeapEventQueue()
         self.told, self.dead = [], False
-        self.disk = make_disk(device, self.agenda)
+        self.disk = make_disk(device, self.event_queue)
         self.identity = open_identity(self.disk, HERE, NodeId(1), 7, {"peers": "a"})
         store = LogStore.open(self.disk)
         remove_leftovers(self.disk, store.generations())
@@ -186,18 +186,18 @@ class Life:
     def work(self, seconds, writes):
         """Run for this time, with writes at random moments."""
         for _ in range(writes):
-            due_ns = self.agenda.now_ns + self.random.randrange(int(seconds * 1e9))
+            due_ns = self.event_queue.now_ns + self.random.randrange(int(seconds * 1e9))
             group = self.random.choice((ONE, TWO))
-            self.agenda.at(due_ns, lambda group=group: self.submit(group))
+            self.event_queue.at(due_ns, lambda group=group: self.submit(group))
             if self.random.random() < 0.3:
-                self.agenda.at(due_ns, self.flush)
+                self.event_queue.at(due_ns, self.flush)
             if self.random.random() < 0.1:
-                self.agenda.at(due_ns, self.checkpoint_state)
+                self.event_queue.at(due_ns, self.checkpoint_state)
             if self.random.random() < 0.1:
-                self.agenda.at(due_ns, self.compact)
+                self.event_queue.at(due_ns, self.compact)
             if self.random.random() < 0.1:
-                self.agenda.at(due_ns, self.copy)
-        self.agenda.run(seconds)
+                self.event_queue.at(due_ns, self.copy)
+        self.event_queue.run(seconds)
 
     @property
     def over(self):

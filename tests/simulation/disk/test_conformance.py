@@ -11,7 +11,7 @@ from flowactor.testing.conformance import (
     WorkerConformance,
     WorkerWorld,
 )
-from tests.simulation.disk.building import HeapAgenda, make_device, make_disk
+from tests.simulation.disk.building import HeapEventQueue, make_device, make_disk
 from tests.storage.test_directory import (
     test_damaged_identity_is_reported,
     test_directory_of_another_node_is_refused,
@@ -76,14 +76,14 @@ class TestSimulatedLog(LogStoreConformance):
 class World(WorkerWorld):
     """The workers of one disk. Virtual time advances while a test waits for them."""
 
-    def __init__(self, disk, agenda):
-        self.disk, self.agenda = disk, agenda
+    def __init__(self, disk, event_queue):
+        self.disk, self.event_queue = disk, event_queue
 
     def worker(self, name):
         return self.disk.worker(name)
 
     async def until(self, complete):
-        self.agenda.run()
+        self.event_queue.run()
         assert complete(), "no event is scheduled"
 
 
@@ -92,7 +92,7 @@ class TestSimulatedWorkers(WorkerConformance):
 
     @pytest.fixture
     def world(self):
-        agenda = HeapAgenda()
-        disk = make_disk(make_device(), agenda)
-        yield World(disk, agenda)
+        event_queue = HeapEventQueue()
+        disk = make_disk(make_device(), event_queue)
+        yield World(disk, event_queue)
         disk.close()

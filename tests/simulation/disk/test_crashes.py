@@ -24,7 +24,7 @@ def lives(seed, count):
         life.work(seconds=random.choice((0.001, 0.01, 0.05)), writes=random.randrange(25))
         device = life.crash(power_cut=random.random() < 0.7)
         device.full, device.failing_syncs = False, 0
-        before, life = life, Life(device, random, life.agenda)
+        before, life = life, Life(device, random, life.event_queue)
         before.check_next(life)
         compacted += life.restored[ONE].previous_index > 0
         copied += before.copied > 0
@@ -34,22 +34,22 @@ def lives(seed, count):
 
 def misfortune(life, kind):
     """A disk fault at a random time, for a random duration."""
-    device, agenda = life.device, life.agenda
-    begin_ns = agenda.now_ns + life.random.randrange(5_000_000)
+    device, event_queue = life.device, life.event_queue
+    begin_ns = event_queue.now_ns + life.random.randrange(5_000_000)
     end_ns = begin_ns + life.random.randrange(30_000_000)
     match kind:
         case "slow":
-            agenda.at(begin_ns, lambda: device.pace.slow(0.01))
-            agenda.at(end_ns, lambda: device.pace.slow(0))
+            event_queue.at(begin_ns, lambda: device.pace.slow(0.01))
+            event_queue.at(end_ns, lambda: device.pace.slow(0))
         case "stall":
-            agenda.at(begin_ns, device.pace.stall)
-            agenda.at(end_ns, device.pace.unstall)
+            event_queue.at(begin_ns, device.pace.stall)
+            event_queue.at(end_ns, device.pace.unstall)
         case "full":
-            agenda.at(begin_ns, lambda: setattr(device, "full", True))
-            agenda.at(end_ns, lambda: setattr(device, "full", False))
-            agenda.at(end_ns, life.retry)
+            event_queue.at(begin_ns, lambda: setattr(device, "full", True))
+            event_queue.at(end_ns, lambda: setattr(device, "full", False))
+            event_queue.at(end_ns, life.retry)
         case "failing sync":
-            agenda.at(begin_ns, lambda: setattr(device, "failing_syncs", 1))
+            event_queue.at(begin_ns, lambda: setattr(device, "failing_syncs", 1))
 
 
 @pytest.mark.long

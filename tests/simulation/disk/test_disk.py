@@ -7,7 +7,7 @@ import pytest
 
 from flowactor.errors import StorageError, StorageFull, StoragePoisoned, StorageRefused
 from flowactor.storage import InlineWorker, LogStore, LogWriter
-from tests.simulation.disk.building import HeapAgenda, Life, make_device, make_disk
+from tests.simulation.disk.building import HeapEventQueue, Life, make_device, make_disk
 from tests.storage.building import (
     ONE,
     StoppedClock,
@@ -81,9 +81,9 @@ def test_sqlite_chance_is_the_device_seed():
 def test_nothing_is_left_behind():
     """After 100 processes no VFS is left registered, and the default one is unchanged."""
     before = apsw.vfs_names()
-    device, agenda = make_device(), HeapAgenda()
+    device, event_queue = make_device(), HeapEventQueue()
     for number in range(100):
-        disk = make_disk(device, agenda)
+        disk = make_disk(device, event_queue)
         assert len(apsw.vfs_names()) == len(before) + 1
         with opened_log(disk) as store:
             store.persist([(ONE, write(entry(number + 1), hard_state=append(1).hard_state))])
@@ -105,7 +105,7 @@ def test_dying_process_neither_fails_nor_matters():
             life.submit(ONE)
         survivor = life.disk.crash(power_cut=seed % 2 == 0)
         before = survivor.digest()
-        life.agenda.run()
+        life.event_queue.run()
         life.submit(ONE)
         life.state.flush()
         life.end()
@@ -154,7 +154,7 @@ def test_process_leaves_a_full_disk():
         life.acknowledged, life.durable_index = acknowledged, durable_index
         assert {type(error) for error in life.told} <= {StorageFull}
         life.device.full = False
-        after = Life(life.device, Random(seed), life.agenda)
+        after = Life(life.device, Random(seed), life.event_queue)
         life.check_next(after)
         after.end()
 

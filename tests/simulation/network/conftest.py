@@ -19,7 +19,7 @@ from flowactor.simulation.network.streams import SimulatedStream
 Handler = Callable[[Connection], Any]
 
 
-class HeapAgenda:
+class HeapEventQueue:
     """A heap of events. Subclasses advance its clock."""
 
     def __init__(self) -> None:
@@ -49,7 +49,7 @@ class HeapAgenda:
             heappop(self.heap)[2]()
 
 
-class ClockAgenda(HeapAgenda):
+class ClockEventQueue(HeapEventQueue):
     """An event queue that follows Trio's clock, which tests replace by a mock."""
 
     def __init__(self) -> None:
@@ -71,19 +71,21 @@ class ClockAgenda(HeapAgenda):
 
 
 @pytest.fixture
-async def agenda(autojump_clock: trio.testing.MockClock, nursery: trio.Nursery) -> ClockAgenda:
-    agenda = ClockAgenda()
-    nursery.start_soon(agenda.run)
-    return agenda
+async def event_queue(
+    autojump_clock: trio.testing.MockClock, nursery: trio.Nursery
+) -> ClockEventQueue:
+    event_queue = ClockEventQueue()
+    nursery.start_soon(event_queue.run)
+    return event_queue
 
 
 class Lab:
     """A network of nodes 1 to 3 and client 100, each with a process, and a log of arrivals."""
 
-    def __init__(self, agenda: ClockAgenda, seed: int = 1, **options: Any) -> None:
-        self.agenda = agenda
+    def __init__(self, event_queue: ClockEventQueue, seed: int = 1, **options: Any) -> None:
+        self.event_queue = event_queue
         self.arrivals: list[tuple[float, int, int, int]] = []
-        self.network = Network(agenda, Random(seed), told=self.note, **options)
+        self.network = Network(event_queue, Random(seed), told=self.note, **options)
         self.hosts = {machine: self.network.host(machine) for machine in (1, 2, 3, 100)}
 
     def note(self, sender: int, receiver: int, size: int, connection: int) -> None:
@@ -91,7 +93,7 @@ class Lab:
 
     @property
     def now(self) -> float:
-        return self.agenda.now_ns / 1e9
+        return self.event_queue.now_ns / 1e9
 
     async def join(self, near: int, far: int) -> tuple[SimulatedStream, SimulatedStream]:
         """Both sides of a new connection between two machines."""
@@ -113,11 +115,11 @@ class Lab:
 
 
 @pytest.fixture
-async def lab(agenda: ClockAgenda) -> Lab:
-    return Lab(agenda)
+async def lab(event_queue: ClockEventQueue) -> Lab:
+    return Lab(event_queue)
 
 
 @pytest.fixture
-def make_lab(agenda: ClockAgenda) -> Callable[..., Lab]:
+def make_lab(event_queue: ClockEventQueue) -> Callable[..., Lab]:
     """Creates labs with other network options."""
-    return partial(Lab, agenda)
+    return partial(Lab, event_queue)

@@ -21,10 +21,10 @@ from flowactor.testing.conformance import (
     TransportWorld,
 )
 from flowactor.transport.websocket import WebSocketTransport
-from tests.simulation.network.conftest import HeapAgenda
+from tests.simulation.network.conftest import HeapEventQueue
 
 
-class IdleAgenda(HeapAgenda):
+class IdleEventQueue(HeapEventQueue):
     """An event queue whose time advances whenever all tasks wait, without any clock."""
 
     async def run(self) -> None:
@@ -54,10 +54,10 @@ class World(TransportWorld):
     address = "10.0.0.1:0"
     nobody = address_of(1, 1)
 
-    def __init__(self, kind: type[Any], agenda: IdleAgenda) -> None:
+    def __init__(self, kind: type[Any], event_queue: IdleEventQueue) -> None:
         super().__init__()
-        self.kind, self.agenda = kind, agenda
-        network = Network(agenda, Random(1))
+        self.kind, self.event_queue = kind, event_queue
+        network = Network(event_queue, Random(1))
         self.server, self.client = network.host(1), network.host(100)
 
     def transport(self, **options: Any) -> Facing:
@@ -65,7 +65,7 @@ class World(TransportWorld):
         return Facing(self.kind(self.client, **options), self.kind(self.server, **options))
 
     async def settled(self) -> None:
-        await self.agenda.run_dry()
+        await self.event_queue.run_dry()
 
 
 class TestSimulatedTransports(
@@ -75,6 +75,6 @@ class TestSimulatedTransports(
 
     @pytest.fixture(params=[WebSocketTransport, FrameTransport])
     async def world(self, request: pytest.FixtureRequest, nursery: trio.Nursery) -> World:
-        agenda = IdleAgenda()
-        nursery.start_soon(agenda.run)
-        return World(request.param, agenda)
+        event_queue = IdleEventQueue()
+        nursery.start_soon(event_queue.run)
+        return World(request.param, event_queue)

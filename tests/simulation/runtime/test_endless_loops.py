@@ -58,7 +58,7 @@ def test_what_swallows_every_exception_ends_too():
 
 
 @pytest.mark.long
-def test_an_action_of_the_agenda_that_never_ends_is_ended():
+def test_an_action_of_the_event_queue_that_never_ends_is_ended():
     """An endless loop in a scheduled event is ended. At core depth, workflow code runs there."""
 
     async def main(runtime):
@@ -70,7 +70,7 @@ def test_an_action_of_the_agenda_that_never_ends_is_ended():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("where", ["task", "agenda"])
+@pytest.mark.parametrize("where", ["task", "event_queue"])
 def test_ctrl_c_comes_through_at_once(where):
     """Ctrl-C in code that never awaits raises KeyboardInterrupt and is not a failure."""
 
@@ -79,7 +79,7 @@ def test_ctrl_c_comes_through_at_once(where):
         turn_in_circles()
 
     async def main(runtime):
-        if where == "agenda":
+        if where == "event_queue":
             runtime.time.at(5, interrupted)
         await trio.sleep(1)
         interrupted()

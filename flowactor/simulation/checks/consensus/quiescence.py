@@ -80,18 +80,18 @@ class QuietChecker:
     """Checks the quiet replicas of all groups.
 
     Args:
-        agenda: true time; schedules the checks.
+        event_queue: true time; schedules the checks.
         serving: returns the first group's replica on each machine whose process is running.
         machine_of: returns the machine of a node.
     """
 
     def __init__(
         self,
-        agenda: EventQueue,
+        event_queue: EventQueue,
         serving: Callable[[], Mapping[int, ExecutionGroup]],
         machine_of: Callable[[int], int],
     ) -> None:
-        self._agenda: Final = agenda
+        self._event_queue: Final = event_queue
         self._serving: Final = serving
         self._machine_of: Final = machine_of
         self._asleep: Final[dict[Replica, _QuietReplica]] = {}
@@ -112,7 +112,7 @@ class QuietChecker:
         else:
             peers = [status.leader]
         relies_on = tuple(map(self._machine_of, peers))
-        self._asleep[machine, group] = _QuietReplica(relies_on, self._agenda.now_ns)
+        self._asleep[machine, group] = _QuietReplica(relies_on, self._event_queue.now_ns)
         self._look_later()
 
     def closed(self, machine: int, group: GroupId) -> None:
@@ -127,13 +127,13 @@ class QuietChecker:
         """The process has ended."""
         self._still_ns.pop(machine, None)
         self._down.add(machine)
-        self._ended_ns[machine] = self._agenda.now_ns
+        self._ended_ns[machine] = self._event_queue.now_ns
         for replica in [replica for replica in self._asleep if replica[0] == machine]:
             del self._asleep[replica]
 
     def paused(self, machine: int) -> None:
         """The process was paused."""
-        self._still_ns[machine] = self._agenda.now_ns
+        self._still_ns[machine] = self._event_queue.now_ns
 
     def resumed(self, machine: int) -> None:
         """The process continues. After a short pause, nobody need have noticed."""
@@ -142,14 +142,14 @@ class QuietChecker:
     def _look_later(self) -> None:
         if not self._will_look:
             self._will_look = True
-            self._agenda.at(self._agenda.now_ns + LOOK_NS, self._look)
+            self._event_queue.at(self._event_queue.now_ns + LOOK_NS, self._look)
 
     def _look(self) -> None:
         self._will_look = False
         serving = self._serving()
         for (machine, group), sleep in self._asleep.items():
             if machine not in serving:
-                sleep.since_ns, sleep.overdue = self._agenda.now_ns, 0
+                sleep.since_ns, sleep.overdue = self._event_queue.now_ns, 0
                 continue
             self._look_at_others(machine, group, sleep)
             if group == serving[machine].group and serving[machine].is_leader:
@@ -162,7 +162,7 @@ class QuietChecker:
             gone_ns = self._lost_since_ns(other, sleep.since_ns)
             if gone_ns is None:
                 continue
-            passed_ns = self._agenda.now_ns - max(gone_ns, sleep.since_ns)
+            passed_ns = self._event_queue.now_ns - max(gone_ns, sleep.since_ns)
             if passed_ns > WAKE_NS:
                 raise CheckFailed(
                     "I16",

@@ -96,16 +96,16 @@ class WorkersChecker:
     def __init__(self) -> None:
         self.steps: frozenset[str] = frozenset()
         self._results: Final[dict[tuple[str, str], list[bytes]]] = {}
-        self._lent: Final[set[tuple[str, str]]] = set()
+        self._assigned: Final[set[tuple[str, str]]] = set()
 
-    def lent(self, worker: WatchedWorker, begin: Begin) -> None:
-        """I101: a node asks a worker to adopt only a step that was lent to it."""
-        if begin.adopt and (worker.name, begin.key) not in self._lent:
+    def assigned(self, worker: WatchedWorker, begin: Begin) -> None:
+        """I101: a node asks a worker to adopt only a step that was assigned to it."""
+        if begin.adopt and (worker.name, begin.key) not in self._assigned:
             raise CheckFailed(
                 "I101",
                 f"worker {worker.name} is asked to adopt {_shown(begin)}, which it never had",
             )
-        self._lent.add((worker.name, begin.key))
+        self._assigned.add((worker.name, begin.key))
 
     def began(self, worker: WatchedWorker, body: Body, begin: Begin, taken: TakenSlots) -> None:
         """I100: the bodies of a worker never need more slots than it has."""
@@ -191,8 +191,12 @@ def _check_lease(
     """I102: a body ends at most a lease after the last claim on it, or the last answer of a node
     that has claimed it.
     """
-    loans = {number: node.pool.loan_of(execution.begin.key) for number, node in nodes.items()}
-    waiting = {number for number, loan in loans.items() if loan and loan.worker == worker.name}
+    attempts = {
+        number: node.pool.remote_attempt_of(execution.begin.key) for number, node in nodes.items()
+    }
+    waiting = {
+        number for number, remote in attempts.items() if remote and remote.worker == worker.name
+    }
     execution.owners |= waiting
     is_heard = any(node.answers for number, node in nodes.items() if number in execution.owners)
     execution.unlent = 0.0 if waiting else execution.unlent + LOOK_SECONDS

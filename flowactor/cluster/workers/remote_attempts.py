@@ -1,7 +1,23 @@
-"""One attempt whose body a node lends to a worker.
+"""Follows one attempt of a step that a worker executes instead of the node.
 
-To ``StepRunner``, a ``Loan`` is both the slots of the attempt and its executor. Everything else is
-the same as for a local body, so the epoch and the attempt number also fence the results of workers.
+The *body* of a step is the user's function. If the node lacks the step's label, the body runs on a
+worker, and a ``RemoteAttempt`` represents it on the node that owns the run:
+
+1. ``WorkerPool.ask`` creates the ``RemoteAttempt``, and the runner waits for ``granted``.
+2. A worker reports that it has free slots, and the pool calls ``grant``.
+3. The runner calls ``run``, which sends ``Begin`` to the worker and waits for the outcome.
+4. Heartbeats and stream values arrive in ``on_report``, and checkpoints in ``answer``.
+5. ``on_ended`` receives the outcome, or ``on_lost`` fails the attempt if the connection ends.
+6. Whatever happened, the runner finishes with ``WorkerPool.end``, which calls ``close``.
+
+If the run moves to another node during step 4, the worker keeps running the body. It is called the
+body's *holder*. The new owner creates a new attempt and asks the holder to attach the running body
+to it, instead of starting again. This is an *adoption*.
+
+For a local body, ``StepRunner`` uses two objects: the ``TakenSlots`` that it has reserved, and a
+``StepExecutor``. A ``RemoteAttempt`` replaces both, which is why it has ``release`` and ``run``.
+The rest of the runner is shared, so a late result from a worker is rejected by the same checks of
+the owner's epoch and the attempt number.
 
 A waiting attempt is a task of its run's actor. It takes no step slot on the node, and stays out of
 the flight recorder, because a remote body cannot crash the node. Only the owner knows that an
@@ -79,18 +95,20 @@ class NotHeld(Exception):  # not an error: the attempt waits for a worker again
     """The worker did not begin the attempt: it was lost first, or had no such body to adopt."""
 
 
-class Borrower(Protocol):
-    """The connection of a worker.
+class WorkerLink(Protocol):
+    """The connection to a worker.
 
     Attributes:
-        loans: the attempts for which the worker has reserved slots or runs a body, by number.
+        taker: describes the worker (its ``Join`` message, level and load), and sends to it.
+        attempts: the attempts for which the worker has reserved slots or runs a body. The key is
+            the number by which messages on this connection refer to the attempt.
     """
 
-    taker: "Taker[Loan]"
-    loans: "dict[int, Loan]"
+    taker: "Taker[RemoteAttempt]"
+    attempts: "dict[int, RemoteAttempt]"
 
 
-class Loan:
+class RemoteAttempt:
     """An attempt, from the time when it begins to wait for a worker.
 
     Args:
@@ -118,7 +136,7 @@ class Loan:
         workflow_type: str,
         code: UserCode,
         count: CountAttempt,
-        on_begun: "Callable[[Loan], None]",
+        on_begun: "Callable[[RemoteAttempt], None]",
     ) -> None:
         self._on_begun: Final = on_begun
         self.holder: str | None = None
@@ -132,58 +150,67 @@ class Loan:
         self.cleanup_ns = 0
         self.body_end: trio.Event | None = None
         self._code: Final = code
-        self._borrower: Borrower | None = None
+        self._link: WorkerLink | None = None
         self._number = self._checkpoint_bytes = 0
         self.is_adoption = self._is_preparing = False
         self._answer: Final[Promise[bytes | str | Failure | None]] = Promise()
         self._limit: trio.CancelScope | None = None
         self._seconds = math.inf
 
-    def grant(self, borrower: Borrower, number: int, *, adopts: bool) -> None:
+    def grant(self, link: WorkerLink, number: int, *, adopts: bool) -> None:
         """Assign the attempt to a worker."""
-        self._borrower, self._number, self.is_adoption = borrower, number, adopts
-        self.worker = borrower.taker.join.name
-        borrower.loans[number] = self
-        borrower.taker.load += borrower.taker.slots_for(self.kind)
+        self._link, self._number, self.is_adoption = link, number, adopts
+        self.worker = link.taker.join.name
+        link.attempts[number] = self
+        link.taker.load += link.taker.slots_for(self.kind)
         self.granted.set(None)
 
     def record_holder(self) -> None:
-        """Let the log name the worker that runs the body, unless the attempt has ended."""
-        if self._borrower is not None and self.info is not None:
+        """Record in the Raft log which worker runs the body, unless the attempt has ended."""
+        if self._link is not None and self.info is not None:
             reports = self.info.reporter
             assert isinstance(reports, AttemptReports), "the runner collects reports"
-            reports.note_holder(self._borrower.taker.identity)
+            reports.note_holder(self._link.taker.identity)
 
     def release(self) -> None:
-        """As in ``TakenSlots``. It does nothing: the runner always ends a loan with ``close``."""
+        """Do nothing. This mirrors ``TakenSlots``, but a worker's slots are freed by ``close``."""
 
     def close(self, *, cancels: bool) -> None:
-        """End the loan, and tell the worker if it does not know. See ``Stop`` for ``cancels``."""
-        if cancels and self.info is not None and self._borrower is not None:
-            if self._cleanup_ms(self._borrower.taker):
-                self._borrower.taker.send(Stop(self._number, cancels))
+        """End the attempt, and tell the worker to stop the body or to free the reserved slots.
+
+        If ``cancels`` is False, the body keeps running so that the next owner can adopt it.
+        """
+        if cancels and self.info is not None and self._link is not None:
+            if self._cleanup_ms(self._link.taker):
+                self._link.taker.send(Stop(self._number, cancels))
                 return  # ``Ended`` follows
             self.body_end = None  # this worker never says, so the run waits for its whole timeout
-        borrower = self._detach()
-        if borrower is None:
+        link = self._detach()
+        if link is None:
             return
         if self.info is not None:
-            borrower.taker.send(Stop(self._number, cancels))
+            link.taker.send(Stop(self._number, cancels))
         elif not self.is_adoption:
-            borrower.taker.send(Nothing(self._number))
+            link.taker.send(Nothing(self._number))
 
-    def _cleanup_ms(self, taker: "Taker[Loan]") -> int:
+    def _cleanup_ms(self, taker: "Taker[RemoteAttempt]") -> int:
+        """How long a cancelled body may clean up, or 0 if the worker cannot report when it is
+        done.
+        """
         is_able = taker.join.values != JSON and taker.level >= AWAITED_CLEANUP
         return math.ceil(self.cleanup_ns / 1e6) if is_able else 0
 
-    def _detach(self) -> Borrower | None:
+    def _detach(self) -> WorkerLink | None:
+        """Remove the attempt from its worker's load. Return the link, unless it was detached
+        before.
+        """
         if self.body_end is not None:
             self.body_end.set()
-        borrower, self._borrower = self._borrower, None
-        if borrower is not None:
-            del borrower.loans[self._number]
-            borrower.taker.load -= borrower.taker.slots_for(self.kind)
-        return borrower
+        link, self._link = self._link, None
+        if link is not None:
+            del link.attempts[self._number]
+            link.taker.load -= link.taker.slots_for(self.kind)
+        return link
 
     # -- running ----------------------------------------------------------------------------------
 
@@ -197,18 +224,18 @@ class Loan:
         """
         begun, name = trio.current_time(), "cancelled"
         try:
-            outcome = await self._checked(call, info, seconds)
+            outcome = await self._run_and_validate(call, info, seconds)
             name = _OUTCOMES[type(outcome)]
             return outcome
         finally:
             ended()
             self._count(call, info, name, int((trio.current_time() - begun) * NANOSECONDS))
 
-    async def _checked(
+    async def _run_and_validate(
         self, call: StepCall, info: StepInfo, seconds: float | None
     ) -> Outcome | None:
         try:
-            answer = await self._answered(call, info, seconds)
+            answer = await self._send_and_wait(call, info, seconds)
             if not isinstance(answer, bytes | str):
                 return answer
             if worker_values.is_quick(call, answer):
@@ -217,23 +244,26 @@ class Loan:
         except FlowactorError as error:  # for example, a class of the user blocks the workflow side
             return encode_failure(error)
 
-    async def _answered(
+    async def _send_and_wait(
         self, call: StepCall, info: StepInfo, seconds: float | None
     ) -> bytes | str | Failure | None:
+        """Send ``Begin``, and return the worker's answer: a payload, JSON text or a failure. Return
+        None if the attempt has timed out.
+        """
         assert info.reporter is not None, "the runner collects reports"
         arguments: bytes | str | Failure = call.arguments
         details: bytes | str | None = self._readable(info.reporter.last_details) or None
-        if self._borrower is not None and self._borrower.taker.join.values == JSON:
+        if self._link is not None and self._link.taker.join.values == JSON:
             arguments = await self._code.call(worker_values.arguments_as_json, call)
             details = details and worker_values.as_json(
                 without_note(info.reporter.last_details), "heartbeat"
             )
         if isinstance(arguments, Failure):
             return arguments
-        if self._borrower is not None:  # otherwise the worker was lost meanwhile
+        if self._link is not None:  # otherwise the worker was lost meanwhile
             self.info = info
-            taker = self._borrower.taker
-            taker.send(self._begin(taker, call, info, seconds, (arguments, details)))
+            taker = self._link.taker
+            taker.send(self._begin_message(taker, call, info, seconds, (arguments, details)))
             info.reporter.begin()
             if self.may_adopt and self.holder not in (None, taker.identity):
                 self._on_begun(self)
@@ -246,11 +276,11 @@ class Loan:
 
     def _readable(self, payload: bytes) -> bytes:
         """Heartbeat details or a checkpoint, in the form that the worker's version can read."""
-        return payload if self._borrower is None else for_level(payload, self._borrower.taker.level)
+        return payload if self._link is None else for_level(payload, self._link.taker.level)
 
-    def _begin(
+    def _begin_message(
         self,
-        taker: "Taker[Loan]",
+        taker: "Taker[RemoteAttempt]",
         call: StepCall,
         info: StepInfo,
         seconds: float | None,
@@ -308,11 +338,11 @@ class Loan:
         except FlowactorError as error:
             if isinstance(message, Report):
                 self._fail(error)
-            elif self._borrower is not None:
+            elif self._link is not None:
                 ids = (message.number, message.request)
-                self._borrower.taker.send(CheckpointAnswer(*ids, error=encode_failure(error)))
+                self._link.taker.send(CheckpointAnswer(*ids, error=encode_failure(error)))
             return None
-        return None if self._borrower is None else valid
+        return None if self._link is None else valid
 
     def _fail(self, error: FlowactorError) -> None:
         self.close(cancels=True)
@@ -324,6 +354,7 @@ class Loan:
         assert isinstance(reports, AttemptReports), "the runner collects reports"
         if report.is_preparing != self._is_preparing:
             self._is_preparing = report.is_preparing
+            # Infinity suspends both the heartbeat timeout and the time limit.
             reports.alive_at = math.inf if report.is_preparing else trio.current_time()
             if self._limit is not None:
                 self._limit.deadline = reports.alive_at + self._seconds
@@ -355,11 +386,13 @@ class Loan:
             return
         except FlowactorError as error:
             answer = evolve(answer, error=encode_failure(error))
-        if self._borrower is not None:
-            self._borrower.taker.send(answer)
+        if self._link is not None:
+            self._link.taker.send(answer)
 
     def _check_checkpoint(self, asked: SaveCheckpoint) -> None:
-        """Python workers check the limits themselves, and may send a checkpoint again."""
+        """Limit the total size of the attempt's checkpoints. Python workers enforce the exact limit
+        themselves. The node allows twice as much, because a worker may resend a checkpoint.
+        """
         self._checkpoint_bytes += checkpoint_bytes(asked.key, asked.value)
         if self._checkpoint_bytes > 2 * CHECKPOINTS_BYTES_MAX or len(asked.key) > TEXT_BYTES_MAX:
             raise InvalidInput(f"the checkpoints of step {self.kind.step} are too large")

@@ -255,7 +255,7 @@ async def test_a_drain_has_a_limit(sites, autojump_clock):
         assert await handle.result() == "next"
 
 
-async def test_a_draining_node_neither_waits_for_workers_nor_lends_more(sites, autojump_clock):
+async def test_a_draining_node_neither_waits_for_workers_nor_assigns_more(sites, autojump_clock):
     """The body on the worker continues, and a new step stays with the node."""
     async with sites() as site:
         await site.start("w")

@@ -10,7 +10,7 @@ from flowactor.ext import databases
 from flowactor.ext.sqlalchemy.engines import name_of
 
 
-class Loan:
+class ConnectionGuard:
     """Turns off autocommit for a while, and keeps a step's settings from reaching the next user."""
 
     def __init__(self, connection: sql.Connection) -> None:
