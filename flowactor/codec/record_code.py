@@ -145,6 +145,7 @@ def _indented(lines: Iterable[str]) -> list[str]:
 
 
 def _base(hint: Any) -> Any:
+    """The underlying type of a ``NewType``, or else the hint itself."""
     return getattr(hint, "__supertype__", hint)
 
 
@@ -167,6 +168,9 @@ def _fields(count: int) -> str:
 
 
 def _encoder(cls: type) -> Function:
+    """Generate ``encode(value, add)``. Its variable ``count`` is the number of fields to write,
+    which excludes trailing ``since`` fields that have their defaults.
+    """
     layout = BY_CLASS[cls]
     source, total = _Source(layout), len(layout.names)
     first_added = total - len(layout.added)
@@ -184,6 +188,9 @@ def _encoder(cls: type) -> Function:
 
 
 def _decoder(tag: int) -> Function:
+    """Generate ``decode(plain)``. If the tuple ends early, the remaining fields get their
+    defaults.
+    """
     layout = BY_TAG[tag]
     source, count = _Source(layout), len(layout.names)
     body = [f"if len(plain) > {count + 1}: raise TypeError"]

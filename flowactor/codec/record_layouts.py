@@ -1,7 +1,16 @@
 """The layouts of record classes, and the conversion of records by following a layout.
 
-This conversion defines what is valid, and says what is wrong with anything else. Valid records
-take the faster way of ``record_code``.
+A *record* is one of the engine's own attrs classes that is stored or sent. ``@record(7)`` gives the
+class the unique *tag* 7. If its fields are ``name`` and ``count``, an object is converted to the
+*plain* tuple ``(7, "a", 3)``, which is encoded as a CBOR array. Nested records become nested
+tuples.
+
+Fields are identified by position, so a new field must be appended, and declared with ``since``.
+Such trailing fields are left out while they have their defaults, so older versions can still read
+the record.
+
+The conversion in this module defines what is valid, and explains what is wrong with anything else.
+Valid records normally go through the faster functions that ``record_code`` generates.
 """
 
 import enum
@@ -30,12 +39,17 @@ BY_CLASS: Final[dict[type, "Layout"]] = {}
 
 @attrs.define
 class Layout:
-    """The mapping from a record class to an array. Everything that depends on type hints is
-    computed on first use.
+    """How a record class maps to an array. Whatever depends on type hints is computed on first use.
 
-    ``added`` contains the defaults of the trailing fields that are omitted while they have them.
-    ``flat`` contains the types allowed in the array, for each field. ``accepted`` caches the type
-    combinations seen, so that checking a typical record takes one lookup.
+    Attributes:
+        names: the fields, in order.
+        required: how many of them have no default.
+        added: the defaults of the trailing fields that were declared with ``since``.
+        get: returns the values of a record's fields.
+        recurs: see ``record``.
+        encoders, decoders: the index and function for each field that needs converting or checking.
+        flat: for each field, the types that are allowed in the array.
+        accepted: the combinations of types that have passed, so that a typical check is one lookup.
     """
 
     tag: int

@@ -1,24 +1,36 @@
 """Seals a payload, which means compressing and encrypting it, and opens it again.
 
-A sealed payload is the envelope ``27(["fa.sealed", first, [key id, plain size, blob ids, box]])``.
-It has the shape of an annotation (``payloads.forms``). ``first`` is an HMAC for the input of a
-start, and otherwise undefined. The key id is empty if the value is only compressed.
+**The envelope.** A sealed payload is the CBOR value
+``27(["fa.sealed", first, [key id, plain size, blob ids, box]])``, which has the shape of an
+annotation (``payloads.forms``). The *box* holds the value. The rest can be read without a key:
 
-The box begins with one byte that says whether the value is compressed with zlib. Without a key, the
-compressed value follows. With a key, there follow its fingerprint, a random salt, and the
-ciphertext of AES-256-GCM. Each value has its own AES key, which keyed BLAKE2b derives from the
-salt, so the nonce is constant and a key can encrypt any number of values. The tag also
-authenticates everything before the ciphertext.
+- ``first`` is an HMAC for the input of a start, so that the state machine can compare a repeated
+  start with the original. For other values it is undefined.
+- The key id is empty if the value is only compressed.
+- The blob ids name the blobs that the value refers to.
 
-Since level 8, the first byte of the box can instead say that it holds a delta (``codec.deltas``).
-The number of that version follows in two bytes. The envelope is then followed by its base in stored
-form: a plain payload, an envelope, or another delta with its base. So a stored value is always
-complete, although histories leave out the bytes that they already have. A delta is made before it
-is encrypted, and has the same key as its base.
+**Encryption.** The first byte of the box gives its format: plain, zlib, delta or parts. Without a
+key, the contents follow directly. With a key, there follow the key's fingerprint, a random salt,
+and the AES-256-GCM ciphertext of the contents. Each value has its own AES key, which keyed BLAKE2b
+derives from the salt. So the nonce can be constant, and a key can encrypt any number of values. The
+GCM tag also authenticates everything before the ciphertext.
 
-A delta can reveal everything in its base. So since level 9, a value that outlives its base is
-instead sealed *in parts*. The box holds a digest of the value, and is followed by one envelope for
-each consecutive part. The next version reuses the envelopes of the parts that it still contains.
+**Deltas** (since level 8). A value that resembles an earlier one, its *base*, can be stored as
+their difference (``codec.deltas``). The format byte is then followed by a version number of two
+bytes, and the envelope is followed by its base. Three versions of a growing list look like this::
+
+    version 0:                     [whole value]
+    version 1:           [delta 1] [whole value]
+    version 2: [delta 2] [delta 1] [whole value]
+
+So a stored value can always be opened by itself. Space is saved because a history leaves out the
+trailing bytes that it already has. A delta is made before it is encrypted, and has the same key as
+its base.
+
+**Parts** (since level 9). A delta carries its base, including anything that the user has since
+deleted from the value. So a value that outlives its base is instead sealed *in parts*. The box
+holds a digest of the value, and is followed by one envelope for each consecutive slice. The next
+version reuses the envelopes of the slices that it still contains.
 """
 
 import hmac
@@ -76,6 +88,14 @@ _ENVELOPE: Final = re.compile(
     + rb"(.{4})(?:\x80|\x9f(?:\x78\x27\w{39})++\xff)\x5a(.{4})([\x00\x01\x03]|\x02(?!\0\0)(..))",
     re.DOTALL,
 )
+"""Matches an envelope up to the contents of its box. The groups are:
+
+1. the key id;
+2. the size of the plain value;
+3. the size of the box;
+4. the format byte, and for a delta also its version number;
+5. that version number alone, or None for the other formats.
+"""
 _MISSING: Final = "a value is encrypted with the key "
 _SALT_BYTES: Final = 16
 _SALTS_PER_DRAW: Final = 64
@@ -137,11 +157,14 @@ def envelopes_in(data: bytes) -> Iterator[tuple[str, bytes, bytes]]:
 
 
 def _end(found: re.Match[bytes]) -> int:
+    """The offset at which the matched envelope ends."""
     return found.start(4) + int.from_bytes(found[3])
 
 
 def _version_at(data: bytes, at: int = 0) -> tuple[int, int]:
-    """The number of the delta at this offset, and the offset of its base. 0 if it is no delta."""
+    """Return the version number of the delta at offset ``at``, and the offset of its base. Return
+    ``(0, at)`` if there is no delta at that offset.
+    """
     found = _ENVELOPE.match(data, at)
     return (int.from_bytes(found[5]), _end(found)) if found and found[5] else (0, at)
 
@@ -285,6 +308,7 @@ class Sealer:
         wanted = base_number(number)
         if wanted is None or not similar or key_id_of(similar) != key_id or is_sealed(data):
             return None
+        # Skip the newer deltas at the front of the chain, up to the version that is the base.
         while (version := _version_at(similar, at))[0] > wanted:
             at = version[1]
         base = similar[at:]
@@ -295,6 +319,7 @@ class Sealer:
             return None
         body = make_delta(data, earlier)
         delta = self._envelope(ring, key_id, data, _DELTA + number.to_bytes(2), body, earlier)
+        # The chain may be at most twice as large as the value, and the delta must save a quarter.
         if len(delta) > min(room, len(data) * 3 // 4):
             return None
         stored = delta + base
@@ -385,6 +410,7 @@ class Sealer:
         return _encrypted(header, plain, key, salt, key.for_salt(salt))
 
     def _compressed_only(self, data: bytes, *, is_start: bool) -> bytes:
+        # A user's value that looks like an envelope must be wrapped, or ``open`` would unwrap it.
         must_wrap = data.startswith(_PREFIXES)
         if not must_wrap and (is_start or not self.compress or len(data) < COMPRESS_BYTES_MIN):
             return data
@@ -448,6 +474,7 @@ class Sealer:
         """Apply the deltas, starting from the newest version that was opened recently."""
         ring, deltas, at = self.ring, list[bytes](), 0
         recent = {len(each[1]): each for each in self._opened if each[0] is ring}
+        # Collect deltas from the front, until the rest is in the cache or is not a delta.
         while (known := recent.get(len(data) - at)) is None or not data.endswith(known[1]):
             number, end = _version_at(data, at)
             if not number:
@@ -470,7 +497,9 @@ class Sealer:
         return value
 
     def _remember(self, stored: bytes, plain: bytes, replaced: bytes) -> None:
-        """The next version is usually opened soon. A race between threads only loses an entry."""
+        """Cache an opened delta in place of the version that it has ``replaced``, because the next
+        version is usually opened soon. A race between threads only loses an entry.
+        """
         kept = [(self.ring, stored, plain)]
         room = OPENED_DELTAS_BYTES_MAX - len(stored) - len(plain)
         for each in self._opened[:_OPENED_MAX]:
@@ -519,6 +548,7 @@ def _digest(plain: bytes) -> bytes:
 
 
 def _plain_sharing(data: bytes, similar: bytes) -> Iterator[bytes | range]:
+    """``seal_sharing`` for values that are neither compressed nor encrypted."""
     size = _PLAIN_PART_BYTES
     places = [range(at, min(at + size, len(similar))) for at in range(0, len(similar), size)]
     for each in split_at_parts(data, [(x, similar[x.start : x.stop]) for x in places]):
@@ -532,8 +562,9 @@ def _plain_sharing(data: bytes, similar: bytes) -> Iterator[bytes | range]:
 
 
 def _header(start: bytes, plain: bytes, form: bytes, body_size: int, base: bytes = b"") -> bytes:
-    """Everything up to and including ``form``, which begins the box. ``start`` ends with the key
-    id. It does not list the blobs that its base or its parts list.
+    """Return the bytes of an envelope up to and including ``form``, the format byte of the box.
+    ``start`` is the beginning of the envelope, through the key id. Blob ids that occur in ``base``
+    are left out, because the bytes after the envelope already list them.
     """
     blobs = b"\x80"
     if (ids := find_blob_ids(plain)) and (ids := sorted({*ids} - {*find_blob_ids(base)})):

@@ -1,5 +1,10 @@
 """Finds the earlier value that a new one resembles, and the parts that the two have in common.
 
+A run often records many versions of one large value, such as a conversation that grows. To store a
+version as a delta, the node has to choose an earlier value as its base without reading them all. So
+it keeps a ``Candidate`` for each, with eight short, evenly spaced *samples* of its bytes. If six of
+the samples occur in the new value, about three quarters of the candidate are assumed to be shared.
+
 The results only guide how a value is stored. Whatever they are, it comes back unchanged.
 """
 
@@ -20,8 +25,12 @@ _PART_SEARCHES_MAX: Final = 16
 
 
 class Candidate(NamedTuple):
-    """A stored value with ``length`` bytes at ``offset`` of the whole record in ``row``. ``size``
-    and ``samples`` describe its plain form.
+    """An earlier value that could be the base of a delta.
+
+    Attributes:
+        row, offset, length: the history row that stores it, and its position in that row's record.
+        size, samples: the size and the concatenated samples of the unsealed value.
+        is_delta: it is itself stored as a delta.
     """
 
     row: int
@@ -38,6 +47,7 @@ class Candidate(NamedTuple):
             sample = self.samples[index * _SAMPLE_BYTES : (index + 1) * _SAMPLE_BYTES]
             is_near = value.find(sample, max(0, at - _NEAR_BYTES), at + _NEAR_BYTES) >= 0
             found += is_near or (anywhere and sample in value)
+            # Give up after half of the samples have been missed.
             if index - found >= _SAMPLES // 2 - 1:
                 break
         return min(self.size, len(value)) * found // _SAMPLES
@@ -54,8 +64,10 @@ def samples_of(value: bytes) -> bytes:
 
 
 def most_similar(value: bytes, candidates: Sequence[Candidate]) -> Candidate | None:
-    """The candidates are in order, oldest first. An older one must be clearly better to win,
-    because two lines of versions would each store what is new.
+    """Return the candidate that shares the most with ``value``, or None if none shares anything.
+
+    The candidates come oldest first. An older one must be clearly better to win. Otherwise the
+    versions could split into two chains, and each chain would store all new data.
     """
     fitting = [each for each in reversed(candidates) if each.size <= 2 * len(value)]
     closest = sorted(fitting, key=lambda each: abs(each.size - len(value)))[:_SEARCHES_MAX]
@@ -75,9 +87,14 @@ def worth_keeping(candidates: list[Candidate]) -> list[Candidate]:
 
 
 def split_at_parts(value: bytes, parts: Sequence[tuple[range, bytes]]) -> Iterator[bytes | range]:
-    """Split a value into new bytes, and the places of known ``parts`` that it contains in order.
-    Each part is given with its place. Adjacent places are merged.
+    """Split a value into new bytes and references to the ``parts`` of an earlier value.
+
+    Each part is a pair of the range where it is stored and its bytes. Parts are only found in their
+    original order, and adjacent ranges are merged. If the parts are A, B and C, the value ABxC
+    yields the range of A and B, then the bytes x, and then the range of C.
     """
+    # ``done`` is the offset in ``value`` after the last match, ``skipped`` is the size of the parts
+    # that were not found since then, and ``place`` is the range that has yet to be yielded.
     done, skipped, searches, place = 0, 0, _PART_SEARCHES_MAX, range(0)
     for own, part in parts:
         near = done + len(part) + _NEAR_PART_BYTES
@@ -87,7 +104,8 @@ def split_at_parts(value: bytes, parts: Sequence[tuple[range, bytes]]) -> Iterat
             else value.find(part, done + skipped, near + skipped)
         )
         if at < 0:
-            at = value.find(part, done, None if (searches := searches - 1) >= 0 else near)
+            searches -= 1
+            at = value.find(part, done, None if searches >= 0 else near)
         if at < 0:
             skipped += len(part)
             continue

@@ -1,5 +1,10 @@
 """Decides which stored name belongs to which name of a class or function that has changed.
 
+Suppose that a value was stored with the field ``cents``, and its class now has ``balance`` instead.
+``names_of`` collects the ``Names`` of each version, and ``match_names`` compares them. With
+``renamed={"cents": "balance"}``, the two fields are paired. Without it, ``cents`` is *gone* and
+``balance`` is *new*, which is ambiguous: it could be a rename, or two unrelated changes.
+
 The rule is that a stored value keeps the meaning that it was written with. Where the two versions
 of a class allow more than one reading, nothing is guessed: the author has to declare what happened,
 with ``changed``.
@@ -124,6 +129,7 @@ def check_declaration(cls: Any, current: Collection[str]) -> None:
 
 
 def _declared(cls: Any) -> dict[str, str | None]:
+    """Map each old name to its new name, or to None if it was removed. Includes base classes."""
     found: dict[str, str | None] = {}
     for base in getattr(cls, "__orig_bases__", ()):  # a TypedDict has no real bases
         if isinstance(base, type):
@@ -197,7 +203,7 @@ class Match:
         return bool(self.gone and self.new)
 
     def only(self, is_gone: Callable[[str], bool], is_new: Callable[[str], bool]) -> "Match":
-        """The same match with some of the unpaired names."""
+        """A copy in which ``gone`` and ``new`` are filtered by these predicates."""
         return evolve(
             self, gone=tuple(filter(is_gone, self.gone)), new=tuple(filter(is_new, self.new))
         )

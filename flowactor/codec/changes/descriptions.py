@@ -1,5 +1,10 @@
 """Describes the types with which a value is written, so that later code can tell what it meant.
 
+For example, a ``Price`` with the field ``amount: Decimal`` is stored as ``{"amount": "9.50"}``. Its
+description gives the value the type 0, which refers to its first class,
+``["object", "shop.Price", {"amount": "Decimal"}]``. The encoded description follows the value in
+the payload, so the code calls it the *tail*.
+
 The wire form leaves out whatever the type hint says: a ``Decimal`` is a string, an enum member is
 a number, and a named tuple is an array. A description restores that. It depends only on types, so
 it is computed once. A reader whose types have the same description needs to do nothing more.
@@ -141,7 +146,9 @@ class Description:
 def description_of(
     hint: Any, named: frozenset[Any] = frozenset(), level: int = LEVEL
 ) -> Description:
-    """Describe a hint, or a tuple of the hints of arguments. ``named`` is as in ``CALL``."""
+    """Describe a hint, or a tuple of the hints of arguments. ``named`` has what the encoder found
+    only in the value: classes that are stored with their name, and members of large enums.
+    """
     try:
         return _cached(hint, named, level >= NAMED_VALUES)
     except TypeError:  # a hint with metadata that cannot be hashed
@@ -198,21 +205,17 @@ def tail_with_fields(
     roots = [index for index, entry in enumerate(entries) if entry[1] in unhinted]
     fields, copied = _extracted({x: old.fields.get(x) for x in added}, entries, roots)
     targets = [entry for entry in classes if entry[1] == name]
-    if known := {x: found for x, found in targets[-1][2].items() if x in fields}:
-        is_in_order = targets[-1][0] != NAMED_TUPLE or [*targets[-1][2]][-len(fields) :] == [
-            *fields
-        ]
+    kind, _, present, *declarations = targets[-1]
+    # Another object in the same value may already have added these fields. The two must agree.
+    if known := {x: found for x, found in present.items() if x in fields}:
+        is_in_order = kind != NAMED_TUPLE or [*present][-len(fields) :] == [*fields]
         if not is_in_order or _extracted(known, classes, []) != _extracted(
             {x: fields[x] for x in known}, copied, []
         ):
             raise TypeMismatch("its fields have different types")
         if len(known) == len(fields):
             return tail
-    elif (
-        targets[-1][0] == NAMED_TUPLE
-        and targets[-1][3:]
-        and own[name].fields.keys() & targets[-1][4]
-    ):
+    elif kind == NAMED_TUPLE and declarations and own[name].fields.keys() & declarations[1]:
         raise TypeMismatch("its fields have different positions")
     # The copies come first, because a reader finds the last class with a name.
     root = _renumbered(root, shifted := lambda index: index + len(copied))
@@ -228,7 +231,9 @@ def tail_with_fields(
 def _extracted(
     fields: Mapping[str, Any], entries: list[Any], roots: list[int]
 ) -> tuple[dict[str, Any], list[Any]]:
-    """These fields, and the classes that they or the ``roots`` need, numbered from 0."""
+    """Cut a self-contained piece out of a description. Return ``fields`` and the classes that they
+    or ``roots`` refer to, directly or indirectly, with the classes renumbered from 0.
+    """
     needed = list[int]()
 
     def number(index: int) -> int:
@@ -238,7 +243,8 @@ def _extracted(
 
     found = {name: _renumbered(stored, number) for name, stored in fields.items()}
     _renumbered(roots, number)
-    return found, [_renumbered_class(entries[index], number) for index in needed]  # it grows
+    # ``number`` appends to ``needed`` during this loop, which therefore reaches nested classes.
+    return found, [_renumbered_class(entries[index], number) for index in needed]
 
 
 def _renumbered(stored: Any, number: Callable[[int], int]) -> Any:
@@ -258,8 +264,14 @@ use_new_converters: Final = _cached.cache_clear
 
 
 class _Describer:
-    """``members`` are the members of large enums that the value contains. ``names_all`` is true
-    from ``NAMED_VALUES`` on.
+    """Walks through type hints, and collects the classes for one description.
+
+    Args:
+        members: the members of large enums that the value contains, as pairs of class and name.
+        names_all: include the additions of level 8 (``NAMED_VALUES``).
+
+    Attributes:
+        hints, classes: parallel lists of the classes found so far, and their entries.
     """
 
     def __init__(self, members: set[tuple[type, str]], *, names_all: bool) -> None:
@@ -290,6 +302,7 @@ class _Describer:
         return ["items", *types] if types else None
 
     def type(self, hint: Any) -> Any:
+        """Return the type for a hint, in the notation of the module's docstring."""
         hint = bare(hint)
         origin, arguments = origin_of(hint), typing.get_args(hint)
         if hint is None or is_any(hint):
@@ -357,7 +370,9 @@ class _Describer:
             self.classes.append([CONVERTER, converter.name, {VALUE_KEY: stored}])
 
     def _tokens(self, cls: Any) -> dict[str, Token]:
-        """The enums of the standard library keep their values, and some of them are long."""
+        """The members to list for an enum. Enums of the standard library list none, because their
+        values do not change, and some of them are long.
+        """
         package = cls.__module__.partition(".")[0]
         if package in sys.stdlib_module_names - {"__main__", "enum", "types"}:
             return {}
@@ -372,6 +387,7 @@ class _Describer:
         return {name: x for name, x in tokens if name in numbers or (cls, name) in self._members}
 
     def _class(self, hint: Any) -> int | None:
+        """Add a class unless it is already listed, and return its index."""
         if hint in self.hints:
             return self.hints.index(hint)
         if len(self.hints) >= _CLASSES_MAX:
@@ -406,7 +422,9 @@ def _kind_of(hint: Any) -> str:
         return OPEN_MODEL if hint.model_config.get("extra") == "allow" else MODEL
     if is_typed_dict(hint):
         return TYPED_DICT
-    return OBJECT if is_fielded(hint) else NAMED_TUPLE if is_named_tuple(hint) else ""
+    if is_fielded(hint):
+        return OBJECT
+    return NAMED_TUPLE if is_named_tuple(hint) else ""
 
 
 def hints_by_field(hint: Any) -> dict[str, Any]:
@@ -502,7 +520,9 @@ def _uncompressed(tail: bytes) -> bytes:
 
 @functools.lru_cache(256)
 def _parsed_if_small(tail: bytes) -> StoredTypes | None:
-    """A short tail can stand for a description of several megabytes, so few of those are kept."""
+    """Parse and cache a description, or return None if it is large. A short compressed tail can
+    take megabytes once it is parsed, so large ones have a much smaller cache.
+    """
     return _parsed(tail) if len(_uncompressed(tail)) <= _SMALL_BYTES else None
 
 
@@ -528,7 +548,7 @@ def _parsed(tail: bytes) -> StoredTypes:
 
 
 def _parameters(current: Collection[Any], other: Any = None, removed: Iterable[Any] = ()) -> Names:
-    """A caller may have chosen these, so all names are made strings."""
+    """Parse a list of parameters. It may be untrusted, so all names are converted to strings."""
     if len(current) > _PARAMETERS_MAX:
         raise TypeMismatch("it has too many parameters")
     earlier = {str(name): [*map(str, names)] for name, names in (other or {}).items()}

@@ -1,4 +1,11 @@
-"""Keeps the stored fields that a class lacks with their objects, and writes them back.
+"""Preserves stored fields that the current class lacks, so that a rollback loses no data.
+
+1. A deploy adds the field ``note`` to ``Wallet``, and an actor stores a wallet with a note.
+2. The deploy is rolled back. The old code reads the wallet, and its class has no place for
+   ``note``. The reader puts the field into a ``Kept``, which is associated with that object.
+3. The old code changes the balance and stores the wallet. ``KeptFields.encoded`` adds ``note``
+   back.
+4. The new code is deployed again, and finds the note intact.
 
 A removed field cannot be told from a field of newer code that was rolled back. So it stays in the
 stored value until its class declares it as removed. The description lists it both as a field and as
@@ -60,6 +67,7 @@ class Kept:
 
     @property
     def loss(self) -> str:
+        """The error message for a write that would erase these fields."""
         listed = ", ".join(f'"{name}"' for name in self.fields)
         return (
             f"{self.cls.__qualname__} was stored with the field {next(iter(self.fields))!r}, which"
@@ -88,6 +96,7 @@ class KeptFields:
         self._is_open = True
 
     def add(self, value: object, kept: Kept) -> None:
+        """Associate an object that was just read with the fields that its class lacks."""
         if not self._is_open:
             return
         self._objects[id(value)] = value, kept  # this reference keeps the id in use
@@ -117,6 +126,7 @@ class KeptFields:
             self._is_open = True
 
     def begin(self) -> None:
+        """Start a new write, and forget which objects the previous one contained."""
         self.new, self._written = set(), set()
 
     def encoded(self, encode: Callable[[], bytes], where: str) -> bytes:
@@ -127,6 +137,7 @@ class KeptFields:
         """
         if not self.concerns(data := encode()):
             return data
+        # Encode again. With ``CALL.kept`` set, the encoder calls ``of`` for each object.
         CALL.kept, self._in_value = self, []
         try:
             value, tail = split_description(data := encode())

@@ -1,7 +1,9 @@
-"""Tells whether the keys of a ``Map`` keep their meaning.
+"""Tells whether the stored keys of an actor's ``Map`` still mean the same after a deploy.
 
-A key is part of the key of a row, so it cannot be converted when its enum or named tuple changes:
-a lookup would not find it.
+Each entry of a ``Map`` is a row, which is found by the encoded key. Suppose that ``Color.RED`` was
+1 and is now 2. A stored *value* can be translated when it is read. But looking up the *key*
+``Color.RED`` would search for 2, and miss the entry or find another one. So such a change of an
+enum or a named tuple has to be detected and reported.
 """
 
 import typing
@@ -43,6 +45,7 @@ def changed_keys(tail: bytes, hint: Any) -> str:
             cls for cls in dict.fromkeys((*classes_in(hint), *literals)) if is_same_kind(cls)
         ]
         named = [cls for cls in classes if same_name(old.name, type_name(cls))]
+        # If no name matches but there is only one candidate, assume that the class was renamed.
         for cls in named or classes[: len(classes) == 1]:
             if problem := (_of_enum if old.kind == ENUM else _of_named_tuple)(old, cls):
                 return problem

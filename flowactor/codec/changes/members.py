@@ -1,5 +1,10 @@
 """Finds the member of an enum that a stored value stood for when it was written.
 
+A payload stores only a member's value. If ``Status.PAID`` was 2, and someone inserts a member above
+it in an enum that uses ``auto()``, then 2 now means something else. So the reader looks up the
+stored value in the payload's description of the old enum, finds the name ``PAID``, and returns the
+member that has this name today.
+
 A description lists members by name, each with a *token* for its value: an ``int`` or a short string
 stands for itself, and any other value has a digest.
 """
@@ -46,6 +51,7 @@ def tokens_of(cls: Any) -> dict[str, Token]:
     """The tokens of an enum by name. A member whose value cannot be stored needs none, because it
     is stored by name.
     """
+    # This may run in the middle of encoding a value, whose state it must not disturb.
     outer, CALL.is_request = (CALL.named, CALL.is_request), False
     found = {}
     try:
@@ -91,12 +97,18 @@ def is_left_to_enum(cls: Any, token: Token) -> bool:
 
 
 def _successor(cls: Any, token: Token, members: Mapping[str, Token], match: Match) -> Any:
+    """Return the current member for a stored token.
+
+    A member with the same name, or with a declared new name, wins. If the name is gone, a new
+    member with the same value counts as a rename, unless it may have got that value by accident:
+    from ``auto()``, or because other members have changed their values too.
+    """
     names = [name for name, each in members.items() if each == token]
     current = [match.renamed.get(name, name) for name in names]
     found, tokens = [cls[name] for name in current if name in cls.__members__], tokens_of(cls)
     if len(set(found)) == 1:
         return found[0]
-    if found:  # aliases have parted
+    if found:  # names that were aliases of one member are separate members now
         if kept := [name for name in current if tokens.get(name) == token]:
             if len({cls[name] for name in kept}) > 1:  # such as ``Decimal("1.5")`` and ``"1.5"``
                 raise ValueError(token)
@@ -106,18 +118,18 @@ def _successor(cls: Any, token: Token, members: Mapping[str, Token], match: Matc
             " different ones now. Give the one that was meant"
             f" {'its earlier value' if type(token) is bytes else shown_token(token)}"
         )
-    heirs = [name for name in match.new if tokens.get(name) == token]
+    same_value = [name for name in match.new if tokens.get(name) == token]
     note = ""
-    if heirs and type(token) is not int:
+    if same_value and type(token) is not int:
         # Values that move between members, as prices do, say nothing about which member is which.
         if all(tokens.get(name, each) == each for name, each in members.items()):
-            return cls[heirs[0]]
-    elif heirs:
-        if is_explicit := _has_explicit_value(cls, heirs[0]):
-            return cls[heirs[0]]
+            return cls[same_value[0]]
+    elif same_value:
+        if is_explicit := _has_explicit_value(cls, same_value[0]):
+            return cls[same_value[0]]
         if is_explicit is None:
-            note = f". Without the source code, {heirs[0]} may have its number from auto()"
-    new = next(iter(heirs or match.new), "NEW_NAME")
+            note = f". Without the source code, {same_value[0]} may have its number from auto()"
+    new = next(iter(same_value or match.new), "NEW_NAME")
     raise TypeMismatch(
         f"{cls.__qualname__}.{names[0]} was stored, but the enum no longer has this member{note}."
         f' If it was renamed, decorate the class with @fa.changed(renamed={{"{names[0]}":'
@@ -145,6 +157,7 @@ def _has_explicit_value(cls: Any, name: str) -> bool | None:
     ]
     if values:
         return not any("auto()" in ast.unparse(each) for each in values)
+    # No assignment was found, so check whether the numbers look like those of ``auto()``.
     is_flag = issubclass(cls, enum.Flag)
     if not _has_source(cls.__module__):
         before = [x.value for x in cls.__members__.values()][: [*cls.__members__].index(name)]

@@ -1,4 +1,9 @@
-"""Prepares payloads that were written with two versions of a Pydantic model for comparison."""
+"""Prepares payloads that were written with two versions of a Pydantic model for comparison.
+
+A stored model includes the names of the fields that were set explicitly. If the class gains a field
+and the code passes it, that list differs from the recorded one, even if the value is the default.
+This module removes such names from the list, so that only the values are compared.
+"""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -27,6 +32,7 @@ def with_new_fields_unset(data: bytes, other: bytes) -> bytes:
 
 
 def _unset(plain: Any, other: Any) -> Any:
+    """Walk through two wire forms in parallel, and return the adjusted copy of ``plain``."""
     if _is_model(plain) and _is_model(other):
         name, first, (fields, given, *rest) = _unset(plain.value, other.value)
         new = fields.keys() - other.value[2][0].keys()

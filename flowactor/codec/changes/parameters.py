@@ -1,5 +1,10 @@
 """Keeps the argument names of waiting runs, signals, updates and reminders.
 
+Suppose that a signal ``ship(order, address)`` waits in an inbox during a deploy. If the handler is
+now ``ship(address, order)``, each argument still reaches the parameter with its name. If it is
+``ship(order, destination)``, then ``destination`` has taken the place of ``address``, and gets its
+value. If it is ``ship(order)``, an argument would be lost, so the call cannot be read.
+
 Arguments are stored by position, and their description lists the parameters that the function had.
 An argument then follows its name. A name that is gone counts as renamed only if new parameters
 have taken exactly its place; otherwise the author has to declare what happened.
@@ -47,7 +52,10 @@ class Parameters:
 
     @functools.cached_property
     def names(self) -> Names:
-        """It is computed at the first use, because ``changed`` may be the outer decorator."""
+        """The parameters with their declared renames. This is computed lazily, because
+        ``@fa.changed`` may be the outer decorator, which has not run yet when this object is
+        created.
+        """
         return names_of(self._function, self._current)
 
     def new_tail_with(self, tail: bytes) -> bytes:

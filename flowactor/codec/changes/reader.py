@@ -1,8 +1,21 @@
 """Reads values that were written with other types than the current ones.
 
-``payloads.decoder.Reader`` follows the current hints. This subclass gives it each part of a value
-as a ``Stored``, which also has the type that the part was written with. Just before the part is
-decoded, ``_Part`` compares the two types and rewrites one level of the wire form.
+Suppose that ``Wallet(cents=5)`` was stored, and a deploy has renamed the field to ``balance`` with
+``@fa.changed``. The payload holds the wire form ``{"cents": 5}``, and a *description* of the class
+as it was (see ``descriptions``). It is read like this:
+
+1. The caller pairs the wire form with its old type in a ``Stored``, and calls ``read_changed``.
+2. ``_Part`` unwraps that one level of the value, and ``_Part.target`` chooses the class to build.
+3. ``_Part.rewritten`` compares the old class with the new one, and returns the wire form that the
+   new class would have written: ``{"balance": 5}``. Nested values are wrapped in ``Stored`` again.
+4. The ordinary ``payloads.decoder.Reader`` decodes the result. Whenever it reaches a nested
+   ``Stored``, ``_ChangedReader`` intercepts it and continues at step 2.
+
+Without the declaration, step 3 could not tell a rename from one removed and one added field. It
+never guesses, and refuses the value with ``Reading.refuse``.
+
+A wire form may be wrapped in a *tag*, ``27([class name, body])``, or in an *annotation*,
+``27([class name, body, rest])``. ``payloads.forms`` explains both.
 
 A value from before level 7 has no description. Its fields can still follow a rename, because their
 names are in the value.
@@ -116,7 +129,7 @@ class Reading:
         types: its description; None if it has none.
         problem: the first change that is ambiguous. A union must not get past it by trying another
             member.
-        matches: by stored class and current class.
+        matches: caches the comparison of a stored class (by ``id``) with a current class.
     """
 
     types: StoredTypes | None
@@ -124,6 +137,7 @@ class Reading:
     matches: dict[tuple[int, type], Match] = field(factory=dict)
 
     def refuse(self, text: str) -> None:
+        """Reject an ambiguous change. For a value without a description, only warn and return."""
         if self.types is None:
             doubt(text)
         else:
@@ -176,13 +190,17 @@ def stored_arguments(items: list[Any], types: StoredTypes) -> list[Any]:
 
 @functools.lru_cache(2)
 def _reader(strict: bool, _converters: object) -> "_ChangedReader":
-    """A reader caches its hooks, so a new converter needs a new reader."""
+    """Return the shared reader. ``_converters`` is only part of the cache key: a reader caches its
+    hooks, so registering a converter must produce a new reader.
+    """
     reader = _ChangedReader(strict=strict)
     reader.converter.register_structure_hook_factory(has_converter, reader.converted)
     return reader
 
 
 class _ChangedReader(Reader):
+    """A ``Reader`` that adapts each ``Stored`` part to its current type before decoding it."""
+
     def hook(self, hint: Any) -> Decode:
         decode, hint = super().hook, bare(hint)
 
@@ -226,17 +244,20 @@ class _ChangedReader(Reader):
         """Read an object whose class has become a model, without converting its fields again."""
         # A plain map may also be a caller's dict, which the old constructor had yet to convert.
         is_finished = isinstance(part.rest, ARRAYS) or CALL.is_result
+        # New input from a caller is always validated.
         if CALL.source:
             validated = self._decoded(part.rewritten(cls), cls)
             if CALL.differences is not None and not is_finished:
                 CALL.differences.may_have_filled = True  # so the node stores the validated model
             return validated
+        # Older runs validated such values, and their replays must see the same result.
         if level_in_effect(LEVEL) < UNCONVERTED_VALUES:
             validated = self._decoded(part.rewritten(cls), cls)
             with suppress(TypeMismatch):
                 if problem := _conversion(self._decoded(part.as_model(cls), cls), validated):
                     doubt(problem)
             return validated
+        # Otherwise the stored fields are used as they are, since a validator might convert twice.
         exact = self._decoded(part.as_model(cls), cls)
         if not is_finished:
             problem = ""
@@ -285,6 +306,8 @@ class _Part:
         if is_annotated(self.body):
             self.name, self.body, self.rest = self.body.value
         self._tag = ""
+        # A tag and an annotation of the same object can be nested. Unwrap both, but stop at a
+        # wrapper that belongs to an inner value.
         while type(self.body) is CBORTag and self.body.tag == OBJECT_TAG:
             if is_annotated(self.body) and self.body.value[0] == self.name:
                 _, self.body, self.rest = self.body.value
@@ -299,6 +322,7 @@ class _Part:
         if types is not None:
             self.old = self._resolved(self.old)
             self.token = self._listed_token()
+            # The value may name another class than the declared one, such as a subclass.
             is_other = self.token is None and getattr(self.old, "name", "") != self.name
             if is_other and self.name in types.by_name:
                 self.old = types.by_name[self.name]
@@ -309,6 +333,7 @@ class _Part:
                 self.name, self.body = "", self.plain  # the name is the type of the member's value
 
     def _listed_token(self) -> Token | None:
+        """The token of the value (see ``members``), if it is an enum member in the description."""
         old, plain = self.old, self.plain
         if self._kind(old) != ENUM or not old.fields:
             return None
@@ -318,6 +343,7 @@ class _Part:
         return token if token in old.fields.values() else None
 
     def _resolved(self, old: Any) -> Any:
+        """Replace the index of a class in the description with its ``StoredClass``."""
         types = self._reading.types
         return types.classes[old] if types is not None and type(old) is int else old
 
@@ -344,8 +370,11 @@ class _Part:
         self.old = next((old for old in untagged if self._kind(old) in kinds), None)
 
     def _kind(self, old: Any) -> str:
+        """The kind of a stored type, such as ``"list"`` or ``ENUM``. Empty if it has none."""
         old = self._resolved(old)
-        kind = old.kind if type(old) is StoredClass else old[0] if type(old) is list else old
+        if type(old) is StoredClass:
+            return old.kind or ""
+        kind = old[0] if type(old) is list else old
         return kind or ""
 
     # -- which class it becomes -------------------------------------------------------------------
@@ -482,12 +511,16 @@ class _Part:
         return CBORTag(OBJECT_TAG, (name, body)) if type(body) is str else annotated(name, body)
 
     def _part(self, plain: Any, old: Any = None, keeps_type: bool | None = None) -> Any:
+        """Wrap a nested value in a ``Stored``, unless it is an atom that needs no adapting."""
         if plain is None or (old is None and type(plain) in BUILTIN):
             return plain
         keeps = self._stored.keeps_type if keeps_type is None else keeps_type
         return Stored(plain, old, self._reading, keeps)
 
     def _member(self, hint: Any) -> Any:
+        """Translate a stored enum member to the current enum. If there is nothing to translate,
+        return the wire form unchanged.
+        """
         old, value = self.old, self.body
         if value is NO_FIRST_FORM and is_enum(hint):  # it is stored by name
             match = match_names(Names([self.rest]), names_of(hint, hint.__members__))
@@ -520,6 +553,7 @@ class _Part:
         return member if hint is cls else member.value
 
     def _array(self, items: Any, hint: Any) -> list[Any]:
+        """Rewrite an array. The items of a named tuple are reordered by their stored names."""
         old = self.old
         cls = origin_of(hint)
         if is_named_tuple(hint) and self._kind(old) == NAMED_TUPLE and not self._is_view(cls):
@@ -542,6 +576,7 @@ class _Part:
         return list(map(self._part, items, chain(olds, repeat(None))))
 
     def _mapping(self, items: Mapping[Any, Any], hint: Any) -> dict[Any, Any]:
+        """Rewrite a map. If it is read as a class with fields, its keys follow their renames."""
         old = self.old
         if is_typed_dict(hint) or (type(old) is StoredClass and is_model(hint)):
             return self._fields(items, hint, keeps_types=is_typed_dict(hint))
@@ -554,7 +589,9 @@ class _Part:
     # -- classes with fields ----------------------------------------------------------------------
 
     def _is_view(self, cls: type) -> bool:
-        """True if a reader has a class of its own, which is not a version of the stored class."""
+        """True if ``cls`` is a *view*: an unrelated class with which a reader looks at the value.
+        Its fields may differ freely, because it is not a later version of the stored class.
+        """
         old = self.old
         is_other_class = type(old) is StoredClass and not same_name(old.name, type_name(cls))
         return is_other_class and not self._stored.keeps_type
@@ -635,6 +672,9 @@ class _Part:
         return self._model(cls, type_name(cls), (given, [*given], None, None))
 
     def _object(self, hint: Any) -> Any:
+        """Rewrite a dataclass or attrs object. Its constructor's parameters are in ``body``, and
+        any other fields are in the first element of ``rest``.
+        """
         cls = origin_of(hint)
         if not (is_fielded(cls) or is_model(cls)):
             return self.plain
@@ -656,6 +696,9 @@ class _Part:
         return annotated(self.name, NO_FIRST_FORM, [fields, *more])
 
     def _model(self, hint: Any, class_name: str, rest: Any) -> Any:
+        """Rewrite a Pydantic model. ``rest`` holds its fields, the names of those that were set
+        explicitly, its extra fields and its private attributes.
+        """
         cls = origin_of(hint)
         if not (is_model(cls) or is_fielded(cls)):
             return self.plain

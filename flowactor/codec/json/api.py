@@ -1,6 +1,11 @@
 """Values as the JSON of the HTTP API. ``json.schema`` describes the same JSON.
 
-It is the JSON of the command line, restricted to what any language can parse: times have no zone
+Output starts from a payload's *wire form*, the tree that the CBOR parser returns. ``_simplified``
+removes the details that only Python could use, and ``json.untyped`` converts the rest. Input takes
+the reverse path: ``{"$type": name, ...}`` becomes a ``CBORTag``, and ``_ApiReader`` builds the
+value that the type hint asks for.
+
+The format is the command line's JSON, restricted to what any language can parse: times have no zone
 name, URLs are strings, and numbers that are not finite are ``null``. A Pydantic model has the JSON
 of ``json.models``. Input is read like the command line's, and also in each form that the API
 writes.
@@ -167,7 +172,9 @@ def _models_in(hints: Iterable[Any]) -> list[Any]:
 
 
 def _model_as_json(plain: CBORTag, models: Sequence[Any]) -> Any:
-    """Only its class knows which fields are secret, so a model is never shown as it is stored."""
+    """Rebuild a stored model, and let Pydantic serialize it. The stored fields are never shown
+    directly, because only the class knows which of them are secret.
+    """
     name = plain.value[0]
     declared = _declared_as(name, models)
     try:
@@ -193,6 +200,7 @@ def _declared_as(name: str, models: Sequence[Any]) -> Any:
 
 
 def _in_own_form(value: Any, hint: Any) -> Any:
+    """Flowactor's JSON for a field of a model that Pydantic cannot serialize."""
     return to_json_form(_simplified(to_wire(hint)(value), _models_in([hint])))
 
 
@@ -232,6 +240,7 @@ def decode_api_json(value: Any, hint: Any) -> Any:
 
 
 def _decode_all_keys(given: Any, hint: Any) -> Any:
+    """Decode a value, and refuse it if two keys such as ``"1"`` and ``"01"`` have become one."""
     value = _decode(given, hint)
     if merged := list(merged_keys(given, value, _decode)):
         raise TypeMismatch(merged[0].text, merged[0].path, others=merged[1:])
@@ -249,7 +258,9 @@ def _decode(value: Any, hint: Any) -> Any:
 
 @functools.lru_cache(1)
 def _reader(_converters: object) -> "_ApiReader":
-    """A reader caches its hooks, so a new converter needs a new reader."""
+    """Return the shared reader. ``_converters`` is only part of the cache key: a reader caches its
+    hooks, so registering a converter must produce a new reader.
+    """
     reader = _ApiReader(json=True, strict=True)
     reader.converter.register_structure_hook_factory(has_converter, reader.converted)
     return reader
@@ -348,6 +359,9 @@ class _ApiReader(Reader):
         raise TypeMismatch(f"it fits no member of the union: {'; '.join(complaints)}")
 
     def key(self, key: Any, hint: Any) -> Any:
+        """Decode the key of a mapping. A key such as a tuple arrives as JSON text inside a
+        string.
+        """
         try:
             return super().key(key, hint)
         except Exception as error:  # noqa: BLE001  # runs users' validators
@@ -406,7 +420,9 @@ class _ApiReader(Reader):
 
 
 def _for_pydantic(cls: Any, hint: Any, value: Any) -> Any:
-    """A field of a model that Pydantic has to read. A strict model takes its forms only as JSON."""
+    """Prepare a field that Pydantic has to read. A strict model accepts a string for a date or the
+    like only in JSON mode, so its field is validated in that mode beforehand.
+    """
     if _is_strict(cls):
         check_model_input(cls, value)
         with suppress(Exception):  # the model names the mistake
@@ -437,7 +453,9 @@ def _has_type(plain: Any, is_chosen: Callable[[Any], bool] = lambda _: True) -> 
     """True if any part of it was given with a ``"$type"``."""
     if isinstance(plain, CBORTag):
         return is_chosen(plain.value[0]) or _has_type(plain.value[1], is_chosen)
-    parts = plain.values() if isinstance(plain, dict) else plain if type(plain) is list else ()
+    if not isinstance(plain, dict) and type(plain) is not list:
+        return False
+    parts = plain.values() if isinstance(plain, dict) else plain
     return not is_flat(parts) and any(_has_type(part, is_chosen) for part in parts)
 
 

@@ -1,4 +1,9 @@
-"""Keeps the digits of a JSON number until its type is known, since a ``Decimal`` needs them."""
+"""Keeps the digits of a JSON number until its type is known, since a ``Decimal`` needs them.
+
+``json.loads`` turns ``19.90`` into the float ``19.9``, and rounds numbers with many digits. So
+``parse_number`` returns a ``JsonNumber``, which remembers its text. A ``Decimal`` is built from
+that text. Afterwards, ``with_plain_floats`` turns the remaining ones into ordinary floats.
+"""
 
 import json
 from collections import deque

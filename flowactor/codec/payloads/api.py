@@ -1,10 +1,24 @@
 """The codec of user values: inputs, results, signals, variables, fields of exceptions.
 
-``payloads.types`` defines the wire form; ``payloads.encoder`` and ``payloads.decoder`` convert to
-and from it, and ``shortcuts.writers`` and ``shortcuts.readers`` do the same faster for ordinary
-values. The functions here add error messages that name the place. Equal values of one type have
-equal bytes on every node, whatever its hash seed (rule *canonical_bytes*), because standbys compare
-bytes.
+A *payload* is the bytes of one value, or of the arguments of a call. This module is the entry point
+that chooses among the parts of the codec. ``encode_payload`` works like this:
+
+1. A string, an integer or a similar *flat* value is written directly.
+2. Any other value goes to generated code (``shortcuts.writers``), which handles the ordinary cases.
+3. If that fails, the *reference* encoder (``payloads.encoder``) converts the value to its *wire
+   form*, a tree that CBOR can express, or explains why it cannot be stored.
+4. A description of the value's types is appended. The code calls it the ``tail``.
+
+``decode_payload`` reverses these steps. If the description differs from the current type hint, the
+classes have changed since the value was written, and ``changes.reader`` translates the value.
+
+Several parameters recur. ``where`` names the value in error messages. ``level`` is the version of
+the format to write. ``source`` and ``strict`` mark untrusted input from a caller, which gets the
+checks of ``payloads.guard``.
+
+Equal values of one type have equal bytes on every node, whatever its hash seed (rule
+*canonical_bytes*), because standby nodes compare the bytes that they compute with the recorded
+ones.
 """
 
 import json
@@ -117,8 +131,8 @@ def encode_payload(
         value: any type in the table of ``payloads.types``.
         hint: the declared type. With None or ``Any``, type names are written where they are needed.
         where: describes the value in error messages: ``"result of step charge_card"``.
-        level: that at which the run started. Below ``EXACT_VALUES`` the payload has the form of the
-            first release.
+        level: the level at which the run started. Below ``EXACT_VALUES`` the payload has the form
+            of the first release.
         compact: use the form of ``compact_form`` if the level allows it. A request never has it.
         described: add the description of its types if the level allows it.
 
@@ -149,6 +163,9 @@ def encode_payload(
 
 
 def _noted(data: bytes, copies: Sequence[recent_values.Copy], where: str) -> bytes:
+    """Offer a large payload and the copies of its values to ``recent_values``. Return the
+    payload.
+    """
     if len(data) >= recent_values.BYTES_MIN:
         recent_values.written(data, copies, where)
     return data
@@ -292,8 +309,10 @@ def _changed_types(tail: bytes, hint: Any, where: str) -> StoredTypes | None:
 
 
 def _unreadable(error: InvalidInput, source: str) -> InvalidInput:
-    """Workflow code must not continue without a described value, not even by catching the error.
-    The value could be read when it was recorded, so its classes have changed.
+    """Return ``error``, after marking the current run so that it is parked.
+
+    The value could be read when it was recorded, so its classes must have changed. Workflow code
+    must not continue without it, not even by catching the error.
     """
     scheduler = ACTIVE.scheduler
     if scheduler is not None and not source:
@@ -382,11 +401,10 @@ def encode_arguments(
         description = description_of((*hints.values(),), CALL.named, level_in_effect(level))
     finally:
         CALL.named = outer
-    for value, (name, hint) in (
-        zip(values, hints.items(), strict=False) if description.risks else ()
-    ):
-        if value is not LEFT_OUT:
-            _check_comes_back(value, hint, f"{where}: $.{name}", description.risks[0])
+    if description.risks:
+        for value, (name, hint) in zip(values, hints.items(), strict=False):
+            if value is not LEFT_OUT:
+                _check_comes_back(value, hint, f"{where}: $.{name}", description.risks[0])
     tail = description.tail
     data = _with_tail(data, tail if parameters is None else parameters.tail_with(tail))
     return _noted(data, copies, where) if compact else data
@@ -493,11 +511,12 @@ def _decode_arguments(
     except InvalidInput as error:
         is_input = parameters is not None and parameters.is_input
         if tail or is_input or ADVICE in str(error):
-            raise _unreadable(error, "cbor" * strict) from error.__cause__
+            raise _unreadable(error, "cbor" if strict else "") from error.__cause__
         raise  # a message with plain values that no longer fit is refused, as if it were new
 
 
 def _note_if_unnamed(data: bytes, tail: bytes, hints: Mapping[str, Any], where: str) -> None:
+    """Report arguments that were stored without their names to ``changes.differences``."""
     with suppress(InvalidInput):  # decoding reports it
         is_named = tail and _split_parameters(tail, where)[1] is not None
         if not is_named and type(plain := _read(data, where)) is list and plain:
@@ -553,6 +572,7 @@ def _is_left_out(plain: Any) -> bool:
 def _by_position(
     data: bytes, tail: bytes, hints: Mapping[str, Any], required: int, where: str, strict: bool
 ) -> tuple[Any, ...]:
+    """Decode arguments by assigning them to the parameters in order."""
     plain = _read(data, where)
     if not tail and type(plain) is list and _are_flat(plain, hints):
         return tuple(plain)
@@ -588,6 +608,7 @@ def _with_copies(
 ) -> tuple[Any, ...]:
     """Decode only the arguments of a step that have no copy."""
     data, tail = split_description(data)
+    # Cut out the copied arguments, starting at the end so that the other offsets stay valid.
     for each, _ in reversed(copies):
         data = data[: each.start] + _LEFT_OUT_BYTES + data[each.start + len(each.encoded.data) :]
     values = [*_by_position(data, tail, hints, required, where, strict=False)]
@@ -781,6 +802,9 @@ def _arguments(
     short: bool = False,
     undescribed: bool = False,
 ) -> tuple[Any, ...]:
+    """Check the number of arguments in a wire form, and decode each one with its parameter's
+    hint.
+    """
     if not isinstance(plain, list | tuple):
         raise InvalidInput(f"{where}: expected an array of arguments, got {shown(plain)}")
     if plain and not hints:
@@ -789,15 +813,23 @@ def _arguments(
         listed = ", ".join(hints)
         given = f"{len(plain)} argument{'s' * (len(plain) != 1)} given"
         raise InvalidInput(f"{where}: {given}{worded(', but the parameters are')}: {listed}")
-    source = "json" if from_json else "cbor" if strict else ""
-    return tuple(
-        item
-        if type(item) in _FLAT and hint is type(item) and not from_json
-        else LEFT_OUT
-        if _is_left_out(item)
-        else _decode_value(item, hint, f"$.{name}", where, source, strict, short, undescribed)
-        for item, (name, hint) in zip(plain, hints.items(), strict=False)
-    )
+    source = ""
+    if from_json:
+        source = "json"
+    elif strict:
+        source = "cbor"
+    values = [*plain]
+    for index, (item, (name, hint)) in enumerate(zip(plain, hints.items(), strict=False)):
+        if type(item) in _FLAT and hint is type(item) and not from_json:
+            continue  # it needs no conversion
+        if _is_left_out(item):
+            values[index] = LEFT_OUT
+        else:
+            path = f"$.{name}"
+            values[index] = _decode_value(
+                item, hint, path, where, source, strict, short, undescribed
+            )
+    return tuple(values)
 
 
 def _write_quickly(
@@ -845,6 +877,7 @@ def _lowest(level: int) -> int:
 
 
 def _encode_value(value: Any, hint: Any, root: str, where: str, level: int) -> Any:
+    """Convert a value with the reference encoder. ``root`` begins the path in an error message."""
     if level < DESCRIBED_VALUES:
         before, CALL.level = CALL.level, level
         try:
@@ -885,7 +918,7 @@ def _decode_value(
         declare(hint)
     try:
         if type(plain) is Stored:
-            pass
+            pass  # its types have changed, which the generated readers cannot handle
         elif not source:
             return reader_of(hint, False, short, undescribed)(plain)
         elif source == "cbor":
@@ -907,6 +940,7 @@ def _decode_value(
 
 
 def _write(plain: Any, where: str, level: int = LEVEL, *, is_limited: bool = True) -> bytes:
+    """Serialize a wire form as CBOR, and enforce the limits on size and nesting."""
     try:
         if level < EXACT_VALUES:
             plain = first_form_of(plain)
@@ -934,7 +968,7 @@ def _write(plain: Any, where: str, level: int = LEVEL, *, is_limited: bool = Tru
 
 
 def _may_be_too_deep(data: bytes) -> bool:
-    """Each level begins with the first byte of an array, a map or a tag."""
+    """A cheap test for deep nesting: count the bytes that could open an array, a map or a tag."""
     return count_opening_bytes(data) >= DEPTH_MAX
 
 
@@ -954,7 +988,9 @@ def _path_to_text(plain: Any, level: int) -> str | None:
 
 
 def _allows_short_models(data: bytes) -> bool:
-    """Callers never send short models, which would evade the limit on the number of collections."""
+    """True if the payload may contain models in the compact form. That form is not accepted from
+    callers, because it would evade the limit on the number of collections.
+    """
     return may_have_short_models(data) and not CALL.source
 
 

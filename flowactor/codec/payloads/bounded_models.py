@@ -56,6 +56,7 @@ def validate_strict_json(hint: Any, text: str) -> Any:
 
 
 def _by_any_name(validator: Callable[..., Any], value: Any) -> Any:
+    """Validate input whose fields may be given by name or by alias."""
     try:
         return validator(value, by_alias=True, by_name=True)
     except TypeError:  # before Pydantic 2.11
@@ -64,8 +65,13 @@ def _by_any_name(validator: Callable[..., Any], value: Any) -> Any:
 
 @frozen
 class _Traits:
-    """``has_own_code`` is True if an ``__init__`` or a ``model_validate`` of the user takes part in
-    the validation. These always use the original schema.
+    """The properties of a model that decide how it is validated.
+
+    Attributes:
+        has_own_code: the user's ``__init__`` or ``model_validate`` takes part in the validation.
+            These always use the original schema, so the copy can only serve as an extra check.
+        has_factories: a default factory may return a different value each time.
+        fields: the number of fields.
     """
 
     has_own_code: bool
@@ -105,8 +111,10 @@ def _validator_of(schema: Any, *, counts: bool) -> Any:
 
 
 def _bounded(schema: Any, *, counts: bool = True) -> Any:
-    """A copy of a part of a schema. Functions would convert JSON to Python, so they are left out
-    of the schema of a string that contains JSON.
+    """Copy a part of a Pydantic core schema, and make its collections fail at the first error.
+
+    With ``counts``, also insert validators that count the work. They are left out inside a string
+    that contains JSON, because Pydantic would convert the JSON to Python objects to call them.
     """
     if isinstance(schema, list | tuple):
         return type(schema)(_bounded(part, counts=counts) for part in schema)
@@ -125,6 +133,7 @@ def _bounded(schema: Any, *, counts: bool = True) -> Any:
 
 
 def _counted(node: dict[str, Any], kind: str) -> dict[str, Any]:
+    """Wrap one node of a schema in the validator that charges its cost to ``CALL.work``."""
     if kind in _SETS | _MAPS:
         keys = "items_schema" if kind in _SETS else "keys_schema"
         node[keys] = _calling("after", Work.count_key, node.get(keys, {"type": "any"}))

@@ -1,7 +1,12 @@
-"""The codec's state for the call in progress.
+"""The codec's thread-local state, and the levels at which its behavior has changed.
 
-Hooks are built once for each type and take only a value. The few that depend on the caller look
-here, and only for unusual values, so that ordinary ones pay nothing.
+The functions that encode or decode a type are built once and cached, so they cannot take options
+for each call. An entry point in ``payloads.api`` sets attributes of ``CALL`` instead, and restores
+them afterwards. Only unusual values need these attributes, so ordinary values pay nothing.
+
+A *level* is a version of the cluster's formats and rules (``machine.level``). A run keeps the level
+at which it started, so that it replays in the same way after an upgrade. Each constant below names
+a change, and code tests for it with ``level_in_effect(...) >= CONSTANT``.
 """
 
 import threading

@@ -1,4 +1,22 @@
-"""Converts the wire form to user values."""
+"""Converts the wire form to user values. This is the inverse of ``payloads.encoder``.
+
+The *wire form* is the tree that the CBOR or JSON parser returns. A type hint says what to build
+from it: ``["9.50"]`` with the hint ``list[Decimal]`` becomes ``[Decimal("9.50")]``.
+
+``Reader`` has one method for each family of hints, such as ``sequence`` or ``fielded`` (dataclasses
+and attrs classes). The method returns a *hook*, ``decode(value, hint)``, which cattrs caches. A
+hook may meet its value in three shapes (see ``payloads.forms``):
+
+- bare, if the hint says everything;
+- *tagged*, ``27([type name, value])``, if the hint does not determine the class;
+- *annotated*, ``27([type name, first form, rest])``, if there is more to restore, such as a time
+  zone. Hooks pass these to ``Reader.exact``.
+
+The same hooks read stored values and untrusted input. For the latter, the ``check_*`` functions of
+``payloads.guard`` keep undeclared classes from running code, and ``CALL.work`` limits the effort.
+Both do nothing for stored values. Tests of the level preserve what older runs saw, because their
+replays must get the same values.
+"""
 
 import binascii
 import collections
@@ -146,7 +164,9 @@ def _items(value: Any, hint: Any) -> Any:
 
 
 def _counted(collection: Any) -> Any:
-    """Return a collection whose items are about to be read."""
+    """Charge the items of a collection to the work limit, if there is one. Return the
+    collection.
+    """
     if work := CALL.work:
         work.spend(len(collection) + 1)
     return collection
@@ -233,6 +253,10 @@ class Reader:
         return lambda value: hook(value, target)
 
     def builtin(self, cls: type) -> Decode:
+        """For None, ``bool``, ``int``, ``float``, ``str`` and ``bytes``. cattrs also calls this
+        hook for their subclasses, which it passes as ``target``.
+        """
+
         def decode(value: Any, target: Any) -> Any:
             if target is not cls and is_enum(target):
                 return self.enum(target)(value, target)
@@ -250,6 +274,7 @@ class Reader:
         return decode
 
     def text(self, cls: type) -> Decode:
+        """For a type that is stored as a string, such as ``Decimal``, ``UUID`` or ``datetime``."""
         name, _, read = TEXTS[cls]
 
         def decode(value: Any, target: Any) -> Any:
@@ -276,6 +301,9 @@ class Reader:
         return decode
 
     def kind(self, cls: type) -> Decode:
+        """For one of the standard types in ``payloads.kinds``, such as ``Fraction`` or
+        ``range``.
+        """
         name, read = type_name(cls), KINDS[cls].read
 
         def decode(value: Any, _: Any) -> Any:
@@ -296,6 +324,9 @@ class Reader:
         return decode
 
     def lazily(self, hint: Any) -> Decode:
+        """A hook that looks up the real hook only when it is called, so that types may be
+        recursive.
+        """
         return lambda value, _: self.hook(hint)(value, bare(hint))
 
     def lazy_hints(self, hint: Any) -> dict[str, Any]:
@@ -304,6 +335,7 @@ class Reader:
         return text_hints(hint) | {name: Any for name, x in unannotated.items() if x is Any}
 
     def any(self, value: Any, _: Any = None) -> Any:
+        """Decode a value without a hint. Anything but a builtin must carry the name of its type."""
         kind = type(value)
         if kind in BUILTIN or kind in TEXTS:
             return value
@@ -331,7 +363,9 @@ class Reader:
         raise expected("a value of a known kind", value)
 
     def foreign(self, cls: Any) -> Decode:
-        """For a class without fields that values of other classes extend."""
+        """For a hint such as an abstract base class. The value names its own class, which must
+        fit.
+        """
 
         def decode(value: Any, _: Any) -> Any:
             found = self.any(value)
@@ -406,10 +440,13 @@ class Reader:
         return made
 
     def fielded(self, hint: Any) -> Decode:
+        """For a dataclass or attrs class. The constructor gets the fields that are its parameters.
+        The ``others`` (``init=False``) are assigned afterwards.
+        """
         cls = origin_of(hint)
         if hint is cls and (variables := getattr(cls, "__parameters__", ())):
             hint = cls[tuple(Any for _ in variables)]
-        # Shown as JSON, an object has the fields that are no parameters, too.
+        # The JSON of an object also includes the fields that are not parameters.
         others = {field.name for field in layout_of(cls).fields if not field.is_parameter}
         is_plain = layout_of(cls).is_plain
         hints = {} if is_plain else field_hints(hint) | unannotated_fields(cls)
@@ -459,6 +496,7 @@ class Reader:
         return decode
 
     def model(self, cls: Any) -> Decode:
+        """For a Pydantic model. An annotated model is restored, and anything else is validated."""
         announce(cls)
 
         def decode(value: Any, _: Any) -> Any:
@@ -543,7 +581,9 @@ class Reader:
     def sequence(self, hint: Any) -> Decode:
         element = bare(argument(hint, 0))
         origin = origin_of(hint)
-        build = origin if origin in _BUILT else set if origin in SETS else list
+        build = origin
+        if origin not in _BUILT:  # a list, or an abstract type such as ``Sequence``
+            build = set if origin in SETS else list
         hook: Decode | None = None
 
         def decode(value: Any, _: Any) -> Any:
@@ -644,6 +684,7 @@ class Reader:
         return check_hashing(self.hook(hint)(key, hint))
 
     def union(self, hint: Any) -> Decode:
+        """For a union. A stored type name narrows down the members that are tried."""
         members, optional = members_of(hint)
         tags = [tag_of(member) for member in members]
         single = len(members) == 1
@@ -669,6 +710,9 @@ class Reader:
         return decode
 
     def first_fit(self, value: Any, members: list[Any], hint: Any) -> Any:
+        """Decode a value as the first member that accepts it, starting with the value's own
+        type.
+        """
         kind = float if type(value) is JsonNumber else type(value)
         members = sorted(members, key=lambda member: origin_of(member) is not kind)
         if CONVERTERS:  # a decode function may accept JSON that is meant for another member
@@ -741,6 +785,9 @@ class Reader:
             raise TypeMismatch(f"{type_name(cls)} has no member {name!r}") from None
 
     def exact_object(self, hint: Any, name: str, first: Any, rest: Any) -> Any:
+        """Rebuild an annotated dataclass or attrs object. ``first`` has the constructor's
+        parameters, and ``payloads.encoder._all_fields`` describes ``rest``.
+        """
         others: Any = {}
         initialize = False
         if rest is not None:
@@ -859,7 +906,8 @@ def from_wire(plain: Any, hint: Any, json: bool = False, strict: bool = False) -
         TypeMismatch: with the path from the root of ``plain``.
     """
     try:
-        reader = _JSON_READER if json else _STRICT_READER if strict else _READER
+        cbor_reader = _STRICT_READER if strict else _READER
+        reader = _JSON_READER if json else cbor_reader
         return reader.hook(hint)(plain, bare(hint))
     except Exception as error:
         # User code runs here: validators, converters and ``__init__`` of attrs classes.

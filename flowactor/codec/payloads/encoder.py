@@ -1,6 +1,23 @@
-"""Converts user values to their wire form, with cattrs hooks that check the types.
+"""Converts user values to their *wire form*, a tree of objects that CBOR can express.
 
-Several threads may use an encoder for the first time. So each fills its list of ``hooks`` at once.
+``to_wire(hint)`` returns the function for a type hint. One of the ``_*_encoder`` factories builds
+it, and cattrs caches it. The function checks that a value matches the hint, and writes only what
+the hint does not already say (see ``payloads.forms``):
+
+- With the hint ``Decimal``, ``Decimal("9.50")`` becomes ``"9.50"``.
+- With the hint ``Any``, it is *tagged* with its type: ``27(["Decimal", "9.50"])``.
+- If that would still lose something, such as the zone of a ``datetime``, the value is *annotated*:
+  ``27([type name, first, rest])``. ``first`` is the simple form, and ``rest`` is what it lacks.
+
+A value that could not be restored faithfully is refused with ``TypeMismatch``. A *fielded* class is
+a dataclass or an attrs class, and a *model* is a Pydantic model.
+
+**When you change this module,** keep the bytes and the error messages of existing runs as they are,
+because their histories contain both. That is the purpose of level tests such as ``_is_faithful``.
+``shortcuts.writers`` must produce the same values.
+
+An encoder looks up the encoders of its parts (``hooks``) at its first call, so that types may be
+recursive. Several threads may do that at once, so the list is filled in a single assignment.
 """
 
 import collections
@@ -289,7 +306,7 @@ def findable(cls: type) -> str:
 
 
 def _noted(cls: type) -> str:
-    """Return the name of a class that a value is about to name."""
+    """Return the name of a class, and note the class for the payload's description."""
     if cls not in CALL.named:
         CALL.named |= {cls}
     if CALL.is_request:
@@ -325,6 +342,7 @@ def _tagged(name: str, first: Any) -> Any:
 
 
 def _encode_any(value: Any) -> Any:
+    """Encode a value without a hint. Except for builtins, it carries the name of its type."""
     kind = type(value)
     if kind in BUILTIN:
         return value
@@ -337,7 +355,9 @@ def _encode_any(value: Any) -> Any:
     if isinstance(value, enum.Enum):
         return _named(kind, _encode_member(value))
     if isinstance(value, (tuple, set, frozenset)):
-        base = tuple if isinstance(value, tuple) else set if isinstance(value, set) else frozenset
+        base: type = tuple
+        if not isinstance(value, tuple):
+            base = set if isinstance(value, set) else frozenset
         items = [_encode_any(item) for item in (value if kind is base else _content(value))]
         tagged = (base.__name__, items if base is tuple else _sorted(items))
         return _with_class(value, base, CBORTag(OBJECT_TAG, tagged))
@@ -360,6 +380,7 @@ def _encode_member(value: enum.Enum) -> Any:
 
 
 def _encode_other(value: Any) -> Any:
+    """The rarer cases of ``_encode_any``."""
     kind = type(value)
     if converter := converter_of(kind):
         return _convert(value, converter)
@@ -405,8 +426,9 @@ def _content(value: Any) -> Any:
 
 
 def _with_class(value: Any, declared: type | None, first: Any, **rest: Any) -> Any:
-    """The wire form ``first`` of a value, with what it lacks: its class, if that is not
-    ``declared``, the order of a dict, and attributes.
+    """Annotate the wire form ``first`` of a builtin, or of its subclass, with whatever it lacks:
+    the class if it is not the ``declared`` one, the order of a dict, and any attributes. If nothing
+    is lacking, return ``first`` itself.
     """
     kind = type(value)
     if kind is dict and declared is dict:
@@ -471,6 +493,9 @@ def _other_attributes(value: Any) -> dict[str, Any]:
 
 
 def _each_encoder(hint: Any, accepted: Any, declared: type, *, ordered: bool) -> Encode:
+    """The encoder of a collection whose items all have one type. Values must be instances of
+    ``accepted``. A reader builds the class ``declared`` unless the value names another.
+    """
     element = argument(hint, 0)
     hook: Encode | None = None
 
@@ -547,6 +572,10 @@ def _mapping_encoder(hint: Any, _: Any) -> Encode:
 
 
 def _fielded_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
+    """The encoder of a dataclass or attrs class. If calling the constructor with the fields
+    restores the object (``layout.is_plain``), a map of them is enough. Otherwise see
+    ``_all_fields``.
+    """
     cls = origin_of(hint)
     write = _fields_encoder(hint, converter)
     layout = layout_of(cls)
@@ -576,6 +605,7 @@ def _fielded_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
         if not fields:
             fields.update(_field_encoders(hint, layout))
         plain = _all_fields(value, layout, fields, write)
+        # Add the kept fields to the annotation's map of other fields.
         plain.value[2][0].update(kept or {})
         return plain
 
@@ -647,12 +677,18 @@ def _field_encoders(hint: Any, layout: Layout) -> dict[str, Encode]:
 
 
 def _all_fields(value: Any, layout: Layout, fields: Mapping[str, Encode], write: Encode) -> Any:
-    """An object that its constructor would not rebuild: also with its fields that are not
-    parameters.
+    """Encode an object that its constructor's parameters alone would not restore.
 
-    The last part of its annotation is ``[other fields, whether it has attributes]``. The attributes
-    follow in third place if the constructor must not run, and otherwise in fifth place, which older
-    versions ignore. Four parts would be a model.
+    ``others`` are the fields that are not parameters, and ``attributes`` are instance attributes
+    that are not fields at all. The ``rest`` of the annotation is one of:
+
+    - ``[others, False]``: there are no attributes.
+    - ``[others, True]``: running the constructor recreates the attributes.
+    - ``[others, True, attributes]``: set the attributes instead of running the constructor.
+    - ``[others, True, None, None, attributes]``: run the constructor, and then set the attributes.
+
+    The padding is there because readers take four elements for a model. Older versions ignore the
+    fifth element.
     """
     initialize = bool(own_state(value, layout))
     store = _stored_attributes if _is_described() else _constructed_attributes
@@ -862,7 +898,7 @@ def _literal_encoder(hint: Any, _: Any) -> Encode:
 
 
 def _foreign_encoder(cls: Any, _: Any) -> Encode:
-    """For a class without fields that values of other classes extend."""
+    """For a hint such as an abstract base class. The value is stored with its own class name."""
 
     def encode(value: Any) -> Any:
         if not is_instance(value, cls):
@@ -930,6 +966,9 @@ def _converter_failed(converter: Converter, problem: str) -> TypeMismatch:
 
 
 def _union_encoder(hint: Any, _: Any) -> Encode:
+    """The encoder of a union. It uses the first member that accepts the value, and starts with the
+    members that have exactly the value's class.
+    """
     members, optional = members_of(hint)
     tags = [tag_of(member) if len(members) > 1 else None for member in members]
     alike = look_alikes(members)
@@ -1041,6 +1080,7 @@ def locate(value: Any, hint: Any, error: TypeMismatch) -> TypeMismatch:
 
 
 def _parts(value: Any, hint: Any) -> list[tuple[str, Any, Any]]:
+    """The direct children of a value, each as its segment of a path, its value and its hint."""
     kind: Any = type(value)
     if has_converter(kind):
         return []

@@ -1,9 +1,10 @@
-"""Takes apart and rebuilds instances of classes with fields: attrs classes, dataclasses and
-Pydantic models.
+"""Takes apart and rebuilds instances of dataclasses and attrs classes.
 
-A class is *plain* if its constructor, called with the fields, gives an equal object. Objects of
-other classes are rebuilt from all their fields, without the constructor: converters would convert a
-second time, and ``__post_init__`` would compute again what was changed since.
+A class is *plain* if calling its constructor with an object's fields gives an equal object. That is
+not true of a class whose ``__post_init__`` adds tax to ``self.price``: each time that the object
+was read, the tax would be added again. The same goes for attrs converters. So ``rebuild`` assigns
+the stored fields of such an object directly. It runs the constructor beforehand only if that is
+needed to create other attributes.
 """
 
 import copy
@@ -40,8 +41,13 @@ _HASH: Final = "_attrs_cached_hash"
 
 @frozen
 class Field:
-    """A field of a class. ``alias`` is its parameter. ``default`` computes the value of a field
-    that a payload lacks; None if there is no default.
+    """A field of a class.
+
+    Attributes:
+        alias: the name of its parameter in the constructor.
+        is_parameter: False for a field with ``init=False``.
+        default: takes the object and returns the field's default. None if it has no default.
+        allows_none: its default is None, so None is accepted even if its hint does not say so.
     """
 
     name: str
@@ -242,7 +248,7 @@ def rebuild(cls: Any, values: Mapping[str, Any], *, initialize: bool) -> Any:
 
 
 def _copied(value: Any) -> Any:
-    """The constructor may change what it is given."""
+    """A shallow copy of a mutable argument, because the constructor may modify it."""
     return copy.copy(value) if type(value) in (list, dict, set) else value
 
 
@@ -332,6 +338,7 @@ def _variables(hint: Any) -> dict[Any, Any]:
 
 
 def _filled_in(hint: Any, variables: Mapping[Any, Any]) -> Any:
+    """Substitute the values of the type variables in a hint."""
     if isinstance(hint, TypeVar):
         return variables.get(hint, hint)
     parameters = getattr(hint, "__parameters__", ())

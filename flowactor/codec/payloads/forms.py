@@ -1,9 +1,17 @@
-"""The two forms of a payload: exact, and the first release's form.
+"""The two forms of a payload: the *first form* of the first release, and the *exact form*.
 
-The form of the first release loses parts of some values: the zone of a ``datetime``, the order of a
-``dict``, fields that are not parameters. The exact form annotates such a value instead of replacing
-its first form: ``27([type name, first form, rest])``. Without annotations both forms are the same
-bytes. So the first form of any payload is found without knowing its types.
+A *wire form* is a value as a tree of objects that CBOR can express. Where the type hint does not
+determine a value's class, the value is wrapped in CBOR tag 27, written ``27([type name, value])``.
+
+The first form loses parts of some values: the zone of a ``datetime``, the order of a ``dict``, and
+fields that are not constructor parameters. The exact form keeps the first form, and adds what is
+missing in an *annotation*, ``27([type name, first form, rest])``. For ``{"b": 1, "a": 2}``::
+
+    first form:  {"a": 2, "b": 1}
+    exact form:  27(["dict", {"a": 2, "b": 1}, {"order": [1, 0]}])
+
+A value that loses nothing has the same bytes in both forms. So any payload can be converted to its
+first form without knowing its types.
 
 ``first_form`` removes the annotations. It is used:
 
@@ -146,6 +154,7 @@ def _begins_without_first_form(data: bytes) -> bool:
     found = _FIRST_NAME.match(data)
     if found is None:
         return False
+    # Skip the type name, whose length is in its CBOR head. 0xF7 is ``NO_FIRST_FORM``.
     end = found.end() + (found[1][0] - 0x60 if len(found[1]) == 1 else found[1][1])
     return data[end : end + 1] == b"\xf7"
 

@@ -1,4 +1,9 @@
-"""Checks of values that come from callers.
+"""Keeps a value from a caller from running arbitrary code on a node, or exhausting its memory.
+
+A value without a type hint names its own class. A caller could therefore name any dataclass that
+the node has imported, such as a helper whose ``__post_init__`` deletes files. So a class's own code
+may run only if the class is *declared*: the app names it in a type hint, or lists it in
+``fa.App(values=[...])``. ``CALL.source`` is set while a caller's value is being decoded.
 
 A node decodes such a value once before it accepts it, inside ``from_caller``. Before each action
 that could run code of an undeclared class, or expand a few bytes to many objects, the decoder calls
@@ -67,6 +72,7 @@ _LIBRARIES: Final = frozenset(
 )
 """Packages that implement value classes. Their methods are not code of the class."""
 _LAZY: Final = (range, ipaddress.IPv4Network, ipaddress.IPv6Network)
+"""Small objects that can yield an enormous number of elements when they are iterated."""
 _SMALL: Final = frozenset({str, bytes, float, bool, types.NoneType})
 _COLLECTIONS: Final = (list, tuple, set, frozenset, collections.deque)
 _EXPONENT: Final = re.compile(r"\s*[-+]?[\d_.]+[eE][-+]?([\d_]+)\s*")
@@ -270,6 +276,9 @@ def _own_method(cls: type, names: tuple[str, ...]) -> str | None:
 
 
 def _is_own(method: Any, owner: type) -> bool:
+    """True if the author of the class wrote this method, so that it is neither generated nor
+    inherited from one of the trusted libraries.
+    """
     function = getattr(method, "__func__", method)
     if function is None:  # ``__hash__ = None``
         return False
@@ -283,6 +292,7 @@ def _is_own(method: Any, owner: type) -> bool:
 
 
 def _own_descriptor(cls: type, names: Iterable[Any]) -> str | None:
+    """Describe the first of these attributes that runs code when it is set, if any."""
     for name in names:
         for base in cls.__mro__:
             kind = type(vars(base).get(name))
@@ -293,6 +303,9 @@ def _own_descriptor(cls: type, names: Iterable[Any]) -> str | None:
 
 
 def _default_factory(cls: Any, given: Collection[str]) -> str | None:
+    """Describe the first custom default factory that would run for a field that is not
+    ``given``.
+    """
     factories: dict[str, Any]
     if attrs.has(cls):
         factories = {x.name: getattr(x.default, "factory", None) for x in attrs.fields(cls)}

@@ -2,7 +2,20 @@
 
 Decoders are written in C, so they cannot be interrupted, and they block every other thread. These
 checks refuse the input on which they would spend far more memory or time than its size suggests.
-Recorded values are never checked, so a limit cannot make a stored value unreadable.
+For example, an empty map takes one byte of CBOR, but dozens of bytes as a dict. Recorded values are
+never checked, so a limit cannot make a stored value unreadable.
+
+**CBOR in brief.** Each item begins with a *head*. The top three bits of its first byte are the
+*major type*: 0 and 1 for integers, 2 for bytes (from 0x40), 3 for text (0x60), 4 for arrays (0x80),
+5 for maps (0xA0), 6 for tags (0xC0), and 7 for floats and constants (0xE0). The low five bits are a
+value or length below 24. The numbers 24 to 27 mean that it follows in 1, 2, 4 or 8 bytes, and 31
+means that the contents continue until the stop byte 0xFF.
+
+A Python loop over all items would be slow, so a payload goes through up to three stages:
+
+1. ``_has_few`` counts the bytes that *could* begin a collection, which gives an upper bound.
+2. If that bound is too high, ``_first_bytes`` finds the real heads with regular expressions.
+3. Only if there are large maps or unusual tags, ``_excess_in_keys`` walks through the structure.
 """
 
 import re
@@ -29,6 +42,7 @@ EQUAL_HASHES: Final = f"more than {EQUAL_HASHES_MAX} of its keys have the same h
 _DEPTH_MAX: Final = 100
 _LARGE_TAG: Final = f"it has a CBOR decimal or set of more than {NUMBER_BITS_MAX // 8} bytes"
 _RUN: Final = 32
+"""How many numbers and strings ``_excess_in_keys`` skips with a single regex match."""
 _STRINGS: Final = (2, 3)
 _DECIMAL_TAG: Final = 4
 _SET_TAG: Final = 258
@@ -41,6 +55,7 @@ _JSON_STRING: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 
 
 def _heads(majors: tuple[int, ...], *numbers: int) -> bytes:
+    """A regex character class for the first bytes with these major types and low five bits."""
     return b"[%b]" % re.escape(bytes(major << 5 | x for major in majors for x in numbers))
 
 
@@ -130,6 +145,7 @@ def _count(data: bytes | bytearray, wanted: bytes) -> int:
 
 
 def _weight(heads: bytes | bytearray) -> int:
+    """The number of collections among these heads, where maps and tags count as several."""
     return _count(heads, _ARRAYS) + MAP_WEIGHT * _count(heads, _MAPS + _TAGS)
 
 
@@ -174,7 +190,12 @@ class _Open:
     def __init__(self, start: int, head: int, number: int) -> None:
         is_map, is_tag = 0xA0 <= head < 0xC0, head >= 0xC0
         self.start = start
-        self.left = 1 if is_tag else 2 * number if is_map else number
+        if is_tag:
+            self.left = 1
+        elif is_map:
+            self.left = 2 * number  # keys and values
+        else:
+            self.left = number
         self.hashes: Counter[int] | None = Counter() if is_map and head >= 0xB8 else None
         # Python converts the digits of a decimal in quadratic time, and hashes a set's items.
         is_risky = is_tag and number in (_DECIMAL_TAG, _SET_TAG)
@@ -187,6 +208,7 @@ def _excess_in_keys(data: bytes) -> str:
     A dict needs quadratic time for keys with equal hashes. The hashes of strings are secret, and
     few integers of 64 bits share one, so only the other keys are decoded.
     """
+    # The bottom of the stack is an imaginary array of indefinite length around the whole input.
     at, room, stack = 0, 2 * len(data), [_Open(0, 0x9F, -1)]
     while at < len(data) and stack:
         left = stack[-1].left
@@ -206,6 +228,7 @@ def _excess_in_keys(data: bytes) -> str:
             continue
         while stack:  # the item from ``start`` to ``at`` is complete, and so may be its parents
             parent = stack[-1]
+            # An item of a map is a key if an even number of parts is left.
             if parent.hashes is not None and not parent.left % 2 and data[start] >= 0x80:
                 room -= at - start  # a key inside a key is decoded twice
                 if room < 0 or _is_crowded(parent.hashes, data[start:at]):
@@ -220,6 +243,7 @@ def _excess_in_keys(data: bytes) -> str:
 
 
 def _is_crowded(hashes: Counter[int], key: bytes) -> bool:
+    """Count the hash of an encoded key. Return True if too many keys have that hash."""
     try:
         found = hash(load_unchecked(key, _DEPTH_MAX, immutable=True))
     except Exception:  # noqa: BLE001  # cbor2 raises errors of many types

@@ -1,5 +1,15 @@
-"""Types without fields that the form of the first release could not store, or only as another type:
-zones, paths, addresses, fractions, subclasses of builtins.
+"""Stores standard types that have no fields and no CBOR equivalent, and subclasses of builtins.
+
+Such values are written as an annotation, ``27([type name, first form, rest])`` (see
+``payloads.forms``). This module produces and reads ``rest`` for three groups of types:
+
+- ``KINDS`` lists fractions, ranges, paths, addresses and the like. Each has a pair of functions to
+  and from builtins: ``range(1, 9)`` is stored as ``[1, 9, 1]``.
+- A ``datetime`` or ``time`` is ISO 8601 text, and ``rest`` adds its zone and ``fold``.
+- A subclass of a builtin, such as ``defaultdict``, is stored as the builtin, and ``rest`` adds its
+  other state. It is rebuilt without calling the subclass's constructor.
+
+``class_for`` finds the class that a stored type name refers to.
 """
 
 import collections

@@ -1,4 +1,13 @@
-"""Pydantic models. They are rebuilt from their parts, so validators do not run a second time."""
+"""Stores and restores Pydantic models, and validates input for them.
+
+A stored model has four *parts*: its fields, the names of the fields that were set explicitly, its
+extra fields, and its private attributes. ``model_parts`` takes a model apart, and
+``model_from_parts`` puts it together without validation. Otherwise a validator that hashes a
+password, for example, would hash it again at every replay.
+
+JSON or a dict from a caller has never been validated, so ``model_from_input`` passes it to
+Pydantic.
+"""
 
 import copy
 import enum
@@ -38,6 +47,7 @@ from flowactor.codec.payloads.types import BUILTIN, TypeMismatch, inside, type_n
 from flowactor.limits import LEVEL
 
 Hook = Callable[[Any], Callable[[Any], Any]]
+"""Takes a type hint, and returns the function that encodes or decodes values of that type."""
 
 _ERRORS_MAX: Final = 20_000
 """Pydantic can only list all of its errors, and each takes a kilobyte."""
@@ -139,6 +149,8 @@ def model_from_parts(cls: Any, parts: Any, from_wire: Hook) -> Any:
         values.keys() != declared.keys()
         or cls.__private_attributes__.keys() - (private or {}).keys()
     ):
+        # The class has gained fields since the value was stored. Let Pydantic supply their
+        # defaults.
         check_validation(cls)
         if CALL.work:
             CALL.work.count_fields(MODEL_FIELDS + len(declared))

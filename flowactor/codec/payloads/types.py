@@ -1,6 +1,7 @@
-"""User types and their wire form.
+"""The types that users can store, and helpers that classify their type hints.
 
-The wire form can be read from other languages without knowledge of Python:
+A value is stored in its *wire form*, a tree of CBOR items that other languages can read without
+knowing anything about Python:
 
 =====================================  =======================================================
 None, bool, int, float, str, bytes      themselves
@@ -196,11 +197,11 @@ _QUALIFIERS: Final = ("Final", "ClassVar", "Required", "NotRequired", "ReadOnly"
 
 
 def bare(hint: Any) -> Any:
-    """The hint without ``Annotated``, ``NewType``, ``Final`` and names of types; for a TypeVar, its
-    bound.
+    """Strip ``Annotated``, ``NewType``, ``Final`` and type aliases from a hint, and replace a
+    ``TypeVar`` with its bound. The result is called a *bare* hint.
     """
     if type(hint) in (type, types.GenericAlias, types.UnionType) or hint is Any:
-        return hint  # by far the most
+        return hint  # the common case
     while True:
         if isinstance(hint, typing.NewType):
             hint = hint.__supertype__
@@ -217,6 +218,7 @@ def bare(hint: Any) -> Any:
 
 
 def origin_of(hint: Any) -> Any:
+    """The hint without its arguments: ``list`` for both ``list[int]`` and ``list``."""
     return hint if type(hint) is type else typing.get_origin(hint) or hint
 
 
@@ -239,18 +241,19 @@ def is_union(hint: Any) -> bool:
 
 
 def is_fielded(hint: Any) -> bool:
+    """True for a dataclass or an attrs class."""
     origin = origin_of(hint)
     return isinstance(origin, type) and (attrs.has(origin) or dataclasses.is_dataclass(origin))
 
 
 def is_model(hint: Any) -> bool:
-    """True for a Pydantic model. Pydantic is not imported: whoever has a model has done so."""
+    """True for a Pydantic model. If Pydantic has not been imported, no class can be a model."""
     base = getattr(sys.modules.get("pydantic"), "BaseModel", None)
     return base is not None and isinstance(hint, type) and issubclass(hint, base)
 
 
 def is_url(cls: Any) -> bool:
-    """True for the classes of URLs that Pydantic has. Their text makes an equal one."""
+    """True for Pydantic's URL classes, whose objects can be rebuilt from their string."""
     return isinstance(cls, type) and cls.__module__ == "pydantic.networks" and hasattr(cls, "host")
 
 
@@ -272,7 +275,9 @@ def is_mapping(hint: Any) -> bool:
 
 
 def is_foreign(hint: Any) -> bool:
-    """True for a class whose objects cannot be stored, unless they are of a subclass."""
+    """True for any class but a ``TypedDict``. The codec registers this test with the lowest
+    priority, so it catches the classes that have no hook of their own, such as abstract bases.
+    """
     return isinstance(hint, type) and not is_typed_dict(hint)
 
 
@@ -329,6 +334,7 @@ def same_name(tag: Any, name: str) -> bool:
 
 
 def members_of(hint: Any) -> tuple[list[Any], bool]:
+    """Return the bare members of a union other than None, and whether None is a member."""
     members = [bare(member) for member in typing.get_args(hint)]
     rest = [member for member in members if member is not types.NoneType]
     return rest, len(rest) < len(members)
@@ -338,7 +344,9 @@ _LISTS: Final = (*SEQUENCES, *SETS, tuple, collections.deque)
 
 
 def _shape(hint: Any) -> str | None:
-    """Members of a union with the same shape cannot be told apart without a name."""
+    """How a member of a union looks when it is stored. Members with the same shape, such as
+    ``list[int]`` and ``list[Decimal]``, cannot be told apart without their full name.
+    """
     origin = origin_of(hint)
     if is_fielded(hint) or is_enum(hint):
         return str(origin.__name__)
@@ -389,6 +397,7 @@ def known_to(cls: Any, value: Any) -> Any:
 
 
 def describe(hint: Any) -> str:
+    """The hint as a string, for error messages and as the stored label of a union's member."""
     if isinstance(hint, type) and not typing.get_args(hint):
         return type_name(hint)
     return re.sub(
@@ -426,6 +435,7 @@ def _with_bars(name: str) -> str:
 
 
 def object_in(tag: CBORTag) -> tuple[str, Any]:
+    """Split ``27([name, wire form])`` into its two parts, or raise ``TypeMismatch``."""
     if tag.tag != OBJECT_TAG or not isinstance(tag.value, ARRAYS) or len(tag.value) != 2:
         raise TypeMismatch(f"unknown kind of value: CBOR tag {tag.tag}")
     name, plain = tag.value
@@ -464,6 +474,7 @@ def find_imported(name: str) -> object | None:
     if parts[0] == "flowactor" and ".".join(parts[:-1]) not in sys.modules:
         import_everything()
     is_from_caller = bool(CALL.source)
+    # The name does not say where the module ends, so try the longest module name first.
     for cut in range(len(parts) - 1, 0, -1):
         found: Any = sys.modules.get(".".join(parts[:cut]))
         for part in parts[cut:]:

@@ -1,9 +1,18 @@
 """Code that the generated writers and readers of payloads share.
 
-``payloads.encoder`` and ``payloads.decoder`` are the *reference*: they define the format and every
-error. Generated code is only a shortcut for ordinary values. It hands any unusual part to the
-reference, and after an exception the reference processes the whole value again. The source is made
-of the names of fields, never of data.
+``payloads.encoder`` and ``payloads.decoder`` are the *reference* implementation: they define the
+format and every error. They are slow, so ``writers`` and ``readers`` generate a specialized Python
+function for each type hint. Generated code is only a shortcut for ordinary values. It hands any
+unusual part to the reference, and after an exception the reference processes the whole value again.
+The source is made of the names of fields, never of data.
+
+The generators use these terms:
+
+- A *bare* hint has been through ``payloads.types.bare``, which removes wrappers like ``Annotated``.
+- Its *shape* selects the template for its code. ``list[Order]`` has the shape ``LIST``, and its
+  function calls the function for ``Order``, whose shape may be ``OBJECT`` or ``MODEL``.
+- An *atom* is None, or a ``bool``, ``int``, ``float``, ``str`` or ``bytes``.
+- A *plain tree* consists only of lists, dicts and atoms, so it needs no conversion at all.
 
 ``tests/codec/shortcuts/test_generated_code.py`` compares bytes, values and errors with the
 reference for random types.
@@ -52,7 +61,7 @@ KEYS: Final = frozenset({str, int})
 SAFE_DEPTH: Final = DEPTH_MAX - 10
 """Generated code overestimates the depth, and leaves anything deeper than this to the reference."""
 DICT_DEPTH: Final = 3
-"""A dict with its order is a map in an array in a tag."""
+"""The levels of nesting that a dict may take: with its order, it is a map in an array in a tag."""
 
 
 class Unusual(Exception):
@@ -170,7 +179,9 @@ _STRINGS: Final = frozenset({str})
 
 
 def _are_referents_complete() -> bool:
-    """False for Python 3.13.5 and 3.14.0, which hide the values of a dict from ``vars``."""
+    """True if ``gc.get_referents`` returns all contents of lists and dicts. In Python 3.13.5 and
+    3.14.0, it omits the values of an object's ``__dict__``.
+    """
 
     class Probe:
         def __init__(self) -> None:
@@ -181,7 +192,7 @@ def _are_referents_complete() -> bool:
 
 
 def _referents_of_copies(*parts: Any) -> list[Any]:
-    """A copy of a dict has its own values, so it hides nothing."""
+    """The fallback for such versions: a copy of a ``__dict__`` reports all of its values."""
     return gc.get_referents(*[part.copy() if type(part) is dict else part for part in parts])
 
 

@@ -1,8 +1,19 @@
 """Copies a value, and tells whether it has changed, at a fraction of the cost of the codec.
 
-A copy replaces decoding only if it was decoded, or if the generated writers have accepted it. Then
-its types are exactly those that decoding would give. ``marshal`` is the fastest way for a nested
-plain tree. Other values are copied, and share their leaves.
+``recent_values`` hands a reader a copy instead of decoding a payload. That is correct only if the
+value has exactly the types that decoding would produce. So callers use a copy only if the value
+came from the decoder, or if the generated writers have accepted it.
+
+``snapshot_of`` picks the fastest of three methods:
+
+- ``_Rows`` for a list of flat dicts, which needs one ``dict.copy`` per row.
+- ``_Marshaled`` for a *plain tree*: nested lists and dicts of strings, numbers and the like.
+- ``_Copied`` for the rest, including models and dataclasses. It copies each mutable part, and
+  shares the immutable *leaves*, such as strings and dates, with the original.
+
+A snapshot can also *watch* a value, which means detecting later modifications. It is always the
+run's own object that is watched. If a run passes an argument to a step, that is the original. If a
+run receives a result, it is the copy, and the snapshot is taken ``for_reader``.
 """
 
 import enum
@@ -38,7 +49,7 @@ Test = Callable[[], bool]
 
 
 class Snapshot(Protocol):
-    """What decoding a value would give. ``items`` has the items of a list, or else the value."""
+    """The state of a value at one moment, from which a reader can get a private copy."""
 
     is_reusable: bool
     """``value`` may be called more than once."""
@@ -50,14 +61,20 @@ class Snapshot(Protocol):
         """Return the equivalent of ``value``, which the caller must only read."""
 
     def watch(self, items: list[Any], /) -> Test | None:
-        """Return a function that tells whether the items are still unchanged. They are from the
-        original, or from ``value`` if the snapshot was taken ``for_reader``.
+        """Return a function that tells whether ``items`` are still unchanged.
+
+        ``items`` are the items of a list, or ``[value]`` for any other value. They belong to the
+        original, or to the result of ``value()`` if the snapshot was taken ``for_reader``.
         """
 
 
 def snapshot_of(value: Any, tree: list[Any] | None, *, for_reader: bool) -> Snapshot | None:
-    """Take a snapshot, unless only the codec can tell. ``tree`` are the value's ``tree_parts``, if
-    they are known. A snapshot ``for_reader`` finds them itself.
+    """Take a snapshot, or return None if a copy might differ from the decoded value.
+
+    Args:
+        value: the value to copy.
+        tree: the result of ``tree_parts(value)``, if the caller already has it.
+        for_reader: the copy will be watched instead of the original.
     """
     if type(value) is list and (rows := _flat_rows([*value])):
         return _Rows(rows)
@@ -73,6 +90,10 @@ def snapshot_of(value: Any, tree: list[Any] | None, *, for_reader: bool) -> Snap
 
 
 class _Marshaled:
+    """A plain tree, kept as ``marshal`` bytes. The copy that ``peek`` loads is saved for the next
+    call of ``value``.
+    """
+
     is_reusable = True
 
     def __init__(self, value: Any) -> None:
@@ -120,6 +141,8 @@ class _Rows:
 
 
 class _Copied:
+    """A single deep copy, which only one reader can have."""
+
     is_reusable = False
 
     def __init__(self, value: Any, parts: "_Parts") -> None:
@@ -230,6 +253,9 @@ def _tuple(value: tuple[Any, ...], parts: _Parts) -> tuple[Any, ...]:
 
 
 def _model_copier(cls: Any) -> Callable[[Any, _Parts], Any]:
+    """Return a function that copies a Pydantic model without running any code of its class. It
+    raises ``Unusual`` if the object's attributes differ from what the class declares.
+    """
     names, private_names = [*model_hints(cls)], cls.__private_attributes__.keys()
     declared, allows_extra = set(names), cls.model_config.get("extra") == "allow"
     is_plain, latest = not (allows_extra or private_names), set[str]()
@@ -250,6 +276,7 @@ def _model_copier(cls: Any) -> Callable[[Any, _Parts], Any]:
             if not given <= declared.union(extra or ()):
                 raise Unusual
             extra, private = _copy(extra, parts), _copy(private, parts)
+        # Consecutive copies share an equal set of given fields until ``finish_models``.
         made, shared = object.__new__(cls), latest
         if given != shared:
             shared = latest = {*given}
@@ -267,6 +294,9 @@ def _model_copier(cls: Any) -> Callable[[Any, _Parts], Any]:
 
 
 def _object_copier(cls: Any) -> Callable[[Any, _Parts], Any]:
+    """Return a function that copies a dataclass or attrs object through its generated
+    constructor.
+    """
     layout = layout_of(cls)
     getters = [(field.alias, attrgetter(field.name)) for field in layout.fields]
 

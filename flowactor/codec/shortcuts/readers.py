@@ -1,5 +1,15 @@
-"""Generates a function for each type that converts the wire form to values. See
-``shortcuts.common``.
+"""Generates a function for each type hint that converts the wire form to a value.
+
+The *wire form* is what the CBOR parser returns, such as ``{"sku": "a"}`` for a dataclass with the
+field ``sku: str``. The reader of that class checks that the map has one entry, takes
+``x0 = fields["sku"]``, checks its type, and returns ``cls(sku=x0)``. Whenever something is
+unexpected, it returns ``other(plain)`` instead, which asks the reference decoder
+(``payloads.decoder``). See ``shortcuts.common`` for the terms.
+
+``_Readers`` has one method for each ``Shape`` of hint, which returns the lines of the function. In
+these lines, ``plain`` is the wire form and ``cls`` is the hint. ``source.name(obj)`` makes an
+object available as a global variable, and ``source.link(hint)`` does so for the reader of another
+hint.
 
 Arrays and maps inside a tag are decoded as ``tuple`` and ``FrozenMap``, and elsewhere as ``list``
 and ``dict``. Nobody else has a reference to the latter, so a reader may return them as they are.
@@ -62,6 +72,7 @@ from flowactor.codec.shortcuts.common import (
 _MAPS: Final = (dict, FrozenMap)
 _MODEL_PARTS: Final = 4
 _OTHER: Final = "return other(plain)"
+"""The statement with which generated code falls back to the reference decoder."""
 
 
 def _ordered(plain: Any) -> dict[Any, Any] | None:
@@ -106,7 +117,7 @@ class _Readers:
 
     Args:
         strict: refuse fields that a class does not have.
-        short: accept short models.
+        short: accept the short form of Pydantic models (see ``payloads.compact_form``).
         undescribed: the payloads were recorded without a description, so their classes may have
             changed unnoticed.
     """
@@ -119,9 +130,12 @@ class _Readers:
         self.roots: Final = Functions(self._root)
 
     def _root(self, hint: Any) -> Function:
+        """The reader of a whole value. It returns a matching plain tree without converting it."""
         hint = bare(hint)
         read, parts_of = self._by_hint[hint], tree_test(hint)
-        return read if parts_of is None else lambda x: read(x) if parts_of(x) is None else x
+        if parts_of is None:
+            return read
+        return lambda plain: read(plain) if parts_of(plain) is None else plain
 
     def _by_reference(self, hint: Any) -> Function:
         if self._undescribed:
@@ -157,6 +171,9 @@ class _Readers:
         return [f"return plain if type(plain) is str and plain in {strings} else other(plain)"]
 
     def _text(self, cls: Any, source: Source) -> list[str]:
+        """Lines for a type that is stored as a string. A time that ends with the name of its zone,
+        as in ``[Europe/Berlin]``, is left to the reference.
+        """
         return [
             f"if type(plain) is not str or plain[-1:] == ']': {_OTHER}",
             f"return {source.name(TEXTS[cls][2])}(plain)",
@@ -243,6 +260,12 @@ class _Readers:
         return [*lines, "fields = plain", *self._fields(hints, source), f"return cls({given})"]
 
     def _model(self, cls: Any, source: Source) -> list[str]:
+        """Lines that rebuild a Pydantic model without validating it again.
+
+        A model has four parts: its ``fields``, the names of those that were ``given`` explicitly,
+        its ``extra`` fields and its ``private`` attributes. The exact form lists all four. The
+        short form is a map of the fields, plus a label with the class name and the unset fields.
+        """
         announce(cls)
         hints, name = model_hints(cls), type_name(cls)
         every, private_names = source.name(set(hints)), source.name(set(cls.__private_attributes__))
@@ -309,6 +332,7 @@ class _Readers:
         ]
 
     def _read_named(self, plain: Any, other: Function) -> Any:
+        """Read a value that has no hint, and may carry the name of its class."""
         if type(name := _model_name(plain)) is str and (self._short or type(plain) is CBORTag):
             cls = class_for(name, Any)
             return self._by_hint[cls](plain) if is_model(cls) else other(plain)
@@ -318,6 +342,9 @@ class _Readers:
         return self._by_hint[TAGGED.get(name) or kind_named(name) or class_named(name)](inner)
 
     def _union(self, hint: Any, source: Source) -> list[str]:
+        """Lines that choose the member of a union by the stored type name, or by whether the value
+        is an array or a map. If members could be confused, the reference decides.
+        """
         members, _ = members_of(hint)
         lines = [f"if type(plain) in {source.name(atom_types(hint))}: return plain"]
         if len(members) == 1:

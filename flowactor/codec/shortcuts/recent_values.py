@@ -1,12 +1,31 @@
-"""Spares a process the encoding and decoding of large values that it has just handled.
+"""Caches that avoid encoding or decoding a large value that this process has just handled.
 
-These shortcuts give exactly the result of the codec, so a replay that misses them is no different:
+Both caches give exactly the result that the codec would. A miss only costs time, so a replay
+behaves the same with or without them.
 
-- If this process will decode a payload that it encodes, it copies the value instead. It learns
-  which payloads those are: a worker's results are read elsewhere, for example.
-- So does a node that has checked the arguments of a start, a signal or an update.
-- A run remembers the bytes of its latest large value of each type. If it passes that value to a
-  step unchanged, or a list that has only grown, only the new items are encoded.
+**Skipping the decoder.** A payload is often decoded by the process that has just encoded it.
+Copying a value (see ``copies.Snapshot``) is much cheaper than decoding it, but is wasted if another
+process reads the payload. So the cache learns where copies pay off. It tells call sites apart by
+``where``, the text that names a value in error messages. For the result of a step:
+
+1. The first result is encoded without a copy. ``written`` puts a marker into ``_WRITTEN``.
+2. The workflow decodes that payload. ``take`` finds the marker, and adds ``where`` to
+   ``_READ_HERE``.
+3. For the step's next result, ``write_value`` also makes a copy, and ``written`` stores it.
+4. ``take`` returns the copy, so nothing is decoded. It removes the copy from the cache, because the
+   reader may modify it.
+5. If a copy is evicted before anyone takes it, ``where`` is removed from ``_READ_HERE`` again.
+
+``checked`` and ``take_checked`` do the same for the arguments of a start, a signal or an update,
+which a node decodes once to validate them and then again for the run.
+
+**Skipping the encoder.** A workflow often passes the same large value to many steps, such as a list
+of chat messages that grows. For each run and type hint, ``_WATCHED`` keeps the latest such value
+with its bytes, and a test that detects any modification. If this *watched* value is encoded again,
+its bytes are reused. If it is a list that has only grown, only the new items are encoded.
+
+A value is not cached if the writer sets ``CALL.is_unusual``, which means that a copy might differ
+from the decoded value.
 """
 
 from collections.abc import Sequence
@@ -24,16 +43,18 @@ BYTES_MIN: Final = 4096
 
 _KEPT_MAX: Final = 256
 _NAN: Final = b"\xf9\x7e\x00"
-"""A NaN is equal only to itself, so code could tell a shared one from a decoded one."""
+"""NaN in CBOR. Values that contain it are never cached: containers compare NaNs by identity, so
+code could tell a copy, which shares the NaN object, from a decoded value.
+"""
 
 
 class Encoded(NamedTuple):
-    """The bytes of a value.
+    """The bytes of a value, and the conditions under which they can be reused.
 
     Attributes:
-        write: the writer that produced them, which stands for the type hint.
-        level: the level at which it did.
-        named: the classes that they name; see ``CALL.named``.
+        write: the generated writer that produced them. There is one for each type hint.
+        level: the format level at which they were written.
+        named: the classes whose names occur in the bytes; see ``CALL.named``.
     """
 
     data: bytes
@@ -43,7 +64,14 @@ class Encoded(NamedTuple):
 
 
 class Copy(NamedTuple):
-    """A copy of an argument or a result, whose bytes begin at ``start`` of the payload."""
+    """A copy of one argument or result in a payload.
+
+    Attributes:
+        argument: the position of the value among the arguments.
+        start: the offset of its bytes in the payload.
+        is_for_run: it was written outside workflow code, and its snapshot was prepared so that a
+            run which receives the copy can watch it.
+    """
 
     argument: int
     start: int
@@ -53,7 +81,12 @@ class Copy(NamedTuple):
 
 
 class _Checked(NamedTuple):
-    """All arguments of a call. ``is_wire`` if they are a plain tree that is its own wire form."""
+    """A copy of all arguments of a call that a node has validated.
+
+    Attributes:
+        parameters: identifies the signature for which they were decoded.
+        is_wire: they consist of builtins only, and are equal to their own wire form.
+    """
 
     parameters: object
     snapshot: Snapshot
@@ -61,7 +94,14 @@ class _Checked(NamedTuple):
 
 
 class _Watched(NamedTuple):
-    """``items`` has the items of a list, or else the value. ``snapshot`` is a reusable one."""
+    """A value that a run has, together with its bytes.
+
+    Attributes:
+        size: the number of bytes.
+        items: the objects that the list contained. Any other value is treated as a single item.
+        is_unchanged: returns False once any of these items has been modified.
+        snapshot: a snapshot that can supply any number of copies, if there is one.
+    """
 
     size: int
     encoded: Encoded
@@ -72,7 +112,15 @@ class _Watched(NamedTuple):
 
 
 class _Written(NamedTuple):
-    """A payload, with the copies of each time that it was encoded. Without any, it is empty."""
+    """A payload that this process has encoded and not yet decoded.
+
+    Attributes:
+        size: how much the entry counts towards ``RECENT_VALUES_BYTES_MAX``.
+        where: the call site that encoded it.
+        payload: its bytes, to rule out a hash collision. Empty if the entry is only a marker.
+        copies: one element for each time that the same payload was encoded, since each reader needs
+            a copy of its own. Empty for a marker.
+    """
 
     size: int
     where: str
@@ -82,9 +130,9 @@ class _Written(NamedTuple):
 
 # Several threads use these without a lock. A race loses an entry, which only costs time.
 _WATCHED: Final[dict[tuple[int, Function], _Watched]] = {}
-"""By the ``id`` of a run's scheduler, and the writer."""
+"""The key is the ``id`` of a run's scheduler, and the writer of the value's type hint."""
 _WRITTEN: Final[dict[int, _Written]] = {}
-"""By the hash of the payload."""
+"""The key is the hash of the payload."""
 _READ_HERE: Final[set[str]] = set()
 """The ``where`` of the payloads that this process decodes after it has encoded them."""
 
@@ -104,6 +152,7 @@ def write_value(
     if len(out) - start < BYTES_MIN or CALL.is_unusual:
         return None
     wants_copy = where in _READ_HERE and run.live
+    # The same size means that no items were appended, so the cache entry is still current.
     if watched and len(out) - start == watched.size:
         if not wants_copy:
             return None
@@ -124,8 +173,8 @@ def write_value(
 def _write_for_run(
     value: Any, write: Function, level: int, out: bytearray, argument: int, where: str
 ) -> Copy | None:
-    """Outside of workflow code, another thread may change the value at any time. So it is copied
-    first, and the bytes are made from the copy.
+    """Like ``write_value``, outside workflow code. There, another thread may modify the value at
+    any time. So it is copied first and the copy is encoded, which ensures that the two agree.
     """
     snapshot = snapshot_of(value, None, for_reader=True) if where in _READ_HERE else None
     start, CALL.is_unusual = len(out), False
@@ -137,7 +186,9 @@ def _write_for_run(
 
 
 def _write_again(value: Any, watched: _Watched, level: int, out: bytearray) -> bool:
-    """Append the bytes of a value if it is the watched one, or a list that begins with it."""
+    """Append the cached bytes if ``value`` is the watched value, or a list that begins with its
+    items. Otherwise append nothing, and return False.
+    """
     known, is_list, count = watched.encoded, type(value) is list, len(watched.items)
     items = value if is_list else [value]
     if (known.level, watched.is_list) != (level, is_list) or len(items) < count:
@@ -145,6 +196,8 @@ def _write_again(value: Any, watched: _Watched, level: int, out: bytearray) -> b
     if not all(map(is_, items, watched.items)) or not watched.is_unchanged():
         return False
     if more := items[count:]:
+        # A CBOR array is a head with its length, followed by its items. Join the old and the new
+        # items under a head with their total length.
         rest, old, new = bytearray(), head(ARRAY, count), head(ARRAY, len(more))
         known.write(more, rest, 1)
         if CALL.is_unusual or not (known.data.startswith(old) and rest.startswith(new)):
@@ -157,6 +210,7 @@ def _write_again(value: Any, watched: _Watched, level: int, out: bytearray) -> b
 
 
 def _watch(value: Any, copy: Copy) -> None:
+    """Remember the value and its bytes for the run that is executing."""
     encoded, is_list = copy.encoded, type(value) is list
     items = [*value] if is_list else [value]
     if test := copy.snapshot.watch(items):
@@ -177,6 +231,7 @@ def _add(entries: dict[Any, Any], key: Any, entry: _Watched | _Written) -> None:
         entries.pop(oldest, None)
         excess -= each.size
         if type(each) is _Written and each.copies:
+            # Nobody took these copies, so stop making them.
             _READ_HERE.discard(each.where)
 
 
@@ -200,6 +255,7 @@ def written(payload: bytes, copies: Sequence[Copy] | _Checked, where: str) -> No
 
 
 def _take(payload: bytes) -> Sequence[Copy] | _Checked:
+    """Remove and return one reader's copies, and learn that this call site is read locally."""
     entry = _WRITTEN.pop(hash(payload), None) if _WRITTEN else None
     if entry is None:
         return ()
@@ -231,9 +287,10 @@ def checked(
     """Note the arguments that a node has decoded to check them."""
     tree = tree_parts(values) if where in _READ_HERE else None
     snapshot = where in _READ_HERE and snapshot_of(values, tree, for_reader=True)
-    written(
-        payload, _Checked(parameters, snapshot, is_wire and bool(tree)) if snapshot else (), where
-    )
+    if snapshot:
+        written(payload, _Checked(parameters, snapshot, is_wire and bool(tree)), where)
+    else:
+        written(payload, (), where)
 
 
 def take_checked(payload: bytes, parameters: object) -> list[Any] | None:

@@ -1,5 +1,15 @@
 """Generates a function for each type that writes the bytes of its values. See ``shortcuts.common``.
 
+``_Writers`` has one method for each ``Shape`` of type hint, which returns the lines of the
+function. In these lines, ``cls`` is the hint and ``x`` is the part that is being written. ``other``
+is the fallback, which passes a value to the reference encoder (``payloads.encoder``).
+``source.name(obj)`` makes any other object available as a global variable.
+
+The writers produce CBOR directly. Each CBOR item begins with a *head* that gives its type and
+length: 0x40 and up for bytes, 0x60 for strings, 0x80 for arrays and 0xA0 for maps. 0xF4 to 0xF7 are
+false, true, null and undefined, and 0xFB begins a 64-bit float. ``payloads.forms`` and
+``payloads.compact_form`` explain the two layouts, exact and compact.
+
 A writer is called as ``write(value, out, depth)`` and appends to the bytearray ``out``. For a
 dataclass with the field ``sku: str``::
 
@@ -70,7 +80,9 @@ from flowactor.codec.shortcuts.common import (
 _STRING, _MAP = 0x60, 0xA0
 _TAG: Final = 0xD8
 _NAMED: Final = b"\xd8\x1b\x82"
+"""The start of ``27([type name, value])``."""
 _ANNOTATED: Final = b"\xd8\x1b\x83"
+"""The start of an annotation, ``27([type name, first form, rest])``."""
 _UNDEFINED: Final = b"\xf7"
 _BULK_MIN: Final = 12
 """From this number of atoms on, one call of cbor2 is faster than a loop."""
@@ -100,18 +112,21 @@ def _long_floats(values: Sequence[float]) -> bytes:
         struct.pack(f">{len(values)}d", *values),
         bytearray(b"\xfb") * (9 * len(values)),
     )
+    # Each item is the byte 0xFB and eight bytes of data. Fill in one byte of all items at a time.
     for index in range(8):
         items[index + 1 :: 9] = doubles[index::8]
     return head(ARRAY, len(values)) + items
 
 
 def _shortest_float(value: float) -> bytes:
+    """Encode a float canonically, which means in 16 or 32 bits if that loses nothing."""
     data = _DOUBLE(0xFB, value)
     may_be_shorter = data.endswith(b"\0\0\0") or not math.isfinite(value)
     return dumps(value, canonical=True) if may_be_shorter else data
 
 
 def _key_order(pair: tuple[bytes, Any]) -> tuple[int, bytes]:
+    """Canonical CBOR sorts keys by the length of their bytes, and then by the bytes."""
     return len(pair[0]), pair[0]
 
 
@@ -165,9 +180,12 @@ _WRITE_ATOM: Final[dict[type, str]] = {
 
 
 def _by_reference(hint: Any) -> Function:
+    """Return a writer that uses the reference encoder. Generated code calls it ``other``."""
+
     def write(value: Any, out: bytearray, depth: int) -> None:
         data = dumps(to_wire(hint)(value), canonical=True)
         CALL.is_unusual = True
+        # The count is a cheap upper bound for the nesting. Parsing raises if it really is too deep.
         if depth + count_opening_bytes(data) >= DEPTH_MAX:
             load_one(data, depth_max=DEPTH_MAX - depth - 1)
         out += data
@@ -190,15 +208,20 @@ def _zone_named(key: str | None) -> ZoneInfo | None:
 
 
 def _deeper(levels: int) -> list[str]:
+    """Lines that enter a nested value, and give up if it is close to the limit of nesting."""
     return [f"depth += {levels}", f"if depth > {SAFE_DEPTH}: raise Unusual"]
 
 
-def _unless(condition: str) -> str:
+def _fall_back_if(condition: str) -> str:
+    """A line that passes the value to the reference encoder if ``condition`` holds."""
     return f"if {condition}: return other(value, out, depth)"
 
 
 def _or_reference(levels: int, body: list[str]) -> list[str]:
-    """Lines for a class. The reference has forms for fields that are missing or of another type."""
+    """Wrap the lines that write the fields of a class. If a field is missing or has the wrong type,
+    they discard the partial output and call the reference encoder, which can store some such
+    objects.
+    """
     return [
         "start = len(out)",
         *_deeper(levels),
@@ -251,7 +274,9 @@ class _Writers:
         return source.function("value, out, depth", getattr(self, f"_{shape.value}")(hint, source))
 
     def _part(self, hint: Any, source: Source, otherwise: str = "") -> list[str]:
-        """Lines that write the variable ``x``."""
+        """Lines that write the variable ``x``. Atoms are written inline. Any other value goes to
+        the function named ``otherwise``, or by default to the writer for ``hint``.
+        """
         hint = bare(hint)
         shape, atoms = shape_of(hint), atom_types(hint)
         function = "BY_CLASS[type(x)]" if shape is Shape.ANY else otherwise or source.link(hint)
@@ -273,11 +298,12 @@ class _Writers:
     def _literal(self, hint: Any, source: Source) -> list[str]:
         known = source.name({each: dumps(each) for each in typing.get_args(hint)})
         return [
-            _unless(f"type(value) not in {source.name(KEYS)} or value not in {known}"),
+            _fall_back_if(f"type(value) not in {source.name(KEYS)} or value not in {known}"),
             f"out += {known}[value]",
         ]
 
     def _text(self, cls: Any, source: Source) -> list[str]:
+        """Lines for a type that is stored as a string, such as ``Decimal`` or ``datetime``."""
         name, write, _ = TEXTS[cls]
         if not hasattr(cls, "tzinfo"):
             is_odd = {  # a copy would differ from the decoded value
@@ -285,12 +311,12 @@ class _Writers:
                 Decimal: " or value.is_nan()",
             }
             return [
-                _unless("type(value) is not cls" + is_odd.get(cls, "")),
+                _fall_back_if("type(value) is not cls" + is_odd.get(cls, "")),
                 f"x = {source.name(write)}(value)",
                 _WRITE_ATOM[str],
             ]
         return [
-            _unless("type(value) is not cls"),
+            _fall_back_if("type(value) is not cls"),
             f"x, rest = {source.name(write)}(value), {source.name(_zone_of)}(value)",
             f"if rest is not None: out += {_ANNOTATED + _string(name)!r}",
             _WRITE_ATOM[str],
@@ -301,7 +327,7 @@ class _Writers:
         convert, known = to_wire(cls), source.name({})
         values = source.name({member.value for member in cls.__members__.values()})
         return [
-            _unless(f"type(value) is not cls or value._value_ not in {values}"),
+            _fall_back_if(f"type(value) is not cls or value._value_ not in {values}"),
             *[f"{source.name(note_member)}(value)"] * is_large_enum(cls),
             # In a request, the reference also notes that this process has sent the class.
             f"if value._value_ not in {known} or {source.name(CALL)}.is_request:",
@@ -313,7 +339,7 @@ class _Writers:
 
     def _list(self, hint: Any, source: Source, cls: str = "list") -> list[str]:
         element = bare(argument(hint, 0))
-        lines = [_unless(f"type(value) is not {cls}"), *_deeper(1), "n = len(value)"]
+        lines = [_fall_back_if(f"type(value) is not {cls}"), *_deeper(1), "n = len(value)"]
         if element is float and self._compact:
             are_floats = f"{source.name({float})}.issuperset(map(type, value))"
             write = f"out += {source.name(_long_floats)}(value)"
@@ -333,7 +359,7 @@ class _Writers:
         if not elements or elements[-1] is Ellipsis:
             return self._list(hint, source, "tuple")
         lines = [
-            _unless(f"type(value) is not tuple or len(value) != {len(elements)}"),
+            _fall_back_if(f"type(value) is not tuple or len(value) != {len(elements)}"),
             *_deeper(1),
             f"out += {head(ARRAY, len(elements))!r}",
         ]
@@ -343,7 +369,9 @@ class _Writers:
 
     def _dict(self, hint: Any, source: Source) -> list[str]:
         keys, item = source.name(key_types(hint)), bare(argument(hint, 1))
-        lines = [_unless(f"type(value) is not dict or not {keys}.issuperset(map(type, value))")]
+        lines = [
+            _fall_back_if(f"type(value) is not dict or not {keys}.issuperset(map(type, value))")
+        ]
         if self._compact and (atoms := atom_types(item)):
             are_atoms = f"{source.name(atoms)}.issuperset(map(type, value.values()))"
             lines.append(f"if len(value) >= {_BULK_MIN} and {are_atoms}:")
@@ -355,10 +383,10 @@ class _Writers:
         required = source.name(required_keys(origin_of(hint)))
         writers = source.name(Functions(lambda name: self._by_hint[hints[name]]))
         return [
-            _unless(
+            _fall_back_if(
                 f"type(value) is not dict or not {source.name({str})} >= {{*map(type, value)}}"
             ),
-            _unless(f"not {required} <= value.keys() <= {source.name(frozenset(hints))}"),
+            _fall_back_if(f"not {required} <= value.keys() <= {source.name(frozenset(hints))}"),
             *self._items([f"{writers}[key](x, out, depth)"]),
         ]
 
@@ -383,9 +411,9 @@ class _Writers:
 
     def _object(self, cls: Any, source: Source) -> list[str]:
         hints = object_hints(cls) or {}
-        lines = [_unless("type(value) is not cls")]
+        lines = [_fall_back_if("type(value) is not cls")]
         if constructor_code(cls) is not None:
-            lines.append(_unless(f"{source.name(is_undeclared_in_request)}(cls)"))
+            lines.append(_fall_back_if(f"{source.name(is_undeclared_in_request)}(cls)"))
         body = [f"out += {head(_MAP, len(hints))!r}", *self._fields(hints, "value.{}", source)]
         return [*lines, *_or_reference(1, body)]
 
@@ -405,7 +433,7 @@ class _Writers:
             "if has_more:",
             "    for x in (extra, private): BY_CLASS[type(x)](x, out, depth)",
         ]
-        return [_unless("type(value) is not cls"), *_or_reference(4, body)]
+        return [_fall_back_if("type(value) is not cls"), *_or_reference(4, body)]
 
     def _model_frame(
         self, name: str, fields: frozenset[str], given: frozenset[str], has_more: bool
@@ -422,6 +450,7 @@ class _Writers:
     # -- values whose hint does not determine their type ------------------------------------------
 
     def _union(self, hint: Any, source: Source) -> list[str]:
+        """Lines for a union. They handle a value whose class identifies exactly one member."""
         members, _ = members_of(hint)
         if len(members) == 1:
             return ["x = value", *self._part(hint, source, source.link(members[0]))]
@@ -489,9 +518,9 @@ def use_new_converters() -> None:
 
 
 def writer_of(hint: Any, compact: bool) -> Callable[[Any, bytearray, int], Any]:
-    """The function that appends the bytes of a value of this type, and returns its ``tree_parts``
-    if it has found them. If it raises any exception, the
-    caller must discard the bytes and use the reference.
+    """Return the writer for a type hint. The writer returns the value's ``tree_parts`` if it has
+    computed them. If it raises any exception, the caller must discard the bytes and use the
+    reference.
     """
     return _WRITERS[compact].roots[hint]
 
