@@ -1,11 +1,21 @@
 """``pytest --crash-test`` repeats a test with a crash after each effect of each step.
 
-``observers`` report the effects of an attempt to ``effects``. A ``trial`` is one execution of the
-test, in which one attempt may die. ``verdicts`` compares the trials, ``plugin`` runs them
-under a ``watchdog``, and ``summary`` compares their ``findings`` with the known ones.
-``mock_effects`` judges the calls of mocks and fakes, and ``answers`` repeats their answers for the
-retry. ``stopping`` ends a dead attempt, and ``direct`` repeats the calls that need no node.
-``paths`` spares a test the crashes that earlier tests have covered.
+An *effect* is something that a step does to the outside world. Suppose that a step sends an email
+and then commits a row:
+
+1. ``plugin`` runs the test normally. Each execution of the test is a ``trial``. The ``observers``
+   patch common libraries, and report the email and the commit to ``effects``.
+2. A second trial without a crash shows which values differ anyway, such as generated ids.
+3. In the third trial, the step's attempt *dies* right after the email. ``stopping`` keeps it from
+   doing anything more, and the step is retried.
+4. ``verdicts`` compares this trial with the first one, and finds that the email was sent twice.
+5. The fourth trial crashes after the commit. At the end, ``summary`` compares all ``findings`` with
+   those that the project has recorded as known.
+
+A *stand-in* is a mock or a fake that replaces a service. ``mock_effects`` judges its calls, and
+``answers`` repeats its answers for the retry. ``direct`` handles steps and tasks that a test calls
+without a node. ``paths`` skips crashes that earlier tests have covered, and ``watchdog`` ends a
+trial that hangs.
 
 No simulator is involved. The user needs to know whether a step can be cut short and run again, and
 an ordinary test already supplies the input, the signals, the mock servers and a clean database. A

@@ -1,13 +1,25 @@
-"""Gives a retry the answers that a stand-in gave to the crashed attempt.
+"""Gives a retry the answers that a mock or a fake gave to the crashed attempt.
 
-A stand-in plays the service, and this module plays the service's idempotency. A call that gets its
-earlier answer does not reach the stand-in, so cassettes, ``side_effect`` lists and
-``assert_called_once`` work unchanged. It still counts as an effect.
+A *stand-in* is a mock, a fake or a recorded cassette that replaces a service in a test. It was
+written for a test without crashes, so it does not expect a retry. For example:
 
-A *fixed* stand-in has only the answers that the test has prepared, so every repeated call gets its
-earlier answer. A *live* stand-in runs code, and may remember what it was told. A retry must be able
-to find the earlier work there, so only the writes that a service would recognize are held back. A
-real server always gets the call.
+1. The test sets ``charge.side_effect = [receipt]``, and ends with ``charge.assert_called_once()``.
+2. The step calls ``charge(idempotency_key="k")``, and the crash test kills the attempt.
+3. The retry makes the same call. A real payment service would recognize the key and return the same
+   receipt. The mock would raise ``StopIteration``, so a correct step would fail the test.
+
+So each observed call becomes a ``Call``, which saves its answer. In step 3, the new ``Call`` finds
+the earlier one and returns the saved answer without reaching the mock. The repetition still counts
+as an effect, so a charge without a key is still reported as a duplicate.
+
+Whether an answer is replayed depends on its ``source``:
+
+- ``"fixed"``: the stand-in has only the answers that the test has prepared. Every repeated call
+  gets its earlier answer or exception.
+- ``"live"``: the stand-in runs code and may have state, like a fake database. The retry must be
+  able to see its earlier work there, so most calls go through. Only a write that a real service
+  would recognize as a repetition is replayed.
+- ``"service"``: a real server, which always gets the call.
 """
 
 import asyncio
@@ -28,13 +40,13 @@ from flowactor.simulation.real_steps.states import without_ids
 from flowactor.testing.crashes.effects import ENCLOSING, Attempt, covered
 
 IN_FLIGHT_SECONDS: Final = 1.0
-"""For how long a dead async attempt waits for the answers to its other calls."""
+"""How long a crashed async attempt waits for its other concurrent calls to finish."""
 
 _TIME: Final = re.compile(r"\d{4}-\d\d-\d\d[T +]\d\d[\w:%.+-]*|\d{10,}(\.\d+)?")
 
 
 def steady(text: str) -> str:
-    """The text without the ids and times that an attempt may generate."""
+    """Mask generated ids and times in a string, so that it is the same in every attempt."""
     return _TIME.sub("<time>", without_ids(text))
 
 
@@ -52,17 +64,19 @@ def duplicate(value: Any) -> Any:
 
 @define(eq=False)
 class Call:
-    """One call that a stand-in may answer.
+    """One call that a stand-in may answer. Creating it pairs it with the crashed attempt's call.
 
     Attributes:
         identity: equal for the same call in another attempt.
         source: who answers it. An observer may find that out only during the call.
-        is_recognized: a service would know a repetition, for example by its idempotency key.
-        is_atomic: it is one effect, so the stand-ins that it calls are not observed.
-        keep: copies the answer before the attempt can use it up.
-        has_effects: something inside it was observed, so it is more than a stand-in.
-        earlier: the same call in the attempt that has crashed.
-        values: its answer, if that may be needed again.
+        is_recognized: a service would detect a repetition, for example by its idempotency key.
+        is_atomic: it counts as one effect, so the stand-ins that it calls are not observed.
+        is_read: it changes nothing.
+        keep: copies the answer before the attempt can modify or consume it.
+        has_effects: an effect was observed inside it. So it runs real code, and is never replayed.
+        is_open: it is executing.
+        earlier: the same call in the attempt that has crashed. Each call is paired only once.
+        values: holds the saved answer, or is empty if none was saved.
     """
 
     attempt: Attempt
@@ -97,19 +111,27 @@ class Call:
         return earlier.source == "live" and is_known and bool(earlier.values)
 
     def make(self, effect: AbstractContextManager[object], function: Callable[[], Any]) -> Any:
-        """Call ``function`` within ``effect``, unless the answer is known."""
+        """Return the earlier answer if there is one to replay, and otherwise call ``function``.
+        ``effect`` is the observer's context manager that records the call, in either case.
+        """
         __tracebackhide__ = True
         with effect, self.opened():
-            return self._again() if self.is_answered else self._kept(function())
+            return self._replay_answer() if self.is_answered else self._save_answer(function())
 
     async def make_async(
         self, effect: AbstractContextManager[object], function: Callable[[], Awaitable[Any]]
     ) -> Any:
-        """Like ``make``. A crash would cancel concurrent calls, but a service finishes them."""
+        """Like ``make``. If the attempt dies, wait for its concurrent calls: the crash would cancel
+        them, whereas a real service finishes the requests that it has received.
+        """
         __tracebackhide__ = True
         try:
             with effect, self.opened():
-                return self._again() if self.is_answered else self._kept(await function())
+                return (
+                    self._replay_answer()
+                    if self.is_answered
+                    else self._save_answer(await function())
+                )
         finally:
             deadline = monotonic() + IN_FLIGHT_SECONDS
             while self.attempt.is_dead and self._has_open_siblings() and monotonic() < deadline:
@@ -120,7 +142,9 @@ class Call:
 
     @contextmanager
     def opened(self) -> Iterator[None]:
-        """Surround what the call does."""
+        """Mark the call as executing, so that nested observers can see it, and save its
+        exception.
+        """
         token, self.is_open = ENCLOSING.set((*ENCLOSING.get(), self)), True
         try:
             yield
@@ -131,14 +155,14 @@ class Call:
             self.is_open = False
             ENCLOSING.reset(token)
 
-    def _kept(self, value: Any) -> Any:
+    def _save_answer(self, value: Any) -> Any:
         may_repeat = (self.attempt.keeps_answers or self.earlier) and self.source != "service"
         if may_repeat and not inspect.iscoroutine(value):
             with covered():
                 self.values.append(self.keep(value))
         return value
 
-    def _again(self) -> Any:
+    def _replay_answer(self) -> Any:
         assert self.earlier is not None
         if (error := self.earlier._error) is not None:  # noqa: SLF001
             raise error
@@ -146,7 +170,9 @@ class Call:
 
 
 def answered_by(*, is_fixed: bool) -> None:
-    """Note that a stand-in is answering the request that an observer has surrounded."""
+    """Note that the innermost open call has reached a stand-in, and not a real service. This
+    happens if an HTTP client is observed, and the test has mocked the transport below it.
+    """
     for call in ENCLOSING.get()[-1:]:
         if call.source == "service" or not is_fixed:
             call.source = "fixed" if is_fixed else "live"

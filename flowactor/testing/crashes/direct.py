@@ -58,7 +58,9 @@ _ENQUEUED_BY: Final[ContextVar[Attempt | None]] = ContextVar("enqueuing attempt"
 
 
 def _trial() -> Trial | None:
-    """The trial, unless the call is a part of a step, of a workflow or of a simulation."""
+    """The current execution of the test, or None if this call must not be crashed by itself,
+    because it is part of a step, a workflow or a simulation.
+    """
     trial = PROBES.active
     if not isinstance(trial, Trial) or trial.is_in_wide_fixture or current_attempt() is not None:
         return None
@@ -111,7 +113,9 @@ class _DirectCall:
             self._contexts.enter_context(self._retry)
 
     def _prepare_retry(self) -> None:
-        """In production, a step has its ``step_info``, without which ``once`` does nothing."""
+        """Give this attempt and its retry a ``step_info`` with the same idempotency key, as a node
+        would. Without it, ``once`` would do nothing.
+        """
         if self._has_step_info:
             if not is_in_step_attempt():
                 key = f"{Random().getrandbits(128):032x}"
@@ -168,7 +172,9 @@ def repeatable(function: Any, name: str, advice: Advice | Callable[[], Advice]) 
 
 
 def _observe_steps() -> None:
-    """Flowactor itself still gets the plain function, except for a direct call of the step."""
+    """Patch ``Step.function`` so that a test's direct calls get a crash-tested wrapper. The engine
+    still gets the plain function, because ``Trial.wrap`` observes its attempts.
+    """
     usual: Any = vars(Step)["function"]
     wrap = functools.cache(repeatable)
 
@@ -213,8 +219,10 @@ def _celery_advice(app: Any, full_name: str, acks_late: object) -> Advice:
 
 
 def _observe_celery(module: Any) -> None:
-    """Several tasks may share a function, so each class gets wrappers with its name and settings.
-    A worker calls ``__call__`` if a base class defines it.
+    """Wrap each Celery task when it is bound to its app.
+
+    Several tasks may share a function, so each class gets wrappers with its own name and settings.
+    ``__call__`` is wrapped too, because a worker calls it if a base class defines it.
     """
     bind = module.Task.bind.__func__
 
@@ -236,7 +244,9 @@ def _observe_celery(module: Any) -> None:
 
 
 def _declaring_celery_task(declare: Callable[..., Any]) -> Callable[..., Any]:
-    """A project's own decorator or base class may keep the function, and call it directly."""
+    """Wrap Celery's task decorator so that it also patches the function in place. A project's own
+    decorator or base class may keep a reference to the function, and call it directly.
+    """
 
     def declared(*args: Any, **options: Any) -> Any:
         celery = sys.modules["celery"]

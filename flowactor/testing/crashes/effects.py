@@ -1,4 +1,14 @@
-"""Follows what one attempt of a step does to the outside world, and lets it die.
+"""Follows what one attempt of a step does to the outside world, and simulates its crash.
+
+An *observer* is a patch on a library, such as an HTTP client. When a step sends a request:
+
+1. The observer gets the step's ``Attempt`` from ``current_attempt``.
+2. It describes the request as an ``Effect``, and sends it inside ``attempt.happening(effect)``.
+3. The ``Recorder``, which is the current execution of the test, notes the effect and decides
+   whether this is the point at which to crash.
+4. While the request is sent, the code is *covered*: lower observers, such as the one for sockets,
+   do not report it a second time.
+5. If this was the crash point, the attempt is now *dead*.
 
 A dead attempt is not interrupted in the middle of a library, so tests see no half-sent requests.
 ``stopping`` raises ``Crash`` at each further call of its own code, and each further effect raises
@@ -154,7 +164,9 @@ class Attempt:
         return self.may_repeat or (self.parent is not None and self.parent.keeps_answers)
 
     def kept(self, key: Hashable, create: Callable[[], T]) -> T:
-        """The state that an observer keeps for this attempt."""
+        """Return the state that an observer stores on this attempt under ``key``, creating it if
+        needed.
+        """
         if key not in self._kept:
             self._kept[key] = create()
         found: T = self._kept[key]
@@ -201,6 +213,7 @@ class Attempt:
         self._unfinished = effect, self.here()
 
     def _finish_earlier(self) -> None:
+        """Record the pending effect of ``lasts_until_next``, which may be the crash point."""
         unfinished, self._unfinished = self._unfinished, None
         if unfinished and not self.is_dead and self.recorder.record(self, *unfinished):
             self.die()
@@ -258,7 +271,9 @@ def current_attempt() -> Attempt | None:
 
 
 def is_users_task(task: "asyncio.Task[Any] | None") -> bool:
-    """``asyncio.gather`` leaves its other tasks running when one of them crashes, and they must die
+    """True if an asyncio task runs the user's own code.
+
+    ``asyncio.gather`` leaves its other tasks running when one of them crashes, and they must die
     too. The background tasks of libraries must not, because the next attempt may depend on them.
     """
     code = getattr(task and task.get_coro(), "cr_code", None)

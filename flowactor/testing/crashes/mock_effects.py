@@ -1,5 +1,9 @@
 """Treats the call of a mock or a fake as an effect, and judges by its name what it does.
 
+A mock or a fake (a *stand-in*) changes nothing that the crash test could inspect. But if a retry
+calls ``mailer.send(...)`` a second time, the real service would send a second email. So the name of
+the function decides how its calls are judged:
+
 | the name | examples | after a crash |
 | --- | --- | --- |
 | reads | ``get_user``, ``Client`` | It is not a crash point. |
@@ -106,7 +110,9 @@ def kind_of(name: str) -> Kind:
 
 
 def plain(value: Any, depth: int = 0) -> Any:
-    """The data in an argument. ``repr`` would not do: it may show an address, or run a query."""
+    """Convert an argument to builtins that can be compared between attempts. ``repr`` would not do,
+    because it may show a memory address or run a query.
+    """
     kind = type(value)
     if value is None or issubclass(kind, str | bytes | int | float):
         return value
@@ -130,6 +136,7 @@ def plain(value: Any, depth: int = 0) -> Any:
 
 
 def _key_in(data: Any) -> str | None:
+    """Find an idempotency key among the arguments by its name, also in nested dicts."""
     if not isinstance(data, dict):
         return None
     named = (repr(value) for name, value in data.items() if value and _KEY.search(name))
@@ -187,8 +194,8 @@ def begin(
     is_spy: bool = False,
     owner: int = 0,
 ) -> tuple[Call, Any] | None:
-    """Begin the call of a stand-in. Returns the first argument of ``Call.make`` beside the call, or
-    None if the call is not observed.
+    """Prepare the call of a stand-in. Return a ``Call`` and the context manager to pass to its
+    ``make`` method, or None if the call is not observed.
 
     Args:
         name: the stand-in's own name. The name in the calling code is used where it says more.
@@ -233,6 +240,7 @@ def _call_of(
     *,
     is_fixed: bool,
 ) -> Call:
+    """Create the ``Call``, and decide whether a real service would recognize it as a repetition."""
     source: Any = "fixed" if is_fixed else "live"
     if effect is None:
         return Call(attempt, (name, steady(repr(given))), source, is_read=True)
@@ -253,7 +261,9 @@ def _call_of(
 
 @contextmanager
 def _recorded(call: Call, effect: Effect | None, *, is_direct: bool) -> Iterator[None]:
-    """The app's own code stops at once. A library first gets to finish what it is doing."""
+    """Record the effect when the stand-in returns. If the attempt dies here, raise ``Crash`` only
+    if the app made the call directly. A library is first allowed to finish what it is doing.
+    """
     attempt, error = call.attempt, None
     try:
         yield

@@ -106,7 +106,7 @@ def replace(target: str, wrap: Callable[[Any], Any], *, is_optional: bool = Fals
 
 
 def surrounded(original: Callable[..., Any], manager: Surround) -> Callable[..., Any]:
-    """A plain or async function that is executed within ``manager`` inside steps."""
+    """Wrap a plain or async function so that calls from a step run inside ``manager``."""
 
     def plain(*args: Any, **kwargs: Any) -> Any:
         if (attempt := current_attempt()) is None:
@@ -138,8 +138,11 @@ def copy_of(function: FunctionType) -> FunctionType:
 
 
 def redirect(function: FunctionType, wrapper: Callable[..., Any]) -> None:
-    """Make a function call ``wrapper`` instead. Replacing it would miss the registries and closures
-    that hold it already. Python accepts only code with as many free variables as before.
+    """Make a function call ``wrapper`` instead, by replacing its code object.
+
+    Rebinding its name would miss the registries and closures that already hold the function. Python
+    accepts only code with as many free variables as before, so the generated code mentions each of
+    them. The wrapper is passed in as the default of a keyword argument.
     """
     free = ", ".join(function.__code__.co_freevars)
     prefix, wait = ("async", "await") if inspect.iscoroutinefunction(wrapper) else ("", "")

@@ -1,4 +1,15 @@
-"""Runs the trials of each test. pytest loads this module only if it has ``--crash-test``."""
+"""The pytest hooks of ``--crash-test``. pytest loads this module only if that option is given.
+
+A *trial* is one execution of a test, with new function-scoped fixtures. For each test:
+
+1. ``pytest_runtest_protocol`` runs the ``first`` trial without faults. It collects the *points* at
+   which a step could crash. A test that fails or runs no step is reported as usual.
+2. ``_examine`` checks whether the test may be repeated. It must not contact a remote host.
+3. ``_crash`` repeats it without faults, so that the ``Judge`` learns what varies anyway, and then
+   once for each chosen point.
+4. pytest gets only the reports of the first trial, which are turned into a failure if a crash has
+   done damage that the project has not recorded as known.
+"""
 
 import os
 import shlex
@@ -35,7 +46,11 @@ _SUBTESTS: Final = (
     "_pytest.subtests:Subtests.test",
     "pytest_subtests.plugin:SubTests.test",
 )
-_LITTER: Final = (ResourceWarning, RuntimeWarning, pytest.PytestUnraisableExceptionWarning)
+_CLEANUP_WARNINGS: Final = (
+    ResourceWarning,
+    RuntimeWarning,
+    pytest.PytestUnraisableExceptionWarning,
+)
 
 
 def _patterns(given: object) -> tuple[str, ...]:
@@ -108,7 +123,9 @@ class CrashTest:
         return True
 
     def _failure(self, result: Result) -> str:
-        """The reports that fail the test, with lost work first. One point always shows its own."""
+        """Join the reports that fail the test, with lost work first. Known findings are left out,
+        unless the user has asked for one point with ``--crash-point``.
+        """
         option, pairs = self._config.option, zip(result.findings, result.reports, strict=True)
         return "\n\n".join(
             text
@@ -144,6 +161,9 @@ class CrashTest:
         *,
         answers_reads: bool = False,
     ) -> Trial:
+        """Run the test again with faults at ``targets``. ``seconds`` is how long the first trial
+        took, from which the watchdog derives its timeout.
+        """
         trial, cached = Trial(targets, first, self._harmless), django.cached_keys()
         trial.answers_reads = answers_reads
         if (timeout := self._timeout) is not None:  # each repetition gets the whole time
@@ -153,7 +173,7 @@ class CrashTest:
         try:
             with warnings.catch_warnings(), Watchdog(trial, seconds).watching():
                 if targets:  # a dead attempt neither closes its files nor awaits its coroutines
-                    for kind in _LITTER:
+                    for kind in _CLEANUP_WARNINGS:
                         warnings.simplefilter("ignore", kind)
                 self._play(item, trial)
         finally:
@@ -211,6 +231,7 @@ class CrashTest:
     # -- choosing the trials ----------------------------------------------------------------------
 
     def _examine(self, item: pytest.Item, first: Trial, seconds: float) -> Result:
+        """Crash-test a test that has passed, or explain in the result why that is not possible."""
         try:
             options = _Options.of(item)
         except TypeError as error:
@@ -348,8 +369,10 @@ class CrashTest:
     def _confirmed(
         self, item: pytest.Item, first: Trial, trial: Trial, judge: verdicts.Judge, seconds: float
     ) -> list[verdicts.Symptom]:
-        """A value may also differ because of a clock or a race. It is a symptom only if it is
-        steady without the fault, and differs each time with it.
+        """Repeat a crash that has only changed a value, and return the symptoms that persist.
+
+        A value may also differ because of a clock or a race. So it counts only if it stays the same
+        without the fault, and differs each time with it.
         """
         for _ in range(CONFIRMATIONS):
             judge.learn(self._repeat(item, first, seconds))
@@ -384,6 +407,7 @@ class CrashTest:
         return sorted(points, key=lambda each: each.kind == "overlap")
 
     def _chosen(self, first: Trial) -> list[Point]:
+        """The eligible points, without the middle iterations of loops."""
         points = self._eligible(first)
         by_line: dict[object, list[Point]] = {}
         for each in points:
@@ -401,7 +425,9 @@ class CrashTest:
 
 
 def _unless_repeated(subtest: Callable[..., Any]) -> Callable[..., Any]:
-    """Pytest reports a subtest at once. In a repetition, it must fail only that repetition."""
+    """Disable subtests in repetitions. pytest reports a failed subtest immediately, whereas a
+    failure after a crash must go to the judge.
+    """
     return lambda *args, **kwargs: (
         nullcontext() if HOSTS.is_repetition else subtest(*args, **kwargs)
     )

@@ -1,5 +1,9 @@
 """Stops a dead attempt at the next call that its own code makes into a library or a fake.
 
+The crash test cannot kill the process, so it only marks an attempt as *dead*, and its code keeps
+running. If the next line calls a library that nobody observes, that call would have an effect that
+a real crash would have prevented. So a hook (``sys.setprofile``) raises ``Crash`` instead.
+
 A profile hook sees every call, including calls of C functions, on all versions of Python. It is
 separate from the trace hook, which coverage tools, debuggers and the node's line hook use. It
 slows a thread down, so it is normally set only when the attempt dies.
@@ -87,6 +91,7 @@ def install() -> None:
 
 
 def _stop(frame: FrameType, event: str, function: Any) -> None:
+    """The profile hook. Raise ``Crash`` if a dead attempt's own code calls anything but cleanup."""
     if event not in ("call", "c_call") or (attempt := current_attempt()) is None:
         return
     caller = frame.f_back if event == "call" else frame
@@ -124,6 +129,7 @@ def _is_helping_cleanup(caller: FrameType) -> bool:
 def _enters_other_code(frame: FrameType, caller: FrameType) -> bool:
     """False for the app's own functions, and for a coroutine that continues what it has begun."""
     code, file = frame.f_code.co_code, frame.f_code.co_filename
+    # The low two bits of the argument of RESUME are 0 only at the start of a function.
     if code[frame.f_lasti] != _RESUME or code[frame.f_lasti + 1] & 3:
         return False
     is_fake = is_test_file(file) and not is_test_file(caller.f_code.co_filename)

@@ -1,4 +1,21 @@
-"""One execution of a test, without a fault or with a fault at one point."""
+"""A *trial* is one execution of a test, either without faults or with faults at chosen points.
+
+The first trial is *clean*. It collects every ``Point`` at which a fault could happen, such as
+"after the second effect of the first attempt of ``ship``". The plugin then repeats the test with a
+point as its *target*. A target that is actually reached is *struck*. There are two kinds of fault.
+
+In a **crash**, the attempt dies after an effect. The engine is told that it was lost, and retries
+the step.
+
+An **overlap** simulates an old attempt that is still running when its retry begins:
+
+1. Attempt 1 is about to write. ``before_write`` *holds* its thread.
+2. The engine is told that the attempt was lost, and starts attempt 2.
+3. When attempt 2 has finished, or after ``OVERLAP_SECONDS``, attempt 1 continues with its write.
+
+Each trial records the messages that were sent and the final contents of databases and files
+(*stores*), which ``verdicts`` compares with those of the clean trial.
+"""
 
 import inspect
 import sys
@@ -183,6 +200,9 @@ class Trial:
         seconds: float | None,
         ended: Callable[[], None],
     ) -> Outcome | None:
+        """Run an attempt for the engine under observation. Return ``CRASHED`` if a fault struck
+        it.
+        """
         place = self._place_of(call, info)
         attempt, outcome = self._attempt_at(place, step.declared.function), None
         self.is_on_node = True
@@ -205,7 +225,7 @@ class Trial:
         if attempt.is_dead or attempt is self._held:
             return CRASHED
         await self._let_held_attempt_finish(place)
-        return self._judged(place, outcome) if isinstance(outcome, Failure) else outcome
+        return self._limit_retries(place, outcome) if isinstance(outcome, Failure) else outcome
 
     def _place_of(self, call: StepCall, info: StepInfo) -> Place:
         key = info.workflow_type, info.name
@@ -221,8 +241,10 @@ class Trial:
             self.steps[call.name] = STEP
             return Place(call.name, key, runs[info.run_id], info.attempt)
 
-    def _judged(self, place: Place, failure: Failure) -> Failure:
-        """A failure that only the fault has caused is retried at once, but not for long."""
+    def _limit_retries(self, place: Place, failure: Failure) -> Failure:
+        """Adjust the failure of an attempt. If the clean trial did not have it, it is retried
+        without backoff, and ``EXTRA_FAILURES_MAX`` such failures end the step.
+        """
         call = _call_at(place)
         self._failures[call] += 1
         if self._clean is None or not self.struck:
@@ -310,7 +332,7 @@ class Trial:
         """The attempt has succeeded. If it has had no effects, this is its crash point."""
         if not self._counts[attempt.place, "effect"]:
             line = _definition(function) or attempt.step
-            attempt.is_dead |= self._passes(attempt, "end", "its last line", line)
+            attempt.is_dead |= self._reach_point(attempt, "end", "its last line", line)
 
     # -- for the attempts -------------------------------------------------------------------------
 
@@ -329,7 +351,7 @@ class Trial:
             self._stores[effect.store.identity] = effect.store
             self.watch(attempt, effect.store)
             self.writes[effect.tables] = None
-        return self._passes(attempt, "effect", effect.what, line)
+        return self._reach_point(attempt, "effect", effect.what, line)
 
     def watch(self, attempt: Attempt, store: Store) -> None:
         """See ``Recorder``. The store of an effect has priority: it may see uncommitted rows."""
@@ -340,7 +362,7 @@ class Trial:
         """See ``Recorder``. Only a step with a thread of its own can be held."""
         abandon = self._abandon.get(attempt.place)
         has_thread = abandon is not None and not trio.lowlevel.in_trio_run()
-        if abandon and has_thread and self._passes(attempt, "overlap", what, line):
+        if abandon and has_thread and self._reach_point(attempt, "overlap", what, line):
             self._held = attempt
             abandon()
             self._overtaken.wait(OVERLAP_SECONDS)
@@ -350,7 +372,9 @@ class Trial:
         return [call for other in self._replaced_by(attempt) for call in other.calls]
 
     def _replaced_by(self, attempt: Attempt) -> list[Attempt]:
-        """A task that a retry enqueues again replaces the one that the crashed attempt enqueued."""
+        """The earlier attempts whose work this attempt repeats. If a retry enqueues a task again,
+        that task repeats the one that the crashed attempt enqueued.
+        """
         struck = self._struck_attempts.get(_call_at(attempt.place), ())
         replaced = [other for other in struck if other is not attempt]
         if attempt.parent is not None and (parents := self._replaced_by(attempt.parent)):
@@ -368,7 +392,10 @@ class Trial:
         """See ``Recorder``."""
         self.notes[text] = None
 
-    def _passes(self, attempt: Attempt, kind: Any, what: str, line: str) -> bool:
+    def _reach_point(self, attempt: Attempt, kind: Any, what: str, line: str) -> bool:
+        """Record that the attempt has reached its next point. Return True if a fault strikes
+        there.
+        """
         if self.steps[attempt.step] is AT_MOST_ONCE and attempt.is_direct:
             return False  # only a workflow could handle its unknown outcome
         place = attempt.place
@@ -464,11 +491,15 @@ class Trial:
 
 
 def _without(sites: list[Site], others: list[Site]) -> list[Site]:
-    """The rest of a description may have a generated name, so only its first word counts."""
+    """Subtract ``others`` from ``sites``, counting duplicates. Sites are compared by their line and
+    the first word of their description, because the rest may contain a generated name.
+    """
     counts, left = Counter((x.what.split()[0], x.line) for x in others), []
     for site in sites:
-        counts[key := (site.what.split()[0], site.line)] -= 1
-        left += [site] * (counts[key] < 0)
+        key = (site.what.split()[0], site.line)
+        counts[key] -= 1
+        if counts[key] < 0:
+            left.append(site)
     return left
 
 

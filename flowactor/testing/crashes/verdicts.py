@@ -1,4 +1,16 @@
-"""Compares a trial that had a fault with the trials that had none, and words the report."""
+"""Compares a trial that had a fault with the trials that had none, and words the report.
+
+A *trial* is one execution of a test. A ``Judge`` starts from the first trial, which had no fault:
+
+1. ``learn`` compares it with another trial without faults. Whatever differs between the two, such
+   as a generated id, is left out of later comparisons.
+2. ``symptoms`` examines a trial with a crash. It compares how often each message was sent, what the
+   messages contained, the final tables and files (*stores*), and the outcome of the test.
+3. Each symptom is classified. If a step marks an order as notified and then sends an email, a crash
+   in between makes the retry skip the email, which is a *loss*. In the opposite order, the retry
+   sends a second email, which is a *repetition*.
+4. ``report`` describes the symptoms, and suggests fixes from ``advice``.
+"""
 
 import re
 from collections import Counter
@@ -124,6 +136,7 @@ class Judge:
         )
 
     def _learn_stores(self, state: states.State) -> None:
+        """Find the generated columns and file names, and the tables that grow with every trial."""
         self._files.learn_names(self._first.state, state)
         one, other = self._files.masked(self._first.state), self._files.masked(state)
         for name in () if self._has_learned else one.keys() | other.keys():
@@ -163,7 +176,8 @@ class Judge:
         counts_work = not trial.is_on_node and _COUNTS_WORK.search(trial.statement + trial.error)
         misses_call = skips and _COUNTS_CALLS.search(trial.statement + trial.error)
         if trial.error and ((outcome and advice is not STEP) or counts_work) and not misses_call:
-            # Nobody may ever see a task's result. The test may have stopped before other calls.
+            # The test failed on a task's result or on a count of logs or queries, which does not
+            # prove any harm. If it stopped before other calls, their effects are missing too.
             if not trial.outcomes.keys() >= self._first.outcomes.keys():
                 found = [x for x in found if x.is_surplus or _was_skipped(trial, x)]
             if not found:
@@ -185,6 +199,7 @@ class Judge:
         return is_only_test and trial.has_only_reread() and not self._other_outcome(trial)
 
     def _for_loss(self, trial: Trial) -> tuple[str, ...]:
+        """The fixes to suggest for lost work."""
         skipped = {site.what for site in trial.skipped()}
         effects = (x.effect for x in self._first.sent if x.effect.what in skipped)
         unsafe = (x for x in effects if x.key is None and not isinstance(x, Uncertain))
@@ -223,7 +238,9 @@ class Judge:
     def _describe(
         self, describe: _Describe, trial: Trial, name: str, *compared: states.State
     ) -> str:
-        """Like ``describe``, but a repeated insert may use up numbers that other values contain."""
+        """Describe a difference with ``describe``. Return "" if it consists only of serial numbers,
+        because a repeated insert may harmlessly use up numbers of a database sequence.
+        """
         usual = self._first.sequences
         skipped = {x: span for x, span in trial.sequences.items() if span != usual.get(x, span)}
         text = describe(*compared)
@@ -239,10 +256,14 @@ class Judge:
         return text
 
     def _comparable(self, state: states.State) -> states.State:
+        """The state without generated file names and lines, and without tables that keep
+        growing.
+        """
         masked = self._files.masked(state)
         return {name: rows for name, rows in masked.items() if name not in self._growing}
 
     def _messages(self, trial: Trial) -> Iterator[Symptom]:
+        """Yield a symptom for each message that took effect more or less often than usual."""
         expected, found = _counts(self._first), _counts(trial)
         advice = _advice(trial)
         for what in sorted((expected.keys() | found.keys()) - self._uncounted):
@@ -277,6 +298,9 @@ class Judge:
         return count_different(trial.sent) == count_different(self._first.sent)
 
     def _contents(self, trial: Trial) -> Iterator[Symptom]:
+        """Yield a symptom for each message that was sent as often as usual, but with other
+        content.
+        """
         first = self._first
         expected, found = _counts(first), _counts(trial)
         for what in sorted(first.contents.keys() - self._unsteady - first.real_code):
@@ -301,6 +325,9 @@ class Judge:
         return has_fewer and bool(trial.prevented()) and not trial.skipped()
 
     def _growth(self, trial: Trial) -> Iterator[Symptom]:
+        """Check the tables that the test does not reset: each must gain its usual number of
+        rows.
+        """
         previous, state = self._files.masked(self._previous), self._files.masked(trial.state)
         for name, expected in sorted(self._growing.items()):
             found = states.size_of(state, name) - states.size_of(previous, name)
@@ -340,7 +367,9 @@ class Judge:
                 yield each
 
     def _tables(self, trial: Trial) -> Iterator[Symptom]:
-        """A difference is a loss only if the retry has skipped an effect, or has moved on."""
+        """Yield a symptom for each table or file that differs. It counts as a loss only if the
+        retry has skipped an effect, or has moved on to another item.
+        """
         expected, found = self._comparable(self._first.state), self._comparable(trial.state)
         skipped, advice = trial.skipped(), _advice(trial)
         for name in sorted(expected.keys() | found.keys()):
@@ -366,7 +395,9 @@ class Judge:
             yield Symptom(name, text, fixes, is_doubtful=not gain, is_loss=is_loss)
 
     def _kept_files(self, trial: Trial) -> Iterator[Symptom]:
-        """A file that the trial has not touched is not among its stores."""
+        """Yield a symptom for each file that is usually removed, but was not this time. Comparing
+        the stores would miss it, because a trial reads only the files that it has touched.
+        """
         for name in self._removals - _removals(trial):
             yield Symptom(name, f"{name} is not removed", self._for_loss(trial), is_loss=True)
 
@@ -403,7 +434,9 @@ def _sent(what: str, count: int) -> str:
 
 
 def _counts(trial: Trial) -> Counter[str]:
-    """How often each message has taken effect."""
+    """How often each message has taken effect. Messages with the same idempotency key count
+    once.
+    """
     keys = {
         (each.effect.what, (index,) if each.effect.key is None else each.effect.key)
         for index, each in enumerate(trial.sent)
@@ -420,6 +453,7 @@ def _times(count: int) -> str:
 
 
 def _marks(trial: Trial, symptoms: list[Symptom]) -> set[object]:
+    """The keys by which ``is_new`` recognizes the same fault at another crash point."""
     [point] = trial.struck
     marks = {(point.place.step, x.is_loss, x.subject) for x in symptoms if x.subject}
     return {*marks, *(site.line for site in trial.skipped() if _has_loss(symptoms))}
@@ -500,12 +534,13 @@ def report(trial: Trial, symptoms: list[Symptom], command: str) -> str:
     hidden = len(symptoms) - SYMPTOMS_SHOWN_MAX
     skipped = _listed(trial.skipped()) if _has_loss(symptoms) else ""
     caveat = f"this {advice.noun} {advice.never_repeated}. Another call does not help either"
-    lines = [
-        *(each.text for each in symptoms[:SYMPTOMS_SHOWN_MAX]),
-        *[f"and {hidden} more"] * (hidden > 0),
-        *[f"the retry skips {skipped}"] * bool(skipped),
-        *(f"{'or:' if index else 'fix:':4} {fix}" for index, fix in enumerate(fixes)),
-        *[f"note: {caveat}"] * bool(advice.never_repeated),
-        f"to repeat it: {command}",
-    ]
+    lines = [each.text for each in symptoms[:SYMPTOMS_SHOWN_MAX]]
+    if hidden > 0:
+        lines.append(f"and {hidden} more")
+    if skipped:
+        lines.append(f"the retry skips {skipped}")
+    lines += [f"{'or:' if index else 'fix:':4} {fix}" for index, fix in enumerate(fixes)]
+    if advice.never_repeated:
+        lines.append(f"note: {caveat}")
+    lines.append(f"to repeat it: {command}")
     return "\n  ".join((_title(trial), *lines))

@@ -1,9 +1,15 @@
-"""Mocks, and the fakes that a test suite defines or patches in.
+"""Intercepts the calls of mocks, and of the fakes that a test suite defines or patches in.
 
-A mock is observed where it is called. A fake has to be wrapped, because a hook could not answer a
-call in its place. That happens when a test patches an attribute, and when a step begins. Then the
-classes of the test suite are wrapped, and the step's arguments, its resources and the globals of
-its module are searched for functions of the tests.
+Each call goes to ``mock_effects.begin``, which decides whether it is an effect, and whether a retry
+gets the earlier answer instead of reaching the mock or fake.
+
+Mocks are easy, because they all share one ``__call__``. A *fake* is any function or class that is
+defined in a test file, such as ``FakeMailer``. It has to be found and wrapped, since a profile hook
+could see its calls but not answer them. Fakes are looked for at two times:
+
+- When a test uses ``mock.patch`` or ``monkeypatch.setattr``, the new value is wrapped.
+- When a step begins, the classes of the test suite are wrapped. The step's arguments, its resources
+  and the globals of its module are searched for functions of the tests.
 """
 
 import functools
@@ -41,9 +47,8 @@ def _file_of(function: Any) -> str:
     """Where a function is defined, regardless of the decorators of libraries. Else ``"<>"``."""
     function = function.func if type(function) is functools.partial else function
     while type(function) in (FunctionType, MethodType):
-        if is_users_file(
-            file := str(getattr(getattr(function, "__code__", 0), "co_filename", "<"))
-        ):
+        file = str(getattr(getattr(function, "__code__", 0), "co_filename", "<"))
+        if is_users_file(file):
             return file
         function = getattr(function, "__wrapped__", None)
     return "<>"
@@ -60,7 +65,11 @@ def _calling_mock(original: Callable[..., Any]) -> Callable[..., Any]:
             return original(mock, *args, **kwargs)
         effect = mock.side_effect
         is_code = callable(effect) and not isinstance(effect, type)
-        inner: Any = effect if is_code else mock._mock_wraps if effect is None else None  # noqa: SLF001
+        inner: Any = None  # the code that the mock runs, if it has more than prepared answers
+        if is_code:
+            inner = effect
+        elif effect is None:
+            inner = mock._mock_wraps  # noqa: SLF001
         file = _file_of(inner)
         signature = lambda: mock._spec_signature or inspect.signature(inner)  # noqa: E731, SLF001
         begun = mock_effects.begin(
@@ -89,6 +98,7 @@ def _calling_mock(original: Callable[..., Any]) -> Callable[..., Any]:
 def _uncounted(mock: Any, function: Callable[[], Any]) -> Any:
     """Run the code behind a mock again, but leave the mock's record of its calls as it is."""
     result = function()
+    # A side effect that returns ``mock.DEFAULT`` asks for the mock's ``return_value``.
     return mock.return_value if repr(type(result)).endswith("._SentinelObject'>") else result
 
 
@@ -112,11 +122,12 @@ def _observed(function: Any, name: str) -> Any:
         if (begun := begin(args, kwargs)) is None:
             return function(*args, **kwargs)
         calls = getattr(function, "calls", None)  # such as pretend.call_recorder
-        if begun[0].earlier is None or type(calls) is not list:
-            return begun[0].make(begun[1], lambda: function(*args, **kwargs))
-        count = len(calls)
+        call, around = begun
+        if call.earlier is None or type(calls) is not list:
+            return call.make(around, lambda: function(*args, **kwargs))
+        count = len(calls)  # the test's assertions must not see the repeated call
         try:
-            return begun[0].make(begun[1], lambda: function(*args, **kwargs))
+            return call.make(around, lambda: function(*args, **kwargs))
         finally:
             del calls[count:]
 
@@ -124,7 +135,8 @@ def _observed(function: Any, name: str) -> Any:
         __tracebackhide__ = True
         if (begun := begin(args, kwargs)) is None:
             return await function(*args, **kwargs)
-        return await begun[0].make_async(begun[1], lambda: function(*args, **kwargs))
+        call, around = begun
+        return await call.make_async(around, lambda: function(*args, **kwargs))
 
     wrapper: Any = awaited if inspect.iscoroutinefunction(function) else plain
     if not isinstance(function, FunctionType):  # in a class, it must not become a method
@@ -189,6 +201,7 @@ def find_fake_classes() -> bool:
                 found += (each for each in vars(module).values() if issubclass(type(each), type))
         _SEEN_MODULES.clear()
         _SEEN_MODULES.update(sys.modules)
+    # Subclasses are listed in the order of their creation, so the new ones are at the end.
     found += takewhile(lambda x: id(x) not in _SEEN_CLASSES, reversed(object.__subclasses__()))
     return sum(map(_wrap_class, found)) > 0
 

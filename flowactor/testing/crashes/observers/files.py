@@ -1,4 +1,13 @@
-"""Files. Opening one for writing is an effect, and so is having written it."""
+"""Observes the files that a step creates, writes, renames and removes, with an audit hook.
+
+Writing a file has two crash points: right after it is opened, when it may be empty, and after it
+has been written. Single writes raise no audit event, so the second point is reached at the
+attempt's next effect or at its end. When an attempt dies, its open files are redirected to the null
+device, so that their buffers are lost as in a real crash.
+
+For comparing executions of a test (*trials*), a file is treated like a database *table* with one
+row for each line. ``report-17.csv`` becomes the table ``the file report-*.csv``.
+"""
 
 import os
 import re
@@ -35,7 +44,7 @@ _VERBS: Final = {
     "os.rmdir": "removing",
     "os.truncate": "truncating",
 }
-_OWN_BUSINESS: Final = (
+_IGNORED_MODULES: Final = (
     "importlib.",
     "logging.",
     "flowactor.blobs.",
@@ -115,7 +124,9 @@ class GeneratedFiles:
 
 
 def _name_of(path: Path) -> str:
-    """The directory and any number in the name may differ each time the test runs."""
+    """A name for the file that is the same in every trial: numbers and ids become ``*``, and only
+    directories that a step has created are included.
+    """
     folder = f"{_name_of(path.parent)}/" if path.parent in _CREATED else ""
     if path in _TEMPORARY:
         return f"{folder}*{path.suffix}"
@@ -123,7 +134,9 @@ def _name_of(path: Path) -> str:
 
 
 def _read(path: Path) -> dict[str, list[dict[str, Any]]]:
-    """Archives and images contain times, so only their size is compared."""
+    """Read a file as a table. A binary or very large file has a single row with its size, because
+    archives and images often contain timestamps.
+    """
     rows: list[dict[str, Any]] = []
     makers = (_TEMPORARY[each] for each in (path, *path.parents) if each in _TEMPORARY)
     if path.is_file() and not any(maker.is_dead for maker in makers):  # litter does no harm
@@ -136,7 +149,7 @@ def _read(path: Path) -> dict[str, list[dict[str, Any]]]:
 
 
 def _effect(verb: str, given: Any) -> Effect | None:
-    if isinstance(given, int) or _is_own_business():
+    if isinstance(given, int) or _is_in_ignored_module():
         return None
     path = Path(os.fsdecode(given)).absolute()
     if str(path).startswith(("/dev/null", "/dev/std", "/dev/tty", "/proc/")):
@@ -148,12 +161,12 @@ def _store(path: Path) -> Store:
     return Store(path, partial(_read, path))
 
 
-def _is_own_business() -> bool:
+def _is_in_ignored_module() -> bool:
     for frame in callers():
         module = f"{frame.f_globals.get('__name__')}."
         if begins_step(frame):
             break
-        if module.startswith(_OWN_BUSINESS) or frame.f_code.co_name == "_get_default_tempdir":
+        if module.startswith(_IGNORED_MODULES) or frame.f_code.co_name == "_get_default_tempdir":
             return True
     return False
 
@@ -179,6 +192,7 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
                 attempt.recorder.watch(attempt, _store(target / path.relative_to(source)))
     elif event in _VERBS and (effect := _effect(_VERBS[event], args[0])):
         is_in_other_folder = event != "os.truncate" and args[-1] != -1  # as in shutil.rmtree
+        # Creating a directory that exists, or removing a path that does not, changes nothing.
         is_idle = not is_in_other_folder and os.path.lexists(args[0]) == (event == "os.mkdir")
         if not is_idle:
             attempt.happens(Effect(effect.what) if is_in_other_folder else effect)
@@ -187,7 +201,9 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
 
 
 def _unlock(descriptor: int, status: os.stat_result) -> None:
-    """The system frees the locks of a dead process. The number may now be another file's."""
+    """Release a file lock, as the system does for a dead process, unless the descriptor has since
+    been reused for another file.
+    """
     if os.path.samestat(status, os.fstat(descriptor)):
         fcntl = import_module("fcntl")
         fcntl.flock(descriptor, fcntl.LOCK_UN)

@@ -1,8 +1,19 @@
 """Follows the transactions of a connection, for the observers of all SQL drivers.
 
-An effect is a commit of writes, or a write outside a transaction. A test may wrap everything in a
-transaction that it rolls back at its end. The step's outermost savepoint then counts as its
-transaction. If the step writes without one, the observer sets a savepoint to roll back to.
+The crash test crashes a step after each *effect*. For a database, that is a commit of writes, or a
+write outside a transaction. A driver's observer runs each statement inside ``statements``, which
+classifies it by its text. When the attempt dies, its uncommitted work is rolled back.
+
+Many tests wrap everything in a transaction that they roll back at the end, so the step never really
+commits. Such a transaction is *inherited*. In Django's ``TestCase``, for example:
+
+1. The step's ``atomic()`` block sends ``SAVEPOINT s1``, which is treated as ``BEGIN``.
+2. An ``INSERT`` adds its table to the uncommitted work.
+3. ``RELEASE SAVEPOINT s1`` is treated as the commit, and is a crash point. If the attempt had died
+   before it, the observer would send ``ROLLBACK TO SAVEPOINT s1``.
+
+If a step leaves uncommitted writes in an inherited transaction without a savepoint, the observer
+sets one of its own to roll back to.
 
 An open transaction may also be a real one, which the test has merely begun by reading a row. That
 shows only when the step commits after releasing a savepoint. The call is then added to
@@ -211,6 +222,9 @@ def commit_in_test(attempt: Attempt) -> None:
 
 @contextmanager
 def _committing(attempt: Attempt, work: _Transaction) -> Iterator[None]:
+    """Surround a statement that commits, and report it as an effect on the tables written so
+    far.
+    """
     attempt.check()
     tables = [name for name in work.tables if name and not name.startswith(OWN_TABLES)]
     what = f"the commit to {', '.join(tables)}" if tables else "a commit"
@@ -250,7 +264,9 @@ def _is_write(sql: str, connection: Connection) -> bool:
 
 
 def _write(attempt: Attempt, work: _Transaction, sql: str) -> bool:
-    """Return True if the statement takes effect at once."""
+    """Note a statement that writes. Return True if it takes effect at once, without a later
+    commit.
+    """
     nested = _NESTED_WRITE.search(sql) if sql[:4].lower() == "with" else None
     found, connection = _TABLE.search(sql, nested.start() if nested else 0), work.connection
     table = found[1] if found else ""
@@ -302,7 +318,9 @@ def _note_uncommitted(attempt: Attempt, work: _Transaction) -> None:
 
 
 def _control(attempt: Attempt, work: _Transaction, sql: str) -> bool:
-    """Return True if the statement commits writes."""
+    """Follow a statement that does not write, such as ``COMMIT``, ``SAVEPOINT`` or a query. Return
+    True if it commits writes.
+    """
     words = sql.lower().split() or [""]
     name = sql.rsplit(maxsplit=1)[-1] if sql else ""
     if _is_real_savepoint(attempt, work, words[0], name):
@@ -330,6 +348,7 @@ def _control(attempt: Attempt, work: _Transaction, sql: str) -> bool:
     elif (depth := work.savepoints.index(name)) or not work.tables:
         del work.savepoints[depth:]
         return False
+    # This is a commit, or a release that stands for one. A dead attempt rolls back instead.
     try:
         attempt.check()
     except Crash:
