@@ -9,6 +9,7 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 import flowactor as fa
+from flowactor.ext import outbox
 from flowactor.ext.django import conf
 from flowactor.ext.django.framework import Task
 from flowactor.ext.django.jobs import NOT_ENQUEUED, call_of, find_task, job_of
@@ -55,6 +56,7 @@ def task_schedules(config: conf.Config) -> list[fa.Schedule]:
         where = f"the option 'schedule' of the task {path!r}"
         try:
             schedule = _schedule(path, given)
+            _check_jitter(config, path, schedule)
         except (LookupError, fa.InvalidInput) as error:
             raise ImproperlyConfigured(f"{where}: {error}") from error
         if schedules.setdefault(schedule.name, schedule) is not schedule:
@@ -90,6 +92,21 @@ def _schedule(path: str, given: object) -> fa.Schedule:
     return fa.Schedule(
         name, call.with_options({"attributes": {"follows_deploys": True}}), **options
     )
+
+
+def _check_jitter(config: conf.Config, path: str, schedule: fa.Schedule) -> None:
+    """A task's wait counts from its scheduled time, so the jitter alone could make it expire."""
+    job = job_of(find_task(path), (), {}, NOT_ENQUEUED)
+    expires = config.tasks.of(job.task, job.queue).expires
+    if expires is None:
+        return
+    limit = outbox.seconds_of("expires", expires, may_be_infinite=True)
+    if schedule.jitter >= limit:
+        raise fa.InvalidInput(
+            f"its 'jitter' ({schedule.jitter:g} s) must be less than the task's 'expires'"
+            f" ({limit:g} s), or some runs would expire before they start. Lower 'jitter', or"
+            " raise 'expires'"
+        )
 
 
 def _default_name(path: str) -> str:

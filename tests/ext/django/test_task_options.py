@@ -25,6 +25,7 @@ from tests.ext.django.conftest import until
 from tests.ext.django.shop import tasks
 
 FLAKY = tasks.flaky.module_path
+JITTERED = {"every": 600, "jitter": 60}
 TWICE = fa.RetryPolicy(initial_interval=0.01, maximum_attempts=2)
 EVENTS = []
 WAKE = threading.Event()
@@ -142,6 +143,10 @@ def test_the_most_specific_entry_wins_for_each_option():
         ({FLAKY: {"schedule": {"each": 1}}}, "these keys"),
         ({FLAKY: {"schedule": {"every": 1}}}, "do not fit"),
         ({tasks.fail.module_path: {"schedule": [{"every": 1}, {"every": 2}]}}, "own 'name'"),
+        ({tasks.fail.module_path: {"schedule": JITTERED}}, None),
+        ({tasks.fail.module_path: {"schedule": JITTERED, "expires": 61}}, None),
+        ({tasks.fail.module_path: {"schedule": JITTERED, "expires": 60}}, "Lower 'jitter'"),
+        ({tasks.fail.module_path: {"schedule": JITTERED}, "*": {"expires": 5}}, "Lower 'jitter'"),
     ],
 )
 def test_the_system_check_finds_mistakes(entries, problem):
