@@ -69,7 +69,10 @@ def failed_calls(history: Iterable[RecordedActivation]) -> dict[StepKey, int]:
 def repair_advice(failed: Iterable[StepKey]) -> str:
     """Tell an operator how to repeat these failed calls, of which the earliest comes first."""
     counts = Counter(name for _, name, _ in failed)
-    listed = ", ".join(f"{count} of {name}" for name, count in counts.items())
+    listed = ", ".join(
+        f"{name} failed once" if count == 1 else f"{name} failed {count} times"
+        for name, count in counts.items()
+    )
     first = next(iter(counts))
     return (
         f"Its error does not say which failed calls caused it ({listed:.500}). To repeat them and"

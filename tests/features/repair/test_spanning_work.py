@@ -61,7 +61,7 @@ async def test_a_retry_that_would_repeat_nothing_is_refused(node, autojump_clock
     """The advice names the step, and following it keeps the finished work."""
     async with node() as client:
         run = await failed(client, "bd", jobs.newsletter, "own")
-        with pytest.raises(fa.InvalidInput, match=r"\(2 of load\).*repair='load'"):
+        with pytest.raises(fa.InvalidInput, match=r"\(load failed 2 times\).*repair='load'"):
             await run.fork()
         with pytest.raises(fa.NotFound, match="these steps have failed: load"):
             await run.fork(repair="publish")
