@@ -157,7 +157,14 @@ def test_kinds_of_events_are_documented():
 
 @pytest.mark.parametrize(
     "page",
-    [*OPERATING, "operating/backups.md", "reference/cli.md", "reference/scope.md", "tutorial.md"],
+    [
+        *OPERATING,
+        "operating/backups.md",
+        "reference/cli.md",
+        "reference/scope.md",
+        "reference/versions.md",
+        "tutorial.md",
+    ],
 )
 def test_commands_and_options_exist(page):
     """Every ``flowactor COMMAND --option`` of the page is one that click accepts."""
