@@ -198,4 +198,4 @@ def test_a_check_compares_the_concurrency_with_the_pool(configure, pool, warning
     """The project's four queues run up to 31 tasks."""
     configure("postgres", {"OPTIONS": {"pool": pool}, "CONN_MAX_AGE": 0})
     with override_settings(FLOWACTOR={}):
-        assert check_ids() == ["flowactor.W001"] * warnings
+        assert check_ids(databases=[]) == ["flowactor.W001"] * warnings

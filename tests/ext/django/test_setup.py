@@ -31,7 +31,7 @@ def test_the_migrations_match_the_models(databases):
 def test_a_check_names_the_setting_that_sqlite_needs(configure, mode, count):
     """Without it, concurrent tasks fail with "database is locked"."""
     configure("legacy", {"OPTIONS": {"transaction_mode": mode}})
-    hints = [each.hint for each in checks.run_checks() if "'legacy'" in each.msg]
+    hints = [each.hint for each in checks.run_checks(databases=[]) if "'legacy'" in each.msg]
     assert ["transaction_mode" in hint for hint in hints] == [True] * count
 
 
@@ -66,7 +66,7 @@ def test_invalid_settings_are_explained(setting, message):
     with override_settings(FLOWACTOR=setting):
         with pytest.raises(ImproperlyConfigured, match=message):
             conf.load()
-        assert [error.id for error in checks.run_checks()] == ["flowactor.E001"]
+        assert [error.id for error in checks.run_checks(databases=[])] == ["flowactor.E001"]
 
 
 def test_the_settings_must_name_an_app_from_make_app():

@@ -152,7 +152,8 @@ def test_the_most_specific_entry_wins_for_each_option():
 def test_the_system_check_finds_mistakes(entries, problem):
     """Each gets one message."""
     with with_tasks(entries):
-        found = [x.msg for x in checks.run_checks() if x.id in ("flowactor.E001", "flowactor.W010")]
+        messages = checks.run_checks(databases=[])  # Django 6.1 would connect to all of them
+    found = [x.msg for x in messages if x.id in ("flowactor.E001", "flowactor.W010")]
     assert [problem in message for message in found] == ([True] if problem else [])
 
 
