@@ -22,10 +22,10 @@ from functools import partial
 from pathlib import Path
 
 import apsw
-from common import Member, leader_of, machine, members, options, progress, versions
-from member import member_main
 from rich.console import Console
 from rich.table import Table
+from support.common import Member, leader_of, machine, members, options, progress, versions
+from support.member import member_main
 
 import flowactor as fa
 from flowactor.backups.catalog import find_backup

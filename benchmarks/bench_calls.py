@@ -19,9 +19,9 @@ from collections import Counter
 from pathlib import Path
 from types import CodeType, FrameType
 
-from common import checkout
-from system_flowactor import WORKFLOWS, app
-from workload import PASSED, STYLES
+from comparison.system_flowactor import WORKFLOWS, app
+from comparison.workload import PASSED, STYLES
+from support.common import checkout
 
 import flowactor as fa
 

@@ -19,7 +19,7 @@ import time
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from workload import STEPS, Order, next_order, order_of
+from comparison.workload import STEPS, Order, next_order, order_of
 
 import flowactor as fa
 from flowactor.limits import SLOTS

@@ -1,10 +1,10 @@
 """Soak a typical deployment: a Django site under gunicorn, PostgreSQL, and three machines with two
 processes each.
 
-The views of ``soak_site.py`` start workflows, send signals and enqueue tasks through the outbox,
-under a steady load with bursts. A seeded schedule kills single processes, whole machines, workers
-of gunicorn, database connections and the database. Some runs fail until their bug is fixed, and are
-then retried in bulk.
+The views of ``soaks/django_site.py`` start workflows, send signals and enqueue tasks through the
+outbox, under a steady load with bursts. A seeded schedule kills single processes, whole machines,
+workers of gunicorn, database connections and the database. Some runs fail until their bug is fixed,
+and are then retried in bulk.
 
 With ``--upgrade-from``, everything starts on that release. The machines are upgraded one by one,
 and then the site. Each of these restarts meets a burst, and the mixed clusters get faults too.
@@ -33,8 +33,7 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
 import psycopg
-from programs import POSTGRES, Postgres, free_ports, send
-from soak import (
+from soaks.harness import (
     CommandError,
     NotYetError,
     Server,
@@ -44,8 +43,9 @@ from soak import (
     option_parser,
     python,
 )
-from soak_ledger import FOLDER
-from soak_orders import Effect, Fate, Sale, fix_below, peaks
+from soaks.ledger import FOLDER
+from soaks.orders import Effect, Fate, Sale, fix_below, peaks
+from support.programs import POSTGRES, Postgres, free_ports, send
 
 from flowactor.extending import RunView
 from flowactor.limits import LEVEL
@@ -56,7 +56,7 @@ TYPES = "type=Checkout,django_task"
 
 
 class Deployment(Soak):
-    program = ("soak_site.py", "flowactor")
+    program = ("-m", "soaks.django_site", "flowactor")
     kinds = (*["process", "machine", "connection"] * 2, "gunicorn", "database")
 
     def __init__(self, options: argparse.Namespace) -> None:
@@ -71,7 +71,7 @@ class Deployment(Soak):
             node = (*self.program, "node", *where)
             self.machines.append(Server(name, node, address, is_old, cores=2))
         gunicorn = ("-m", "gunicorn", f"--bind=127.0.0.1:{self.port}", "--no-control-socket")
-        self.site = Server("site", (*gunicorn, "--workers=2", "soak_site"), is_old=is_old)
+        self.site = Server("site", (*gunicorn, "--workers=2", "soaks.django_site"), is_old=is_old)
         self.servers = [*self.machines, self.site]
         self.database = Postgres(options.postgres, FOLDER / "postgres", postgres)
         self.customers, self.repairing = asyncio.Semaphore(CUSTOMERS), asyncio.Lock()
@@ -295,8 +295,9 @@ class Deployment(Soak):
     async def run(self) -> None:
         fix_below(0)
         self.database.start()
-        await python("soak_site.py", "migrate", is_old=self.site.is_old)
-        await python("-c", "import soak_site; soak_site.create_tables()", is_old=self.site.is_old)
+        await python("-m", "soaks.django_site", "migrate", is_old=self.site.is_old)
+        create_tables = "from soaks.django_site import create_tables; create_tables()"
+        await python("-c", create_tables, is_old=self.site.is_old)
         for server in self.servers:
             server.start()
         async with connected(self.peers) as self.client:

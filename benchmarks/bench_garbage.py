@@ -19,7 +19,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from xml.dom import minidom
 
-from common import describe_machine, free_addresses
+from support.common import describe_machine, free_addresses
 
 import flowactor as fa
 

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 
 import attrs
-from common import Row, leader_of, members, options, progress, report, row
-from member import member_main
+from support.common import Row, leader_of, members, options, progress, report, row
+from support.member import member_main
 
 import flowactor as fa
 from flowactor.limits import OWNER_LEASE_SECONDS

@@ -1,6 +1,6 @@
 """Background jobs of a Django site on flowactor, on Procrastinate, and on Celery with Redis.
 
-Each view enqueues one job in its transaction, and each job inserts one row (jobs_site.py). The
+Each view enqueues one job in its transaction, and each job inserts one row (apps/jobs_site.py). The
 delay lasts from the beginning of a view until its job inserts the row. A backlog is placed while
 the workers are stopped with SIGSTOP, and then drained. The CPU time is that of the whole machine,
 so run nothing else. Every contender gets new servers on loopback in each round.
@@ -31,7 +31,7 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
-from programs import POSTGRES, Postgres, family, free_ports, send
+from support.programs import POSTGRES, Postgres, family, free_ports, send
 
 HERE = Path(__file__).resolve().parent
 CONTENDERS = {
@@ -49,11 +49,18 @@ STEADY_SECONDS, PATIENCE_SECONDS = 3, 90
 
 def worker_command(contender: str, folder: str, port: str) -> list[str]:
     if contender == "celery":
-        return ["-m", "celery", "-A", "jobs_site", "worker", "-c", "4", "--without-mingle"]
+        return ["-m", "celery", "-A", "apps.jobs_site", "worker", "-c", "4", "--without-mingle"]
     if contender == "procrastinate":
-        return ["jobs_site.py", "procrastinate", "worker", "-c", "4"]
+        return ["-m", "apps.jobs_site", "procrastinate", "worker", "-c", "4"]
     options = ["--bootstrap", "--data", f"{folder}/node", "--listen", f"127.0.0.1:{port}"]
-    return ["jobs_site.py", "flowactor", "node", *options, *["--cores=2"] * (contender == "cores")]
+    return [
+        "-m",
+        "apps.jobs_site",
+        "flowactor",
+        "node",
+        *options,
+        *["--cores=2"] * (contender == "cores"),
+    ]
 
 
 @contextmanager
@@ -130,7 +137,7 @@ class Race:
 
 
 def measure(contender: str, folder: str, chosen: argparse.Namespace) -> dict[str, float]:
-    import jobs_site as site
+    from apps import jobs_site as site
     from django.core.management import call_command
     from django.db import connection
 

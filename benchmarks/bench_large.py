@@ -33,7 +33,7 @@ from typing import Any
 
 import apsw
 import trio
-from common import Member, describe_machine, free_addresses, progress
+from support.common import Member, describe_machine, free_addresses, progress
 
 import flowactor as fa
 from flowactor.identity import GroupId, slot_of

@@ -26,10 +26,10 @@ from functools import partial
 from pathlib import Path
 
 import attrs
-import load_app
-from common import checkout, describe_machine, free_addresses
-from system_flowactor import is_complete
-from workload import START_SECONDS_MAX, server, work_on_rows
+from apps import load_app
+from comparison.system_flowactor import is_complete
+from comparison.workload import START_SECONDS_MAX, server, work_on_rows
+from support.common import checkout, describe_machine, free_addresses
 
 import flowactor as fa
 
@@ -54,10 +54,12 @@ class Cluster:
         if self._web:
             return self._start(data.name, __file__, "--embedded", address, self.peers, str(data))
         options = (f"--listen={address}", f"--peers={self.peers}", f"--data={data}", "--bootstrap")
-        return self._start(data.name, "-m", "flowactor", "node", "--app=load_app:app", *options)
+        return self._start(
+            data.name, "-m", "flowactor", "node", "--app=apps.load_app:app", *options
+        )
 
     def start_worker(self) -> None:
-        options = ("--app=load_app:app", f"--connect={self.peers}", "--slots=1000")
+        options = ("--app=apps.load_app:app", f"--connect={self.peers}", "--slots=1000")
         self._start("worker", "-m", "flowactor", "worker", *options)
 
     def _start(self, name: str, *arguments: str) -> subprocess.Popen[bytes]:

@@ -18,8 +18,8 @@ from pathlib import Path
 
 import trio
 from bench_memory import resident_bytes
-from common import machine, options, progress, versions
-from past import past
+from support.common import machine, options, progress, versions
+from support.past import past
 
 import flowactor as fa
 from flowactor.cluster.group.compaction import Compaction

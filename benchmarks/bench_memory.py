@@ -19,10 +19,10 @@ from typing import Any
 
 import attrs
 import trio
-from common import machine, members, progress, versions
-from member import member_main
 from rich.console import Console
 from rich.table import Table
+from support.common import machine, members, progress, versions
+from support.member import member_main
 
 import flowactor as fa
 

@@ -24,9 +24,9 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import trio
-from common import describe_machine, free_addresses, progress
-from past import past
-from rounds import positive, print_table
+from comparison.rounds import positive, print_table
+from support.common import describe_machine, free_addresses, progress
+from support.past import past
 
 import flowactor as fa
 from flowactor.cluster.group.compaction import Compaction

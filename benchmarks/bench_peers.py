@@ -19,8 +19,7 @@ import argparse
 import subprocess
 from pathlib import Path
 
-from common import describe_machine
-from rounds import (
+from comparison.rounds import (
     SETUPS,
     Case,
     System,
@@ -29,7 +28,8 @@ from rounds import (
     parser_with_rounds,
     print_table,
 )
-from workload import PASSED, STYLES, VALUES
+from comparison.workload import PASSED, STYLES, VALUES
+from support.common import describe_machine
 
 FIGURES = {"steps_per_second": "steps per second", "cpu_ms_per_step": "CPU time per step, ms"}
 PRINT_VERSION = "import sys, importlib.metadata as m; print(sys.argv[1], m.version(sys.argv[1]))"

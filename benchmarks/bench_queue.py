@@ -15,9 +15,19 @@ from typing import Any
 
 import attrs
 import trio
-from chains import Chain
-from common import Member, Row, leader_of, measured_cpu, members, options, progress, report, row
-from member import member_main, timed_loop
+from apps.chains import Chain
+from support.common import (
+    Member,
+    Row,
+    leader_of,
+    measured_cpu,
+    members,
+    options,
+    progress,
+    report,
+    row,
+)
+from support.member import member_main, timed_loop
 
 import flowactor as fa
 

@@ -25,10 +25,10 @@ from pathlib import Path
 
 import attrs
 import trio
-from common import Row, bare_limits, machine, progress, row, versions
-from past import GROUP, NODE, past
 from rich.console import Console
 from rich.table import Table
+from support.common import Row, bare_limits, machine, progress, row, versions
+from support.past import GROUP, NODE, past
 
 import flowactor as fa
 from flowactor.cluster.group.compaction import Compaction

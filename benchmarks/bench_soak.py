@@ -1,6 +1,6 @@
 """Kill the processes of a cluster under a steady load, and check a ledger outside the cluster.
 
-Three machines with two processes each and two workers run the shop of ``soak_shop.py``, with a SQL
+Three machines with two processes each and two workers run the shop of ``soaks/shop.py``, with a SQL
 outbox, limits for each key, encryption and retention. A seeded schedule kills single processes,
 whole machines and workers. Backups are taken and verified meanwhile, and the last one is restored.
 
@@ -22,14 +22,22 @@ import time
 from collections import Counter
 from typing import Any
 
-import soak_shop as shop
-from programs import free_ports
-from soak import PATIENCE_SECONDS, NotYetError, Server, Soak, connected, insist, option_parser
-from soak_ledger import FOLDER
+from soaks import shop
+from soaks.harness import (
+    PATIENCE_SECONDS,
+    NotYetError,
+    Server,
+    Soak,
+    connected,
+    insist,
+    option_parser,
+)
+from soaks.ledger import FOLDER
+from support.programs import free_ports
 
 import flowactor as fa
 
-KEYS, BACKUPS, APP = FOLDER / "keys.json", FOLDER / "backups", "--app=soak_shop:app"
+KEYS, BACKUPS, APP = FOLDER / "keys.json", FOLDER / "backups", "--app=soaks.shop:app"
 BURST = 3
 """A tenant places this many orders at once, which is more than its limit."""
 

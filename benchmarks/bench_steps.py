@@ -12,8 +12,7 @@ import argparse
 from contextlib import ExitStack
 from pathlib import Path
 
-from common import checkout, describe_machine
-from rounds import (
+from comparison.rounds import (
     Case,
     Results,
     System,
@@ -23,7 +22,8 @@ from rounds import (
     positive,
     print_table,
 )
-from workload import PASSED, VALUES
+from comparison.workload import PASSED, VALUES
+from support.common import checkout, describe_machine
 
 FIGURES = {
     "steps_per_second": "Steps per second",

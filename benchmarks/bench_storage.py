@@ -18,7 +18,7 @@ from typing import Any
 import apsw
 import attrs
 import trio
-from common import Options, Row, bare_fdatasync, options, progress, report, row
+from support.common import Options, Row, bare_fdatasync, options, progress, report, row
 
 from flowactor.concurrency import Promise
 from flowactor.identity import GroupId, NodeId

@@ -26,7 +26,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import trio
-from common import describe_machine, free_addresses
+from support.common import describe_machine, free_addresses
 
 import flowactor as fa
 

@@ -18,9 +18,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from common import describe_machine, progress
-from rounds import positive, print_table
-from workload import (
+from comparison.rounds import positive, print_table
+from comparison.workload import (
     FIRST_WARM_UP_RUNS,
     PASSED,
     START_SECONDS_MAX,
@@ -34,6 +33,7 @@ from workload import (
     step_function,
     wait_for_port,
 )
+from support.common import describe_machine, progress
 
 import flowactor as fa
 

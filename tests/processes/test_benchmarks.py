@@ -19,7 +19,7 @@ FAR_MORE_THAN_A_PIPE_HOLDS = 100_000
 
 def load(name):
     """A module of ``benchmarks/``, which is not a package."""
-    spec = spec_from_file_location(name, ROOT / "benchmarks" / f"{name}.py")
+    spec = spec_from_file_location(name, ROOT / "benchmarks" / f"{name.replace('.', '/')}.py")
     module = module_from_spec(spec)
     spec.loader.exec_module(module)
     return module
@@ -28,7 +28,7 @@ def load(name):
 @pytest.fixture
 def member(monkeypatch):
     monkeypatch.syspath_prepend(ROOT / "benchmarks")
-    return load("member")
+    return load("support.member")
 
 
 async def test_the_workload_rejects_a_wrong_result(monkeypatch):
@@ -39,7 +39,7 @@ async def test_the_workload_rejects_a_wrong_result(monkeypatch):
         return value
 
     with pytest.raises(RuntimeError, match="wrong result for model"):
-        await load("workload").checked_run(skip_the_steps, "model", "async")()
+        await load("comparison.workload").checked_run(skip_the_steps, "model", "async")()
 
 
 @pytest.mark.long
@@ -48,7 +48,7 @@ def test_the_ledger_of_the_soak_shows_wrong_steps(monkeypatch, tmp_path):
     pytest.importorskip("sqlalchemy")
     monkeypatch.syspath_prepend(ROOT / "benchmarks")
     monkeypatch.setenv("SOAK_FOLDER", str(tmp_path))
-    shop, execution = load("soak_shop"), load("soak_ledger").Execution
+    shop, execution = load("soaks.shop"), load("soaks.ledger").Execution
     sales = [shop.Sale(name, "tenant-1", is_limited=True) for name in "abc"]
     ledger = {
         (sale.id, stage): [execution(sale.id, stage, "run", 1, "key", 7, stage, stage + 0.5)]
@@ -72,7 +72,7 @@ def test_the_soak_of_the_deployment_shows_wrong_effects(monkeypatch, tmp_path):
     """No effect of an order can be lost, repeated or moved without being noticed."""
     monkeypatch.syspath_prepend(ROOT / "benchmarks")
     monkeypatch.setenv("SOAK_FOLDER", str(tmp_path))
-    orders = load("soak_orders")
+    orders = load("soaks.orders")
     sale = orders.Sale(orders.Fate.BUG_IN_SAGA.value)
     names = ["reserved", "released", "reserved", "charged", "closed after [0, 1, 2, 3]", "invoiced"]
     right = [orders.Effect(name, f"run {at > 1}", 10 * at) for at, name in enumerate(names)]

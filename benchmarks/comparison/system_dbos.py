@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import Any
 
 from dbos import DBOS
-from workload import (
+
+from comparison.workload import (
     STEPS,
     STYLES,
     VALUES,

@@ -15,7 +15,8 @@ from typing import Any
 
 import restate
 from restate.serde import BytesSerde, JsonSerde, PydanticJsonSerde
-from workload import (
+
+from comparison.workload import (
     PASSED,
     STEPS,
     STYLES,
@@ -135,8 +136,8 @@ def main(folder: Path, nodes: int, program: str) -> None:
             stack.enter_context(server([program, "--no-logo"], log, env=environment, cwd=folder))
         command = [sys.executable, "-m", "hypercorn", "-c", str(folder / "hypercorn.toml")]
         command += ["-k", "uvloop", "-w", "0", "-b", f"127.0.0.1:{service_port}"]
-        command += ["system_restate:app"]
-        stack.enter_context(server(command, folder / "service.log", cwd=Path(__file__).parent))
+        command += ["comparison.system_restate:app"]
+        stack.enter_context(server(command, folder / "service.log", cwd=Path(__file__).parents[1]))
         wait_for_port(service_port)
         deployment = json.dumps({"uri": f"http://127.0.0.1:{service_port}"}).encode()
         register = (admin[0], "/deployments", deployment, 1)

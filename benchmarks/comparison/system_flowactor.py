@@ -11,7 +11,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from workload import (
+import flowactor as fa
+from comparison.workload import (
     START_SECONDS_MAX,
     STEPS,
     STYLES,
@@ -25,8 +26,6 @@ from workload import (
     summary,
     wait_for_port,
 )
-
-import flowactor as fa
 
 
 def workflow_of(name: str, style: str) -> Any:
@@ -107,11 +106,20 @@ def main(folder: Path, nodes: int, encrypt: bool) -> None:
     peers = ",".join(f"127.0.0.1:{port}" for port in ports)
     with ExitStack() as stack:
         for port in ports:
-            command = [sys.executable, "-m", "flowactor", "node", "--app", "system_flowactor:app"]
+            command = [
+                sys.executable,
+                "-m",
+                "flowactor",
+                "node",
+                "--app",
+                "comparison.system_flowactor:app",
+            ]
             command += ["--listen", f"127.0.0.1:{port}", "--data", str(folder / str(port))]
             command += ["--bootstrap", "--peers", peers]
             command += [f"--{name}={value}" for name, value in settings.items()]
-            stack.enter_context(server(command, folder / f"{port}.log", cwd=Path(__file__).parent))
+            stack.enter_context(
+                server(command, folder / f"{port}.log", cwd=Path(__file__).parents[1])
+            )
         for port in ports:
             wait_for_port(port)
         asyncio.run(connected(peers, nodes))

@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 
 import trio
-from workload import work_on_rows
+from comparison.workload import work_on_rows
 
 import flowactor as fa
 

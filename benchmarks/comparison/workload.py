@@ -23,7 +23,8 @@ from pathlib import Path
 from typing import Any
 
 import pydantic
-import shapes
+
+from comparison import shapes
 
 STEPS = 5
 WAIT_SECONDS = 0.005

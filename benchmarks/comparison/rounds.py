@@ -17,9 +17,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from workload import VALUES
+from comparison.workload import VALUES
 
-HERE = Path(__file__).resolve().parent
+BENCHMARKS = Path(__file__).resolve().parents[1]
 SETUPS = {"embedded": 0, "one": 1, "three": 3}
 """The number of node processes in each way of running flowactor."""
 
@@ -40,7 +40,7 @@ class System(NamedTuple):
     code: Path | None = None
 
 
-def flowactor_system(setup: str, code: Path = HERE.parent) -> System:
+def flowactor_system(setup: str, code: Path = BENCHMARKS.parent) -> System:
     title = {"embedded": "embedded", "one": "one node", "three": "three nodes"}[setup]
     return System(title, "system_flowactor.py", (str(SETUPS[setup]),), code=code)
 
@@ -123,11 +123,12 @@ def alternate(plan: dict[System, list[Case]], chosen: argparse.Namespace) -> Res
 def measure(
     system: System, cases: Sequence[Case], seconds: float
 ) -> Iterator[tuple[Case, dict[str, float]]]:
-    environment = os.environ | {"PYTHONPATH": str(system.code or "")}
+    import_paths = [str(path) for path in (BENCHMARKS, system.code) if path]
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(import_paths)}
     with (
         tempfile.TemporaryDirectory(prefix="flowactor-bench-") as folder,
         subprocess.Popen(
-            [system.python, HERE / system.script, folder, *system.arguments],
+            [system.python, BENCHMARKS / "comparison" / system.script, folder, *system.arguments],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,

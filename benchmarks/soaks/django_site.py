@@ -17,14 +17,14 @@ from django.db import models, transaction
 from django.http import HttpResponse
 from django.tasks import task
 from django.urls import path
-from soak_ledger import in_ledger
-from soak_orders import MAILS, PARCELS, RETENTION_SECONDS, TIMER_SECONDS, Fate, Stage, fixed_below
 
 import flowactor as fa
 from flowactor.limits import LEVEL
+from soaks.ledger import in_ledger
+from soaks.orders import MAILS, PARCELS, RETENTION_SECONDS, TIMER_SECONDS, Fate, Stage, fixed_below
 
 if __name__ == "__main__":
-    import soak_site  # noqa: F401  # the nodes find the tasks under this name
+    from soaks import django_site  # noqa: F401, PLW0406  # nodes find the tasks under this name
 
     execute_from_command_line()
     sys.exit()
@@ -43,7 +43,7 @@ settings.configure(
             "CONN_MAX_AGE": 60,
         }
     },
-    FLOWACTOR={"connect": os.environ["SOAK_NODES"], "app": "soak_site:app"},
+    FLOWACTOR={"connect": os.environ["SOAK_NODES"], "app": "soaks.django_site:app"},
     INSTALLED_APPS=["flowactor.ext.django"],
     LOGGING={
         "version": 1,
@@ -51,7 +51,7 @@ settings.configure(
         "handlers": {"log": {"class": "logging.StreamHandler", "level": "ERROR"}},
         "loggers": {"django.request": {"handlers": ["log"], "propagate": False}},
     },
-    ROOT_URLCONF="soak_site",
+    ROOT_URLCONF="soaks.django_site",
     SECRET_KEY="benchmark",  # noqa: S106
     TASKS={
         "default": {

@@ -12,12 +12,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 import sqlalchemy as sa
-from soak_ledger import FOLDER, Ledger, Spans, in_ledger, overlap, wrong_stages
+from comparison.workload import WORK_MILLISECONDS, Order, order_of, work_on_rows
 from sqlalchemy.orm import Session
-from workload import WORK_MILLISECONDS, Order, order_of, work_on_rows
 
 import flowactor as fa
 from flowactor.ext.sqlalchemy import Database
+from soaks.ledger import FOLDER, Ledger, Spans, in_ledger, overlap, wrong_stages
 
 RELEASE = int(os.environ.get("SOAK_RELEASE", "2"))
 RETENTION_SECONDS = 180

@@ -1,4 +1,4 @@
-"""What should happen to the orders of ``soak_site.py``, and the checks that it did."""
+"""What should happen to the orders of ``soaks/django_site.py``, and the checks that it did."""
 
 import math
 import time
@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from typing import NamedTuple
 
-from soak_ledger import FOLDER, Ledger, Spans, overlap, wrong_stages
+from soaks.ledger import FOLDER, Ledger, Spans, overlap, wrong_stages
 
 RETENTION_SECONDS = 600
 TIMER_SECONDS = 2

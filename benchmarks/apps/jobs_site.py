@@ -12,7 +12,7 @@ from django.core.management import execute_from_command_line
 from django.db import models, transaction
 
 if __name__ == "__main__":
-    import jobs_site  # noqa: F401  # the workers find the job under this name
+    from apps import jobs_site  # noqa: F401, PLW0406  # the workers find the job under this name
 
     execute_from_command_line()
     sys.exit()
@@ -34,7 +34,7 @@ settings.configure(
         }
     },
     INSTALLED_APPS=APPS.get(CONTENDER, ["flowactor.ext.django"]),
-    FLOWACTOR={"connect": f"127.0.0.1:{BROKER}", "app": "jobs_site:app"},
+    FLOWACTOR={"connect": f"127.0.0.1:{BROKER}", "app": "apps.jobs_site:app"},
     USE_TZ=True,
     **({"TASKS": TASKS} if CONTENDER == "task" else {}),
 )
@@ -70,7 +70,9 @@ def receipt(order: int) -> None:
 if CONTENDER == "celery":
     from celery import Celery
 
-    os.environ["DJANGO_SETTINGS_MODULE"] = "jobs_site"  # Celery then manages Django's connections
+    os.environ["DJANGO_SETTINGS_MODULE"] = (
+        "apps.jobs_site"  # Celery then manages Django's connections
+    )
     app = Celery(broker=f"redis://127.0.0.1:{BROKER}")
     app.conf.update(CELERY_ACKS_LATE=True, CELERY_IGNORE_RESULT=True, CELERY_DB_REUSE_MAX=100_000)
     task = app.task(receipt, name="receipt")

@@ -20,13 +20,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from programs import family, send
-from soak_ledger import FOLDER, Ledger, Spans, is_in_step, read_ledger
+from support.programs import family, send
 
 import flowactor as fa
 from flowactor.limits import LEVEL
+from soaks.ledger import FOLDER, Ledger, Spans, is_in_step, read_ledger
 
-HERE = Path(__file__).resolve().parent
+BENCHMARKS = Path(__file__).resolve().parents[1]
 RELEASED = FOLDER / "released"
 PATIENCE_SECONDS = 300
 """For an order, a command or a recovery. It is long, because other jobs may share the cores."""
@@ -46,7 +46,7 @@ def option_parser(description: str, *, rate: float) -> argparse.ArgumentParser:
 
 
 def environment(*, is_old: bool, release: int = 2) -> dict[str, str]:
-    code = RELEASED if is_old else HERE.parent
+    code = RELEASED if is_old else BENCHMARKS.parent
     return os.environ | {"PYTHONPATH": str(code), "SOAK_RELEASE": str(release)}
 
 
@@ -67,7 +67,7 @@ class Server:
         with (FOLDER / f"{self.name}.log").open("ab") as log:
             self.process = subprocess.Popen(
                 [sys.executable, *self.arguments, *cores],
-                cwd=HERE,
+                cwd=BENCHMARKS,
                 env=environment(is_old=self.is_old, release=self.release),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -120,7 +120,7 @@ class CommandError(RuntimeError):
 async def python(*arguments: object, is_old: bool = False) -> str:
     """Run a program with today's or the released flowactor, and return its output."""
     words = [str(each) for each in arguments]
-    options = {"cwd": HERE, "env": environment(is_old=is_old), "stderr": subprocess.PIPE}
+    options = {"cwd": BENCHMARKS, "env": environment(is_old=is_old), "stderr": subprocess.PIPE}
     process = await asyncio.create_subprocess_exec(
         sys.executable, *words, stdout=subprocess.PIPE, **options
     )
@@ -167,7 +167,7 @@ class Soak:
     def __init__(self, options: argparse.Namespace) -> None:
         FOLDER.mkdir()
         if options.upgrade_from:
-            path = HERE.parent / f"tests/released/flowactor-{options.upgrade_from}.tar.xz"
+            path = BENCHMARKS.parent / f"tests/released/flowactor-{options.upgrade_from}.tar.xz"
             with tarfile.open(path) as archive:
                 archive.extractall(RELEASED, filter="data")
             compileall.compile_dir(RELEASED, quiet=1)  # or every process would do that at once

@@ -1,0 +1,1 @@
+"""One workload, its implementation on each engine, and the rounds that compare them."""

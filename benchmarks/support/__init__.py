@@ -1,0 +1,1 @@
+"""Tools that many benchmarks share: options, reports, processes and prepared data."""
