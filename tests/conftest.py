@@ -23,6 +23,12 @@ from tests import old_click  # noqa: F401
 from tests.processes.warm import warm_starter
 from tests.soak import is_soak, parse_part, part_of
 
+pytest.register_assert_rewrite(
+    "tests.storage.corruption_cases",
+    "tests.storage.directory_cases",
+    "tests.storage.state_store_cases",
+)
+
 settings.register_profile(
     "fast",
     max_examples=50,  # the soak uses "ci"

@@ -21,7 +21,7 @@ from flowactor.errors import InvalidInput, StorageCorrupt
 from flowactor.raft import Entry, EntryKind
 from flowactor.storage import Image
 from flowactor.stores import read_object
-from tests.backups.test_writer import START, Store
+from tests.backups.clocked_store import START, Store
 
 DAY = 86_400
 TOKENS = count()

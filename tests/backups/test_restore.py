@@ -12,7 +12,6 @@ from trio.testing import MockClock
 
 import flowactor as fa
 from flowactor.backups import parts
-from flowactor.backups.restore import restore_backup
 from flowactor.backups.verify import Verified, verify_backup
 from flowactor.cluster.bootstrap import check_usable, stored_identity
 from flowactor.codec import records
@@ -27,27 +26,12 @@ from flowactor.raft import Entry, EntryKind
 from flowactor.simulation.disk.device import Device
 from flowactor.storage import read_identity
 from flowactor.stores import MemoryStore, open_store, read_object
-from flowactor.transport.memory import MemoryNetwork, MemoryTransport
-from tests.cluster.harness import InlineDisk, SeededEntropy, TrioClock, cluster
+from flowactor.transport.memory import MemoryNetwork
+from tests.backups.restoring import APP, Waiter, new_node, restore
+from tests.cluster.harness import InlineDisk, cluster
 from tests.features.messages.conftest import add_group
 from tests.simulation.disk.building import MishapDevice, make_device, make_disk
 
-
-@fa.workflow
-class Waiter:
-    def __init__(self) -> None:
-        self.word = ""
-
-    async def run(self, prefix: str) -> str:
-        await fa.wait_condition(lambda: self.word != "")
-        return prefix + self.word
-
-    @fa.signal
-    def say(self, word: str) -> None:
-        self.word = word
-
-
-APP = fa.App([Waiter])
 RUNS = 6
 LOSE_A_PAGE = (
     "CREATE TABLE t (a); PRAGMA writable_schema=1; DELETE FROM sqlite_schema WHERE name='t'"
@@ -84,30 +68,9 @@ def store(original):
     return copy
 
 
-def restore(store, backup, disk, **options):
-    with closing(disk):
-        return restore_backup(
-            store, backup, disk, address="new:1", entropy=SeededEntropy("new"), now_ns=1, **options
-        )
-
-
 def verify(store, backup):
     with closing(make_disk(make_device())) as disk:
         return verify_backup(store, backup, disk)
-
-
-def new_node(network, folder, number, app=APP):
-    address = f"new:{number}"
-    join = () if number == 1 else ("new:1",)
-    config = fa.NodeConfig(data=folder / str(number), listen=address, join=join, insecure=True)
-    world = fa.World(
-        clock=TrioClock(),
-        entropy=SeededEntropy(address),
-        transport=MemoryTransport(network, address),
-        disk=InlineDisk,
-        warm_seconds=0,
-    )
-    return fa.Node(app, config, world)
 
 
 @pytest.mark.long

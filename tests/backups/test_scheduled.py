@@ -10,7 +10,7 @@ from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Depth, Scenario, Start
 from flowactor.stores import MemoryStore
 from tests.cluster.harness import cluster
-from tests.metrics.test_metrics import scrape
+from tests.metrics.scraping import scrape
 
 AGE = ("flowactor_backup_age_seconds", ())
 

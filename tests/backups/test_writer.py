@@ -17,30 +17,14 @@ from flowactor.errors import (
     StorageCorrupt,
     Unavailable,
 )
-from flowactor.raft import Configuration, Entry, EntryKind, Snapshot
+from flowactor.raft import Entry, EntryKind
 from flowactor.storage import Image
-from flowactor.stores import MemoryStore, open_store, read_object
+from flowactor.stores import open_store, read_object
+from tests.backups.clocked_store import START, Store
 
 STATE = bytes(range(250))
 IMAGE = Image(7, len(STATE), blake2b(STATE, digest_size=32).digest())
-START = Snapshot(7, 2, Configuration((1, 2), (3,), context=b"context"), 5)
 ENTRIES = [Entry(3, index, EntryKind(index % 3), bytes(index * 4)) for index in range(8, 14)]
-
-
-class Store(MemoryStore):
-    """Has a clock that the test sets, and can refuse to delete."""
-
-    seconds = 0
-    deletes_left = 10**9
-
-    def __init__(self):
-        super().__init__(lambda: self.seconds * 10**9)
-
-    def delete(self, key):
-        if (left := self.deletes_left) == 0:
-            raise Unavailable("the store is down")
-        self.deletes_left = left - 1
-        super().delete(key)
 
 
 @pytest.fixture

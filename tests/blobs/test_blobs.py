@@ -19,7 +19,7 @@ import flowactor as fa
 from flowactor.blobs import encryption, transfers
 from flowactor.blobs.encryption import HEADER_BYTES, TAG_BYTES
 from flowactor.stores import MemoryStore, open_store, read_object
-from tests.stores.test_conformance import store  # noqa: F401
+from tests.stores.every_store import store  # noqa: F401
 
 CHUNK = encryption.CHUNK_BYTES
 DATA = Random(1).randbytes(3 * CHUNK + 5)

@@ -9,7 +9,7 @@ import trio
 import flowactor as fa
 from flowactor.cluster.runs.pending_proposals import PendingProposals
 from tests.cluster.harness import InlineDisk, cluster
-from tests.features.test_problems import found, restart
+from tests.features.problems import found, restart
 
 GIB = 2**30
 BEGUN: list[int] = []

@@ -14,7 +14,7 @@ from flowactor.machine.events import RunStarted
 from flowactor.machine.history import Arrived
 from flowactor.observability.events import LevelNotRaised, LinkUp
 from tests.cluster.harness import OUTSIDE, Cluster, cluster
-from tests.cluster.runs.test_signals import Collect
+from tests.cluster.runs.collecting import Collect
 
 APP = fa.App([Collect])
 

@@ -10,7 +10,7 @@ from flowactor.codec.deltas import DEPTH_MAX, apply_delta, base_number, make_del
 from flowactor.codec.sealing import HEAD, envelopes_in, key_id_of, plain_size
 from flowactor.errors import KeyMissing, UnsealError
 from flowactor.limits import OPERATION_BYTES_MAX, PAYLOAD_BYTES_MAX
-from tests.codec.test_sealing import BLOB, RING, sealer
+from tests.codec.sealers import BLOB, RING, sealer
 
 FIRST = Random(1).randbytes(5000)
 SECOND = FIRST + b"SECRET" + BLOB.encode()

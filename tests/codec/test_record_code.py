@@ -15,7 +15,7 @@ from flowactor.codec import record_layouts as reference
 from flowactor.codec import records
 from flowactor.codec.record_code import DECODERS, ENCODERS, MISFITS
 from flowactor.machine.operations import Advance
-from tests.codec.test_records import all_layouts
+from tests.codec.layouts import all_layouts
 
 SAMPLES = {
     int: (0, 1, -7, 2**70),

@@ -1,7 +1,5 @@
 """Records: one encoding for each value, and only valid records from hostile bytes."""
 
-import importlib
-import pkgutil
 import typing
 from typing import Any
 
@@ -11,8 +9,7 @@ from attrs import evolve, fields, frozen
 from hypothesis import given
 from hypothesis import strategies as st
 
-import flowactor
-from flowactor.codec import record_layouts, records
+from flowactor.codec import records
 from flowactor.codec.record_layouts import record, since, without_later_fields
 from flowactor.errors import InvalidInput, MalformedDataError
 from flowactor.machine.commands import ArmTimer, RetryRule, ScheduleStep, SetVariable
@@ -22,6 +19,7 @@ from flowactor.machine.failures import Failure
 from flowactor.machine.operations import Advance, InboxRef, OpenSession
 from flowactor.machine.requests import SignalRun
 from tests.codec.facts import FULL, GOLDEN, Everything, Leaf
+from tests.codec.layouts import all_layouts
 from tests.codec.processes import output_elsewhere
 
 
@@ -41,13 +39,6 @@ def test_every_kind_of_field_round_trips():
     assert back == value
     assert back.site == "s"
     assert records.encode(back) == records.encode(value)
-
-
-def all_layouts() -> list[Any]:
-    for module in pkgutil.walk_packages(flowactor.__path__, "flowactor."):
-        if not module.name.endswith("__main__") and not module.name.startswith("flowactor.ext."):
-            importlib.import_module(module.name)
-    return [layout for _, layout in sorted(record_layouts.BY_TAG.items())]
 
 
 @pytest.mark.long

@@ -17,17 +17,11 @@ from flowactor.limits import LEVEL
 from flowactor.machine.failures import Failure, Frame
 from flowactor.machine.values.input_digests import input_digest
 from flowactor.machine.values.sealed_failures import open_failure, seal_failure
-from flowactor.security.keys import KeyRing, Keys
+from flowactor.security.keys import KeyRing
+from tests.codec.sealers import BLOB, RING, sealer
 
-RING = KeyRing(b"h" * 32).add("k1", b"1" * 32).use("k1")
 SMALL = cbor2.dumps("SECRET")
 LONG = cbor2.dumps("SECRET" * 1000)
-BLOB = "fablob_" + "0123456789abcdef" * 2
-
-
-def sealer(ring=RING, compress=False):
-    keys = None if ring is None else Keys(ring)
-    return Sealer(keys, compress=compress, token_hex=secrets.token_hex)
 
 
 @pytest.mark.parametrize("key_id", ["k", "k" * 23, "k" * 24, "k" * 64])

@@ -47,7 +47,7 @@ from flowactor.stores.objects import ObjectStore
 from flowactor.testing.crashes.trial import Trial
 from flowactor.testing.crashes.watchdog import Watchdog as CrashWatchdog
 from tests.concurrency.gil.paced import until
-from tests.simulation.real_steps.test_bodies import scenario_of
+from tests.simulation.real_steps.scenarios import scenario_of
 
 pytestmark = pytest.mark.processes
 

@@ -8,10 +8,9 @@ from pathlib import Path
 import pytest
 
 from tests.docs.blocks import DOCS, INTEGRATION_PAGES, PAGES, PROGRAM, files_of, name, save_files
+from tests.docs.markup import CODE
 
 LINK = re.compile(r"\[[^\]]*\]\(([^)#:]*)(?:#([^)]+))?\)")
-CODE = re.compile(r"^ *```.*?^ *```$|`[^`]*`", re.DOTALL | re.MULTILINE)
-"""In code, ``Table[Note]("notes")`` is not a link."""
 FENCED = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 

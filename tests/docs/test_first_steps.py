@@ -15,7 +15,7 @@ import httpx
 import pytest
 
 from tests.docs.blocks import DOCS, PROGRAM, ROOT, save_files
-from tests.examples.test_embedding import READY_SECONDS, ask, program
+from tests.examples.programs import READY_SECONDS, ask, program
 
 README, TUTORIAL = ROOT / "README.md", DOCS / "tutorial.md"
 

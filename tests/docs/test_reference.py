@@ -24,7 +24,7 @@ from flowactor.observability.event_log import EVENT_LEVELS
 from flowactor.protocol.requests import Ended
 from flowactor.protocol.worker_views import WorkerView, summed_up
 from flowactor.workflow import encode_failure
-from tests.docs.test_docs import CODE
+from tests.docs.markup import CODE
 
 DOCS = Path(__file__).parents[2] / "docs"
 OUTPUT = (DOCS / "reference/output.md").read_text()

@@ -8,7 +8,7 @@ from itertools import islice
 import httpx
 import pytest
 
-from tests.examples.test_embedding import ROOT, ask, environment, program, uvicorn
+from tests.examples.programs import ROOT, ask, environment, program, uvicorn
 from tests.processes.addresses import free_addresses
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]

@@ -1,86 +1,36 @@
 """Runs each program of ``docs/examples/embedding`` in real processes, as its docstring says."""
 
-import http.client
-import os
 import re
-import signal
 import subprocess
 import sys
-import time
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 from threading import Thread
 
 import pytest
 
+from tests.examples.programs import (
+    PROGRAMS,
+    READY_SECONDS,
+    ROOT,
+    ask,
+    environment,
+    program,
+    uvicorn,
+)
 from tests.processes.addresses import free_addresses
 
-ROOT = Path(__file__).parents[2]
-PROGRAMS = ROOT / "docs/examples/embedding"
 PAGE = ROOT / "docs/guides/embedding.md"
-READY_SECONDS = 60.0
-END_SECONDS = 30.0
 CHARGED = '["tea paid 450 cents","label of tea"]'
 
 pytestmark = pytest.mark.processes
-
-
-def environment(**given):
-    """That of a program in the folder of the programs."""
-    return os.environ | {"PYTHONPATH": str(PROGRAMS), "PYTHONHASHSEED": "0"} | given
-
-
-@contextmanager
-def program(folder, *command, **given):
-    """``python -m ...`` with these variables, until the block ends; then it must end by SIGTERM."""
-    with (folder / f"{command[0]}.log").open("w+") as log:
-        process = subprocess.Popen(
-            [sys.executable, "-m", *command],
-            cwd=folder,
-            env=environment(**given),
-            stdout=log,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-        )
-        try:
-            yield process
-            process.send_signal(signal.SIGTERM)
-            assert process.wait(END_SECONDS) in {0, -signal.SIGTERM}
-        finally:
-            if process.poll() is None:
-                os.killpg(process.pid, signal.SIGKILL)
-                process.wait()
-            log.seek(0)
-            sys.stdout.write(log.read())  # pytest shows it if the test fails
-
-
-def ask(address, method, path):
-    """The status and the text of an answer, once the server listens."""
-    deadline = time.monotonic() + READY_SECONDS
-    while True:
-        connection = http.client.HTTPConnection(address, timeout=READY_SECONDS)
-        try:
-            connection.request(method, path)
-            answer = connection.getresponse()
-            return answer.status, answer.read().decode().strip()
-        except ConnectionError:
-            assert time.monotonic() < deadline, f"nobody listens at {address}"
-            time.sleep(0.05)
-        finally:
-            connection.close()
 
 
 @pytest.fixture
 def addresses():
     """One for the web server, one for the node."""
     return free_addresses(2)
-
-
-def uvicorn(web, module, *options):
-    host, port = web.split(":")
-    return ["uvicorn", f"{module}:web", "--host", host, "--port", port, *options]
 
 
 def hypercorn(web, module):

@@ -22,8 +22,9 @@ from flowactor.workflow.steps.definition import STEP_NAMES
 from tests.cluster.conftest import _fresh_world
 from tests.cluster.harness import cluster
 from tests.features.messages.conftest import add_group
+from tests.features.problems import found, restart
 from tests.features.queues.jobs import Job, Parent
-from tests.metrics.test_metrics import scrape
+from tests.metrics.scraping import scrape
 
 __all__ = ["_fresh_world"]
 
@@ -53,17 +54,6 @@ class Till:
 def app(*workflows, schedules=(), **limits):
     queues = [fa.Queue("q", **limits)]
     return fa.App([Job, Parent, Till, *workflows], queues=queues, schedules=schedules)
-
-
-async def found(client):
-    await trio.sleep(1)
-    return [(each.kind, each.name, each.count) for each in (await client.status()).problems]
-
-
-async def restart(c, new_app):
-    await c.stop(1)
-    await c.start(1, app=new_app)
-    await c.settle()
 
 
 @pytest.mark.long

@@ -24,7 +24,7 @@ from flowactor.flows import (
     timer,
 )
 from tests.library.shop import Approval, Order
-from tests.library.test_flows import EMPTY, Context, Work
+from tests.library.work_flow import EMPTY, Context, Work
 from tests.workflow.driver import Driver
 
 

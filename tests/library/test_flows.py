@@ -22,26 +22,8 @@ from flowactor.flows import (
     merge,
 )
 from flowactor.library.flow_context import Places
-from tests.library.shop import once
+from tests.library.work_flow import EMPTY, Context, Work, begin, collect, noted, work
 from tests.workflow.driver import Driver
-
-
-class Context(TypedDict):
-    total: Annotated[int, operator.add]
-    log: Annotated[list[str], operator.add]
-    arrived: Annotated[list[str], in_log_order(operator.add)]
-    last: str
-
-
-EMPTY = Context(total=0, log=[], arrived=[], last="")
-
-
-def noted(name: str) -> dict[str, object]:
-    return {"total": 1, "log": [name], "arrived": [name], "last": name}
-
-
-async def begin(context: Context, names: list[str]) -> NextAll[str]:
-    return NextAll(names)
 
 
 async def begin_any(context: Any, names: list[str]) -> NextAll[str]:
@@ -51,20 +33,6 @@ async def begin_any(context: Any, names: list[str]) -> NextAll[str]:
 @fa.step
 async def work_any(context: Any, name: str) -> Next[str]:
     return Next(name)
-
-
-@fa.step(retry=once)
-async def work(context: Context, name: str) -> Next[str]:
-    if name == "bad":
-        raise ValueError("bad work")
-    return Next(name.upper(), noted(name))
-
-
-async def collect(context: Context, names: list[str]) -> Next[str]:
-    return Next(" ".join(names), {"log": ["collected"]})
-
-
-Work = flow("work", begin, edge(begin, work), join(work, collect), context=EMPTY)
 
 
 def step_named(run: Driver, value: str) -> Any:

@@ -32,14 +32,9 @@ from flowactor.flows import (
 from flowactor.testing import check, current_world, scenarios, simulate_test
 from tests.library import floxide
 from tests.library.floxide import Order
+from tests.library.floxide_logs import LOGS
 from tests.workflow.driver import Driver
 
-LOGS = [
-    "InitialNode: starting workflow",
-    "SplitNode: spawning two branches",
-    "BranchA executed",
-    "BranchB executed",
-]
 sizes = pytest.mark.parametrize("nodes", [1, 3])
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from flowactor.flows import Hold, NodeError, NodeEvent, PendingWork, edge, fallback, flow, join
-from tests.library.test_flows import EMPTY, Context, Work, begin, collect, work
+from tests.library.work_flow import EMPTY, Context, Work, begin, collect, work
 from tests.workflow.driver import Driver
 
 

@@ -7,7 +7,6 @@ import httpx
 import prometheus_client
 import pytest
 import trio
-from prometheus_client.parser import text_string_to_metric_families
 
 import flowactor as fa
 from flowactor.limits import METRIC_SERIES_MAX
@@ -16,6 +15,7 @@ from flowactor.metrics.exposition import Counter, Durations, Metric, histogram_l
 from flowactor.metrics.step_metrics import StepTotals
 from flowactor.workflow import StepCall, StepInfo
 from tests.cluster.harness import Cluster, cluster
+from tests.metrics.scraping import Scrape, scrape
 from tests.released.surface.web import labels_of
 
 
@@ -51,25 +51,6 @@ class Refund:
                 await saga.step(charge, 1, undo=lambda _: fa.gather(charge(2), charge(3)))
                 raise ValueError("sold out")
         await charge(4)
-
-
-class Scrape:
-    """The metrics of a node, read back with Prometheus' own parser."""
-
-    def __init__(self, text: str) -> None:
-        self.families = {family.name: family for family in text_string_to_metric_families(text)}
-        self.samples = {
-            (sample.name, tuple(sorted(sample.labels.items()))): sample.value
-            for family in self.families.values()
-            for sample in family.samples
-        }
-
-    def __call__(self, name: str, /, **labels: str) -> float:
-        return self.samples.get((name, tuple(sorted(labels.items()))), 0)
-
-
-async def scrape(node: fa.Node) -> Scrape:
-    return Scrape(node.metrics.text(await node.metrics.read()))
 
 
 class Scrapes:

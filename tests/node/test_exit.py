@@ -13,8 +13,8 @@ import trio
 import flowactor as fa
 from flowactor.machine.level import ONLY_FAILURES_COUNT
 from tests.cluster.harness import InlineDisk, TrioClock, cluster
+from tests.cluster.upgrading import upgrade
 from tests.cluster.wires import Wires
-from tests.features.repair.test_levels import upgrade
 from tests.steps.computing import kills_its_process
 
 pytestmark = pytest.mark.long

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 import flowactor as fa
-from tests.features.calls.test_streams import COUNTED
+from tests.features.calls.reading_streams import COUNTED
 from tests.features.calls.together import together
 from tests.features.calls.workflows import Account, Count, Decision, Purchase, words
 

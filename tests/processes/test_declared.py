@@ -8,7 +8,7 @@ import trio
 import flowactor as fa
 from tests.library.flowraft import Checked, Inventory, Notified, Order, Shop
 from tests.library.floxide import Branches
-from tests.library.test_floxide import LOGS
+from tests.library.floxide_logs import LOGS
 from tests.processes.outside import moment
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]

@@ -5,17 +5,16 @@ import signal
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 import pytest
 
 from flowactor.cli.exit_codes import Exit
+from tests.processes.containers import NEW_CONTAINER, first_child
 
 pytestmark = pytest.mark.processes
 
 NODE = ["-m", "flowactor", "node", "--listen", "127.0.0.1:0", "--data", "data", "--bootstrap"]
 NODE += ["--app", "slow:app"]
-NEW_CONTAINER = ("unshare", "--pid", "--fork", "--kill-child")
 SLOW_APP = """
 import time
 from pathlib import Path
@@ -26,14 +25,6 @@ try:
 except BaseException:
     time.sleep(60)
 """
-
-
-def first_child(process: subprocess.Popen[bytes]) -> int:
-    """The process that a command has started, once it is there."""
-    children = Path(f"/proc/{process.pid}/task/{process.pid}/children")
-    while not (found := children.read_text().split()):
-        time.sleep(0.01)
-    return int(found[0])
 
 
 @pytest.fixture(params=["process", "container"])

@@ -13,10 +13,10 @@ import trio
 
 import flowactor as fa
 from tests.processes import fragile
+from tests.processes.containers import NEW_CONTAINER, first_child
 from tests.processes.machine_faults import STOP_SECONDS, Life, cores_starter
 from tests.processes.machines import Machine, has_ended, sale, settled, until
 from tests.processes.outside import FOLDER
-from tests.processes.test_early_signals import NEW_CONTAINER, first_child
 
 pytestmark = [pytest.mark.processes, pytest.mark.long, pytest.mark.timeout(600)]
 

@@ -20,7 +20,7 @@ from flowactor.security import Account, Role, Tokens, new_token
 from flowactor.security.authority import Authority
 from flowactor.security.tokens import TOKEN_BYTES
 from tests.cli.conftest import Commands
-from tests.features.tracing.test_spans import provider, spans
+from tests.features.tracing.recorded_spans import provider, spans
 from tests.processes import on_workers
 from tests.processes.addresses import free_addresses
 from tests.processes.on_workers import app

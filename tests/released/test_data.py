@@ -1,15 +1,13 @@
 """What was stored in each data format opens whole in this version: ``README.md``."""
 
-import lzma
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 import trio
-from attrs import evolve
 
 import flowactor as fa
-from flowactor.client.exports import ExportedHistory, read_histories
+from flowactor.client.exports import ExportedHistory
 from flowactor.codec import records
 from flowactor.limits import NANOSECONDS
 from flowactor.machine.entries import Batch, decode_batch, encode_batch, encode_kept
@@ -22,8 +20,8 @@ from flowactor.raft.messages import Append
 from flowactor.testing.replay import replay_histories
 from flowactor.transport import message_batches as frames
 from flowactor.transport.memory import MemoryNetwork, MemoryTransport
+from tests.released.comparing import comparable, exported, fixture, shape
 from tests.released.opening import (
-    DATA,
     LaterClock,
     Opened,
     node_at,
@@ -69,19 +67,6 @@ def histories() -> dict[str, ExportedHistory]:
     return {run_id: found for folder in FORMATS for run_id, found in exported(folder).items()}
 
 
-def exported(folder: str) -> dict[str, ExportedHistory]:
-    """The exported histories of one format by their run ids."""
-    found = {}
-    for history in read_histories(fixture(folder, "histories.jsonl.xz").splitlines()):
-        assert isinstance(history, ExportedHistory), history
-        found[history.run_id] = history
-    return found
-
-
-def fixture(folder: str, name: str) -> bytes:
-    return lzma.decompress((DATA / folder / name).read_bytes())
-
-
 # -- directories ----------------------------------------------------------------------------------
 
 
@@ -125,25 +110,6 @@ async def as_it_was(c: Opened, kept: Any, histories: dict[str, ExportedHistory])
     assert view.cluster == kept.view.cluster
     assert view.settings[: len(kept.view.settings)] == kept.view.settings
     assert shape(view) == shape(kept.view)
-
-
-def comparable(run: Any) -> Any:
-    """A run without what a new start of the nodes changes: who performs it, and which attempt is
-    under way. With its own type registered again an orphan is parked no more.
-    """
-    steps = tuple(
-        evolve(step, attempt=0, last_failure=None) if step.state == "running" else step
-        for step in run.steps
-    )
-    run = evolve(run, owner=0, epoch=0, diverged="", steps=steps)
-    if run.workflow_type == "Orphan":
-        return evolve(run, status=fa.RunStatus.RUNNING, reason="")
-    return run
-
-
-def shape(view: Any) -> list[Any]:
-    nodes = [(node.node, node.address, node.disk) for node in view.nodes]
-    return [nodes, *((group.group, group.members, group.slots) for group in view.placements)]
 
 
 @pytest.mark.long

@@ -8,8 +8,8 @@ import trio
 import flowactor as fa
 from flowactor.limits import NANOSECONDS
 from flowactor.testing.replay import replay_histories
+from tests.released.comparing import comparable, exported, shape
 from tests.released.opening import opened, unpack, until
-from tests.released.test_data import comparable, exported, shape
 from tests.released.workflows_v1 import Outside
 from tests.released.workflows_v4 import APP, HOUR, LINE, ROWS, Asking, Cart, Listener, book
 

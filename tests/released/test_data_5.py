@@ -6,8 +6,8 @@ import trio
 import flowactor as fa
 from flowactor.limits import NANOSECONDS
 from flowactor.testing.replay import replay_histories
+from tests.released.comparing import comparable, exported
 from tests.released.opening import opened, unpack, until
-from tests.released.test_data import comparable, exported
 from tests.released.workflows_v4 import HOUR, ROWS, Listener
 from tests.released.workflows_v5 import APP, Desk, Shelf
 

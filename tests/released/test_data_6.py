@@ -1,22 +1,15 @@
 """The directories and backups of data format 6 open whole in this version: ``README.md``."""
 
-from contextlib import closing
-
 import pytest
 import trio
-from attrs import evolve
 
 import flowactor as fa
-from flowactor.backups.catalog import find_backup
-from flowactor.backups.restore import restore_backup
 from flowactor.limits import NANOSECONDS
-from flowactor.storage import DirectoryDisk
-from flowactor.stores import open_store
 from flowactor.testing.replay import replay_histories
-from tests.cluster.harness import SeededEntropy
 from tests.released import workflows_v6 as v6
+from tests.released.comparing import comparable, exported
 from tests.released.opening import KEYS, opened, unpack, until
-from tests.released.test_data import comparable, exported
+from tests.released.restoring import restored
 from tests.released.workflows_v4 import HOUR, Listener, book
 
 RESULTS = {
@@ -71,16 +64,6 @@ async def test_open_runs_finish(cluster, source, tmp_path, autojump_clock):
             await check_results(c.client)
             await check_actors_and_variables(c.client, fa.Blobs(tmp_path / "blobs"))
             await until(lambda: all(len(same) == 1 for same in c.digests().values()), "one state")
-
-
-def restored(kept):
-    """Return the cluster of one node that the backup in the archive gives."""
-    store, address = open_store(kept.folder / "backups"), kept.addresses[0]
-    kept.directory(1).rename(kept.folder / "replaced")
-    with closing(DirectoryDisk(kept.directory(1))) as disk:
-        settings = {"address": address, "entropy": SeededEntropy(6), "now_ns": kept.now_ns}
-        restore_backup(store, find_backup(store, None), disk, **settings)
-    return evolve(kept, addresses=(address,))
 
 
 async def finish_runs(client):

@@ -17,9 +17,9 @@ from flowactor.testing.replay import replay_histories
 from flowactor.transport.memory import MemoryTransport
 from tests.cluster.harness import SeededEntropy
 from tests.released import workflows_v7 as v7
+from tests.released.comparing import comparable, exported
 from tests.released.opening import DATA, KEYS, LaterClock, opened, unpack, until
-from tests.released.test_data import comparable, exported
-from tests.released.test_data_6 import restored
+from tests.released.restoring import restored
 from tests.released.workflows_v4 import HOUR, Listener
 
 pytestmark = pytest.mark.long

@@ -15,9 +15,9 @@ from flowactor.testing.replay import replay_histories
 from tests.processes.machines import free_ports
 from tests.processes.nodes import ROOT, NodeProcess
 from tests.released import workflows_v8 as v8
+from tests.released.comparing import comparable, exported
 from tests.released.opening import DATA, KEYS, opened, unpack, until
-from tests.released.test_data import comparable, exported
-from tests.released.test_data_6 import restored
+from tests.released.restoring import restored
 from tests.released.workflows_v4 import HOUR, Listener
 
 pytestmark = pytest.mark.long

@@ -8,9 +8,9 @@ from flowactor.machine.history import AttemptFailed
 from flowactor.testing.replay import replay_histories
 from tests.released import workflows_v8 as v8
 from tests.released import workflows_v9 as v9
+from tests.released.comparing import comparable, exported
 from tests.released.opening import KEYS, opened, unpack, until
-from tests.released.test_data import comparable, exported
-from tests.released.test_data_6 import restored
+from tests.released.restoring import restored
 from tests.released.workflows_v4 import HOUR
 
 pytestmark = pytest.mark.long

@@ -26,6 +26,7 @@ from flowactor.security import Account, Role
 from flowactor.workflow import HandlerKind
 from tests.cluster.harness import cluster
 from tests.features.actors.shop import Cart
+from tests.security.access_checks import CLERK, access
 
 
 @fa.workflow
@@ -57,11 +58,6 @@ class Payroll(Order):
 
 
 APP = fa.App([Order, Refund, Payroll])
-CLERK = Account("clerk", Role.OPERATOR, ("Order", "Refund"))
-
-
-def access(node: fa.Node, observer=ignore, account=CLERK) -> Access:
-    return Access(account, node.client._sender._channel.request, observer)
 
 
 @pytest.mark.long

@@ -13,7 +13,7 @@ import flowactor as fa
 from flowactor.security import Account, Role
 from flowactor.security.authority import Authority, read_certificate, write_for_browser
 from flowactor.transport.system import open_tls
-from tests.security.test_tls import shake_hands
+from tests.security.handshakes import shake_hands
 
 URI = x509.UniformResourceIdentifier
 NODE, OPERATOR = URI("flowactor:role:node"), URI("flowactor:role:operator")

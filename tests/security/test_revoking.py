@@ -14,8 +14,8 @@ from flowactor.transport.hello import Hello, with_facts
 from flowactor.transport.link import dial_and_greet
 from flowactor.transport.system import open_tls
 from flowactor.transport.websocket import WebSocketTransport
+from tests.features.workers.parcels import PARCEL
 from tests.features.workers.remote import APP, JOIN_JSON, RawWorker, ship
-from tests.features.workers.test_protocol import PARCEL
 
 
 @pytest.fixture

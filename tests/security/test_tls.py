@@ -21,6 +21,7 @@ from flowactor.transport.hello import PEER, Hello
 from flowactor.transport.link import dial_and_greet
 from flowactor.transport.system import open_tls
 from flowactor.transport.websocket import WebSocketConnection, WebSocketTransport
+from tests.security.handshakes import shake_hands
 
 ACCOUNTS = [
     Account("n1", Role.NODE),
@@ -331,23 +332,6 @@ async def test_encrypted_frames_leave_without_a_task(certs, tmp_path):
         with pytest.raises(fa.Unavailable, match="no longer valid"):
             await sender.send(b"")
         assert not far.is_readable()
-
-
-async def shake_hands(server, peer, streams=None):
-    """The server's end and the client's end of an encrypted connection."""
-    ours, theirs = streams or memory_stream_pair()
-    ends = []
-
-    async def offer():
-        ends.append(await peer.offer(theirs, "server"))
-
-    try:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(offer)
-            accepted = await server.accept(ours, "client")
-    except ExceptionGroup as group:
-        raise group.exceptions[0] from None
-    return accepted, ends[0]
 
 
 async def test_a_client_cannot_play_a_node(certs):

@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 from flowactor.errors import StorageCorrupt, StorageError, StorageFull, StoragePoisoned
 from flowactor.ports import RowWrite
 from flowactor.raft import EntryKind
-from flowactor.raft.log import size_bytes
 from flowactor.storage import DirectoryDisk, InlineWorker, LogStore, LogWriter, StateStore
 from tests.storage.building import (
     EVERYTHING,
@@ -32,7 +31,13 @@ from tests.storage.building import (
     state,
     write,
 )
+from tests.storage.corruption_cases import (
+    test_missing_entry_is_corruption,
+    test_state_ahead_of_its_log_is_corruption,
+)
 from tests.storage.faulty_vfs import Mark, faulty_vfs
+
+__all__ = ["test_missing_entry_is_corruption", "test_state_ahead_of_its_log_is_corruption"]
 
 WAL_HEADER_BYTES, FRAME_BYTES = 32, 24 + 4096
 
@@ -219,29 +224,6 @@ def test_damaged_entry_stops_only_its_group(faulty, tmp_path):
             store.read(ONE, 1, 3, EVERYTHING)
         assert store.recover(TWO, 0, EVERYTHING).entries == entries(1, 3)
         store.persist([(TWO, write(entry(4)))])
-
-
-def test_state_ahead_of_its_log_is_corruption(disk):
-    """The missing entries were applied, so they were acknowledged and then lost."""
-    with opened_log(disk) as store:
-        store.persist([(ONE, append(3))])
-        with pytest.raises(StorageCorrupt, match=r"group 1: .*applied 4 beyond the end 3"):
-            store.recover(ONE, 4, EVERYTHING)
-
-
-def test_missing_entry_is_corruption(disk):
-    """Recovery and reads report a gap in the log and name the entry. Such a log cannot be
-    opened again.
-    """
-    with opened_log(disk) as store:
-        store.persist([(ONE, append(9))])
-        store._connection.execute("DELETE FROM entry WHERE idx = 4")
-        for call in (lambda: store.recover(ONE, 0, EVERYTHING), lambda: store.read(ONE, 2, 6, 999)):
-            with pytest.raises(StorageCorrupt, match="entry 4 of group 1 is missing"):
-                call()
-        assert store.recover(ONE, 6, size_bytes(entry(6))).entries == entries(6, 9)
-    with pytest.raises(StorageCorrupt, match="rows of group 1 are missing or misplaced"):
-        LogStore.open(disk)
 
 
 HIDDEN = {

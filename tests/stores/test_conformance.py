@@ -7,18 +7,12 @@ import tracemalloc
 import pytest
 
 from flowactor.errors import InvalidInput, NotFound
-from flowactor.stores import MemoryStore, open_store, read_object
+from flowactor.stores import MemoryStore, read_object
+from tests.stores.every_store import store
+
+__all__ = ["store"]
 
 MIB = 1024 * 1024
-
-
-@pytest.fixture(params=["memory", "directory", pytest.param("s3", marks=pytest.mark.long)])
-def store(request, tmp_path):
-    if request.param == "memory":
-        return MemoryStore(time.time_ns)
-    if request.param == "directory":
-        return open_store(tmp_path / "not" / "yet")
-    return open_store(f"s3://{request.getfixturevalue('s3').new_bucket()}/some/prefix")
 
 
 def keys(store, folder=""):

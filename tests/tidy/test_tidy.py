@@ -209,6 +209,21 @@ def a_test_says_what_it_proves(source: Source) -> Iterator[str]:
             yield at(source, node, f"{node.name} does not say what it proves: give it a docstring")
 
 
+def nobody_imports_a_test_file(source: Source) -> Iterator[str]:
+    """Shared code lives in helper modules, so that editing one test file cannot break another."""
+    if not source.within("tests"):
+        return
+    for node in source.of(ast.Import, ast.ImportFrom):
+        modules = [alias.name for alias in node.names]
+        if isinstance(node, ast.ImportFrom):
+            parent = node.module or ""
+            is_package = (ROOT / parent.replace(".", "/")).is_dir()
+            if not is_package:
+                modules = [parent]
+        if any(module.rpartition(".")[2].startswith("test_") for module in modules):
+            yield at(source, node, "imports a test file: move the shared code to a helper module")
+
+
 def no_test_sleeps(source: Source) -> Iterator[str]:
     """Only a test of real processes may let real time pass; others turn a mock clock, or wait for
     the thing itself. Inside a workflow a foreign sleep is refused before it sleeps.
@@ -302,6 +317,14 @@ RULES: tuple[tuple[Rule, str, str, str], ...] = (
         "tests/a.py",
         "def test_a():\n x = 1",
         "def test_a():\n 'It is so.'",
+    ),
+    (nobody_imports_a_test_file, "tests/a.py", "import tests.test_b", "import tests.b"),
+    (nobody_imports_a_test_file, "tests/a.py", "from tests import test_b", "from tests import b"),
+    (
+        nobody_imports_a_test_file,
+        "tests/a.py",
+        "from tests.test_b import c",
+        "from tests.b import test_c",
     ),
     (no_test_sleeps, "tests/a.py", "trio.sleep(0.1)", "trio.sleep(0)"),
     (no_test_sleeps, "tests/a.py", "time.sleep(delay)", "fa.sleep(delay)"),

@@ -2,7 +2,6 @@
 
 import json
 import shutil
-import ssl
 import subprocess
 import time
 from queue import SimpleQueue
@@ -16,12 +15,12 @@ import flowactor as fa
 from flowactor.observability.events import AccountActed, AccountRefused
 from flowactor.security import Account, Role
 from flowactor.security.authority import Authority, read_certificate, write_for_browser
-from flowactor.security.certificates import AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, REVOKED_FILE
+from flowactor.security.certificates import AUTHORITY_FILE, REVOKED_FILE
 from flowactor.security.tokens import Tokens
 from flowactor.web.routes import PAGES
 from tests.processes.tab import Tab, needs_browser
 from tests.simulation.timeline.browser import needs
-from tests.web.conftest import Visitor
+from tests.web.visiting import visit
 from tests.web.workflows import Fickle, Order, app
 
 OPERATOR = Account("otto", Role.OPERATOR, ["Order", "Sum"])
@@ -60,15 +59,6 @@ def site(tmp_path_factory):
             yield SimpleNamespace(
                 folder=folder, config=config, node=node, events=events, url=url, secret=secret
             )
-
-
-def visit(site, name):
-    context = ssl.create_default_context(cafile=site.folder / "node" / AUTHORITY_FILE)
-    if name:
-        context.load_cert_chain(
-            site.folder / name / CERTIFICATE_FILE, site.folder / name / KEY_FILE
-        )
-    return Visitor(base_url=site.url, verify=context, timeout=30, trust_env=False)
 
 
 def audited(site, kind, account, request):

@@ -2,7 +2,6 @@
 
 import re
 from datetime import UTC, datetime, timedelta
-from functools import partial
 
 import pytest
 import trio
@@ -14,11 +13,13 @@ from flowactor.limits import LEVEL
 from flowactor.security import Account, Role
 from flowactor.web.charts import PERIODS, chart_of
 from flowactor.web.site import build_site
-from flowactor.web.visit import Site
 from flowactor.web.visitors import TrustedVisitors
-from tests.cluster.harness import TrioClock, cluster
-from tests.security.test_access import access
+from tests.cluster.harness import cluster
+from tests.security.access_checks import access
+from tests.web.clocks import page_clock
 from tests.web.reading import check_numbers, get, section, words
+
+__all__ = ["page_clock"]
 
 
 class Declined(Exception):
@@ -39,14 +40,6 @@ async def overview_payroll() -> None:
 
 WORKFLOWS = [overview_order, overview_payroll]
 APP = fa.App(WORKFLOWS, queues=[fa.Queue("mails", concurrency=1)])
-
-
-@pytest.fixture(autouse=True)
-def page_clock(monkeypatch):
-    """Pages take the time from the same clock as the nodes."""
-    clock = TrioClock()
-    monkeypatch.setattr("flowactor.web.site.Site", partial(Site, clock=clock))
-    return clock
 
 
 async def work(client):

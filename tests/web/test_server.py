@@ -12,12 +12,7 @@ from starlette.responses import PlainTextResponse
 
 import flowactor as fa
 from flowactor.web.server import bind, serving
-
-
-@fa.workflow(version=1)
-class Greet:
-    async def run(self, name: str) -> str:
-        return f"hello {name}"
+from tests.web.greeting import Greet
 
 
 def config(folder, web):

@@ -8,7 +8,7 @@ import flowactor as fa
 from flowactor.identity import slot_of
 from flowactor.limits import LEVEL
 from tests.cluster.harness import cluster
-from tests.web.test_server import Greet
+from tests.web.greeting import Greet
 
 
 @pytest.mark.long

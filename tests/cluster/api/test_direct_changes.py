@@ -4,20 +4,12 @@ import pytest
 import trio
 
 import flowactor as fa
-from flowactor.concurrency.bridge import LoopPortal
 from flowactor.errors import CallerError
 from flowactor.limits import HELD_SECONDS_MAX, LINGER_SECONDS_EACH
-from tests.cluster.harness import Cluster, cluster
+from tests.cluster.api.direct_changes import direct
+from tests.cluster.harness import cluster
 
 APP = fa.App([])
-
-
-async def direct(c: Cluster, number: int, nursery: trio.Nursery):
-    """A variable at version 1, and its session, as a node with a real clock has them."""
-    client = fa.Client(c.client(number)._sender._channel, home=LoopPortal(nursery))
-    variable = client.variable("v", int)
-    assert await variable.set(0) == 1
-    return variable, client._sender._session
 
 
 async def test_outcomes(tmp_path, autojump_clock, nursery):

@@ -8,7 +8,7 @@ import trio
 from flowactor.identity import slot_of
 from flowactor.placement.operations import MoveSlots
 from tests.cluster.harness import cluster
-from tests.cluster.test_moving import APP, Counts, topology, two_groups
+from tests.cluster.moving import APP, Counts, topology, two_groups
 
 
 async def collect(stream, into):

@@ -19,8 +19,8 @@ from flowactor.limits import (
 )
 from flowactor.machine.operations import ReassignRuns
 from flowactor.raft import Append, AppendReply
-from tests.cluster.api.test_direct_changes import direct
-from tests.cluster.group.test_storage import Stall, StallingDisk
+from tests.cluster.api.direct_changes import direct
+from tests.cluster.group.stalling_disks import Stall, StallingDisk
 from tests.cluster.harness import cluster
 
 APP = fa.App([])

@@ -15,7 +15,7 @@ from flowactor.limits import LARGE_BYTES_MIN, RESEND_SECONDS
 from flowactor.machine import Machine
 from flowactor.storage import DirectoryDisk
 from flowactor.storage.workers import InlineWorker
-from tests.cluster.group.test_storage import Stall, StallingWorker
+from tests.cluster.group.stalling_disks import Stall, StallingWorker
 from tests.cluster.harness import OUTSIDE, TrioClock, cluster
 from tests.cluster.wires import WiredConnection
 

@@ -14,9 +14,9 @@ from flowactor.observability.events import (
     SnapshotReceived,
     SnapshotSent,
 )
+from tests.cluster.group.compaction import EAGER
 from tests.cluster.harness import OUTSIDE, cluster
 
-EAGER = Compaction(entries_max=10, trailing_entries=2, held_times_max=1, cache_bytes_max=0)
 SLOW = TransferRate(chunk_bytes=1000, window_bytes_max=2000, tick_bytes_max=4000)
 
 

@@ -1,67 +1,21 @@
 """One node's disk fails, fills up or hangs, while the other nodes continue."""
 
-from collections import deque
-from functools import partial
-
 import pytest
 import trio
-from attrs import Factory, define
 
 import flowactor as fa
 from flowactor.cluster.api.router import FIRST_GROUP
 from flowactor.errors import StorageCorrupt, StorageFull, StoragePoisoned
 from flowactor.observability.events import StorageFailed
-from flowactor.storage import DirectoryDisk, LogStore
+from flowactor.storage import LogStore
 from flowactor.storage.file_names import state_file
-from flowactor.storage.workers import InlineWorker
+from tests.cluster.group.stalling_disks import Stall, StallingDisk, on_node
 from tests.cluster.harness import OUTSIDE, InlineDisk, cluster
 from tests.cluster.workflows import Chain
 from tests.storage.faulty_vfs import faulty_vfs
 
 APP = fa.App([Chain])
 LENGTH = 30
-
-
-@define
-class Stall:
-    """A disk that can hang. Jobs wait until it is released."""
-
-    hangs: bool = False
-    waiting: deque = Factory(deque)
-
-    def release(self):
-        self.hangs = False
-        while self.waiting:
-            self.waiting.popleft()()
-
-
-class StallingWorker(InlineWorker):
-    def __init__(self, stall):
-        super().__init__()
-        self._stall = stall
-
-    def submit(self, job, done):
-        if self._stall.hangs:
-            self._stall.waiting.append(partial(super().submit, job, done))
-        else:
-            super().submit(job, done)
-
-
-class StallingDisk(DirectoryDisk):
-    def __init__(self, path, stall):
-        super().__init__(path)
-        self._stall = stall
-
-    def worker(self, name):
-        return StallingWorker(self._stall) if name.endswith("log") else InlineWorker()
-
-
-def on_node(number, special):
-    """Returns a disk factory: ``special(path)`` for the first process of this node, and a healthy
-    disk otherwise.
-    """
-    name = f"node-{number}-life-0"
-    return lambda path: special(path) if path.name == name else InlineDisk(path)
 
 
 async def start_chain(c, number):

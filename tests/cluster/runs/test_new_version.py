@@ -8,7 +8,7 @@ from flowactor.limits import LEVEL
 from flowactor.machine.level import CONTINUE_IN_NEW_VERSION
 from flowactor.observability.events import RunDiverged
 from flowactor.testing import assert_replays
-from tests.cluster.group.test_snapshots import EAGER
+from tests.cluster.group.compaction import EAGER
 from tests.cluster.harness import OUTSIDE, cluster
 from tests.cluster.workflows import gated
 

@@ -22,9 +22,9 @@ from flowactor.machine.operations import DrainNode
 from flowactor.machine.replies import RunStatus
 from flowactor.observability.events import ActorFailed, LeaderChanged, RunDiverged
 from flowactor.placement.operations import MoveSlots
-from tests.cluster.group.test_snapshots import EAGER
+from tests.cluster.group.compaction import EAGER
 from tests.cluster.harness import OUTSIDE, cluster
-from tests.cluster.test_moving import topology, two_groups
+from tests.cluster.moving import topology, two_groups
 from tests.cluster.workflows import gated
 
 

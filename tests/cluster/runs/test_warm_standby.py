@@ -9,7 +9,7 @@ import flowactor as fa
 from flowactor.limits import WARM_RENEWALS_MAX, WARM_SAMPLE_RUNS, WARM_SECONDS
 from flowactor.observability.events import RunDiverged
 from tests.cluster.harness import OUTSIDE, Cluster, cluster
-from tests.cluster.runs.test_residency import Collects, in_memory
+from tests.cluster.runs.residency import Collects, in_memory
 
 
 @fa.workflow(standby="hot")

@@ -20,7 +20,7 @@ from flowactor.machine.retention.index import phase_of
 from flowactor.machine.state import RunState
 from flowactor.ports import RowWrite
 from flowactor.protocol.selection import Bound, Criteria, SelectRuns
-from tests.cluster.service.test_listing import OLDER_TABLES, ask, opened, row_of, shorten, write
+from tests.cluster.service.stored_runs import OLDER_TABLES, ask, opened, row_of, shorten, write
 
 SLOTS = RowWrite("slots", (0,), (1023, "served", 0, 0))
 NOON = datetime(2026, 3, 1, 12, tzinfo=UTC)

@@ -2,7 +2,7 @@
 
 import threading
 from collections import Counter
-from contextlib import closing, contextmanager
+from contextlib import closing
 from datetime import UTC, datetime
 from functools import partial
 from random import Random
@@ -14,20 +14,19 @@ from attrs import evolve
 import flowactor as fa
 from flowactor.cluster.api.cluster_status import _group_view
 from flowactor.cluster.api.run_lists import select_everywhere
-from flowactor.cluster.service import cell_search, listing, queries
+from flowactor.cluster.service import queries
 from flowactor.cluster.service.listing import select_runs
 from flowactor.machine import TABLES
 from flowactor.machine.retention.index import phase_of
-from flowactor.machine.rows.tables import run_values
 from flowactor.machine.state import RunState
 from flowactor.ports import RowWrite
 from flowactor.protocol.requests import Request
 from flowactor.protocol.run_views import SelectedRuns
-from flowactor.protocol.selection import Criteria, ListPlace, SelectRuns
+from flowactor.protocol.selection import Criteria, SelectRuns
 from flowactor.storage import DirectoryDisk, InlineWorker, StateStore
 from tests.cluster.harness import cluster
+from tests.cluster.service.stored_runs import OLDER_TABLES, ask, opened, row_of, shorten, write
 
-OLDER_TABLES = [evolve(table, indexes=(), tallies=(), rare=(), derived=()) for table in TABLES]
 LETTERS = "ab%_é\U0010ffff"
 
 
@@ -38,29 +37,6 @@ class Sleeps:
 
 
 APP = fa.App([Sleeps])
-
-
-@contextmanager
-def opened(folder, tables=TABLES):
-    with (
-        closing(DirectoryDisk(folder)) as disk,
-        closing(StateStore(disk, 1, tables, InlineWorker(), on_failure=pytest.fail)) as store,
-    ):
-        yield store
-
-
-def shorten(monkeypatch, entries):
-    for module in (listing, cell_search):
-        monkeypatch.setattr(module, "SHORT_MAX", entries)
-
-
-def write(store, rows):
-    store.write(rows, store.applied_index + 1)
-    store.flush()
-
-
-def row_of(run):
-    return RowWrite("runs", (run.run_id,), run_values(run))
 
 
 def tags_of(run):
@@ -74,15 +50,6 @@ def attribute_rows(runs):
         for place in [(run.workflow_type, phase_of(run.status), run.started_ns)]
         for name, value in tags_of(run).items()
     ]
-
-
-def ask(store, criteria, limit, after=None, count_max=100):
-    found = []
-    place = after and ListPlace(after.started_ns, after.workflow_id, after.run_id)
-    store.read(partial(select_runs, SelectRuns(criteria, limit, count_max, place), 0), found.append)
-    if isinstance(found[0], BaseException):
-        raise found[0]
-    return found[0]
 
 
 def change_runs(store, runs, random):

@@ -17,7 +17,7 @@ from flowactor.machine.state import RunState
 from flowactor.ports import RowWrite
 from flowactor.protocol.requests import Request
 from flowactor.protocol.statistics import GetStatistics, RunStatistics, joined
-from tests.cluster.service.test_listing import opened, row_of, write
+from tests.cluster.service.stored_runs import opened, row_of, write
 
 ERRORS = ["builtins.ValueError", "a" * 23, "b" * 24, "é" * 100, "c" * 255, "d" * 256, "e" * 700]
 """Names on both sides of each length at which their encoding changes."""

@@ -27,9 +27,8 @@ from flowactor.errors import InvalidInput
 from flowactor.machine.failure_members import MEMBERS
 from flowactor.machine.failures import Failure
 from flowactor.workflow.engine.failures import checked_failure
+from tests.codec.payloads.colliding_keys import COLLIDING, MAP, pairs
 from tests.codec.processes import ROOT
-
-COLLIDING = [number * (2**61 - 1) for number in range(300)]
 
 
 class Left(pydantic.BaseModel):
@@ -69,11 +68,6 @@ def from_json(value: Any, hint: Any) -> Any:
     return from_api_json(payloads.parse_json(json.dumps(value), "value"), hint, "value")
 
 
-def pairs(keys: list[Any]) -> bytes:
-    return b"".join(cbor2.dumps(key) + b"\x00" for key in keys)
-
-
-MAP = b"\xb9\x01\x2c" + pairs(COLLIDING)
 TUPLES = [[-1 - (number >> bit & 1) for bit in range(9)] for number in range(300)]
 
 

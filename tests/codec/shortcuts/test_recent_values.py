@@ -23,7 +23,7 @@ from flowactor.codec.shortcuts import recent_values
 from flowactor.limits import LEVEL, RECENT_VALUES_BYTES_MAX
 from flowactor.workflow import Signature
 from tests.codec.random_classes import same
-from tests.codec.shortcuts.test_generated_code import (
+from tests.codec.shortcuts.random_values import (
     Item,
     Line,
     Open,

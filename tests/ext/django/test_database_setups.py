@@ -14,24 +14,17 @@ from django.test import override_settings
 
 import flowactor as fa
 from flowactor.ext.django import models, once, routing, send, start
-from flowactor.ext.django.hook import OwnConnections
 from flowactor.ext.django.tables import Tables
 from flowactor.ext.outbox.relay import Round
-from flowactor.testing import step_attempt
 from tests.ext.django import setups
+from tests.ext.django.attempts import attempt
 from tests.ext.django.conftest import check_ids
+from tests.ext.django.order_notes import Order, note
 from tests.ext.django.shop.models import Entry
-from tests.ext.django.test_messages import Order, note
 from tests.ext.killing import is_killed
 
 pytestmark = pytest.mark.processes
 PLAIN_SERVERS = [x for x in setups.SETUPS if x.id.startswith("plain") and "sqlite" not in x.id]
-
-
-def attempt(step, *args, key, number=1):
-    hook = OwnConnections()(fa.Invocation("step", "test"))
-    with step_attempt(attempt=number, idempotency_key=key), hook:
-        return step(*args)
 
 
 def count(alias, case):

@@ -12,28 +12,10 @@ import flowactor as fa
 from flowactor.ext.django import asend, conf, get_client, make_app, models, send, start
 from flowactor.ext.django.testing import local_node
 from tests.ext.django.conftest import exists, until
+from tests.ext.django.order_notes import Order, note
 from tests.ext.django.shop.workflows import echo
 
-
-@fa.workflow
-class Order:
-    def __init__(self):
-        self.notes = []
-
-    async def run(self) -> list[str]:
-        await fa.wait_condition(lambda: "end" in self.notes)
-        return self.notes
-
-    @fa.signal
-    def note(self, text: str) -> None:
-        self.notes.append(text)
-
-
 APP = make_app([Order])
-
-
-def note(text, workflow_id="order"):
-    return fa.Message.signal(workflow_id, Order.note, text)
 
 
 def test_messages_follow_the_transaction(alias):

@@ -14,8 +14,8 @@ from flowactor.ext.outbox.reading import has_rows_for
 from flowactor.steps.django_connections import budget
 from tests.ext.conftest import MySQLDatabase, create_mysql_database, pgbouncer
 from tests.ext.django import setups
-from tests.ext.django.test_database_setups import attempt
-from tests.ext.django.test_messages import Order, note
+from tests.ext.django.attempts import attempt
+from tests.ext.django.order_notes import Order, note
 
 pytestmark = pytest.mark.processes
 

@@ -10,8 +10,8 @@ import pytest
 import flowactor as fa
 from flowactor.ext import system
 from flowactor.ext.outbox import delivery
+from tests.ext.sqlalchemy.order_notes import Order, note, notes, relay, write
 from tests.ext.sqlalchemy.shop import Shop
-from tests.ext.sqlalchemy.test_messages import Order, note, notes, relay, write
 
 pytestmark = pytest.mark.processes
 

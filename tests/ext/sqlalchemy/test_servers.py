@@ -16,9 +16,9 @@ from flowactor.ext.sqlalchemy import Database
 from flowactor.ext.sqlalchemy.tables import Tables
 from tests.ext.conftest import create_mysql_database
 from tests.ext.sqlalchemy import setups
+from tests.ext.sqlalchemy.attempts import attempt
+from tests.ext.sqlalchemy.order_notes import Order, note, write
 from tests.ext.sqlalchemy.shop import Base, Entry, Shop
-from tests.ext.sqlalchemy.test_messages import Order, note, write
-from tests.ext.sqlalchemy.test_sessions import attempt
 
 pytestmark = pytest.mark.processes
 

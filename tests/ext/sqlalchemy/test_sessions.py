@@ -11,20 +11,15 @@ from sqlalchemy.orm import Session, sessionmaker
 
 import flowactor as fa
 from flowactor.ext.sqlalchemy import Database
-from flowactor.testing import step_attempt
 from tests.ext.killing import is_killed
 from tests.ext.sqlalchemy import setups
+from tests.ext.sqlalchemy.attempts import attempt
 from tests.ext.sqlalchemy.setups import TENANT
 from tests.ext.sqlalchemy.shop import Base, Entry, write
 
 pytestmark = pytest.mark.processes
 both_databases = pytest.mark.parametrize("database", ["sqlite", "postgres"])
 CALL = fa.call("ship")
-
-
-def attempt(step, *args, key="a", number=1):
-    with step_attempt(attempt=number, idempotency_key=key):
-        return step(*args)
 
 
 def write_twice(session, text: str) -> int:

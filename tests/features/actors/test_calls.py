@@ -7,7 +7,7 @@ import trio
 
 import flowactor as fa
 from tests.cluster.harness import cluster
-from tests.cluster.test_moving import two_groups
+from tests.cluster.moving import two_groups
 
 
 @fa.workflow

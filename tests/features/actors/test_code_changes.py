@@ -9,6 +9,7 @@ import trio
 
 import flowactor as fa
 from tests.cluster.harness import OUTSIDE, cluster
+from tests.features.actors.deploying import deploy
 from tests.features.actors.shop import TEA, Cart, Item, app
 
 
@@ -34,15 +35,6 @@ class UnfitCart:
     @fa.signal
     def note(self, text: str) -> None:
         self.items += 1
-
-
-async def deploy(c, new):
-    c.kill(1)
-    await c.dead(1)
-    await c.start(app=new)
-    await c.settle()
-    await trio.sleep(1)
-    return c.client(1).get_actor("Cart", "ann")
 
 
 @pytest.mark.long

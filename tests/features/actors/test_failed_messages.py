@@ -19,7 +19,7 @@ from flowactor.observability import ignore
 from flowactor.protocol.validation import readable_at
 from flowactor.security import Account, Role
 from tests.cluster.harness import cluster
-from tests.features.actors.test_code_changes import deploy
+from tests.features.actors.deploying import deploy
 from tests.machine.conftest import SECOND, Group
 
 DAY = 86_400

@@ -7,7 +7,7 @@ from flowactor.identity import slot_of
 from flowactor.machine.actors import lifecycle
 from flowactor.placement.operations import MoveSlots
 from tests.cluster.harness import OUTSIDE, cluster
-from tests.cluster.test_moving import topology, two_groups
+from tests.cluster.moving import topology, two_groups
 from tests.features.actors.shop import TEA, Cart, Counter, app
 
 

@@ -18,7 +18,7 @@ from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Scenario, Start, Update
 from flowactor.testing import assert_replays
 from tests.cluster.harness import cluster
-from tests.cluster.test_moving import topology
+from tests.cluster.moving import topology
 from tests.features.messages.conftest import add_group
 from tests.machine.rows import Rows
 

@@ -16,7 +16,7 @@ from tests.cli.conftest import Commands
 from tests.features.actors import shop
 from tests.features.actors.shop import TEA, Cart
 from tests.web.conftest import Visitor
-from tests.web.test_access import visit
+from tests.web.visiting import visit
 
 
 @pytest.fixture(scope="module")

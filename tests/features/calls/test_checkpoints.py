@@ -14,7 +14,7 @@ from flowactor.stores import MemoryStore
 from flowactor.testing.replay import assert_replays
 from flowactor.transport.memory import MemoryNetwork
 from flowactor.workflow.steps import checkpoints
-from tests.backups.test_restore import new_node, restore
+from tests.backups.restoring import new_node, restore
 from tests.cli.conftest import Commands
 from tests.cluster.harness import InlineDisk, cluster
 from tests.features.calls.checkpointed import (
@@ -35,7 +35,7 @@ from tests.features.calls.checkpointed import (
     slowly,
     spell,
 )
-from tests.features.calls.test_updates import ONE, SIZES
+from tests.features.calls.cluster_sizes import ONE, SIZES
 from tests.features.messages.conftest import add_group
 from tests.web.conftest import Visitor
 

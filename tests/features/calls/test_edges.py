@@ -15,8 +15,8 @@ from flowactor.protocol.validation import readable_at
 from flowactor.security import Account as User
 from flowactor.security import Role
 from tests.cluster.harness import cluster
-from tests.cluster.test_moving import topology, two_groups
-from tests.features.calls.test_streams import COUNTED, read
+from tests.cluster.moving import topology, two_groups
+from tests.features.calls.reading_streams import COUNTED, read
 from tests.features.calls.together import after, together
 from tests.features.calls.workflows import Account, Count, Decision, Purchase, app, flood
 

@@ -3,7 +3,7 @@
 import pytest
 
 import flowactor as fa
-from tests.features.calls.test_streams import read
+from tests.features.calls.reading_streams import read
 from tests.features.calls.together import after, together
 from tests.features.calls.workflows import Account, count_to_ten, words
 

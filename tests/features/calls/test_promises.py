@@ -4,7 +4,7 @@ import pytest
 
 import flowactor as fa
 from flowactor.testing.replay import assert_replays
-from tests.features.calls.test_updates import ONE, SIZES
+from tests.features.calls.cluster_sizes import ONE, SIZES
 from tests.features.calls.together import together
 from tests.features.calls.workflows import Decision, OverdrawnError, Purchase, app
 

@@ -9,7 +9,7 @@ from tests.cli.conftest import Commands
 from tests.features.calls import unruly
 from tests.features.calls.unruly import Guarded
 from tests.features.calls.workflows import WORKFLOWS, Account, Count, Purchase, flood, words
-from tests.metrics.test_metrics import Scrape
+from tests.metrics.scraping import Scrape
 from tests.web.conftest import visitor
 
 __all__ = ["visitor"]

@@ -7,15 +7,10 @@ from flowactor.codec.payloads.api import payload_to_json
 from flowactor.machine.interaction import streams
 from flowactor.steps import reports
 from flowactor.testing.replay import assert_replays
-from tests.features.calls.test_updates import ONE, SIZES, handles
+from tests.features.calls.cluster_sizes import ONE, SIZES, handles
+from tests.features.calls.reading_streams import COUNTED, read
 from tests.features.calls.together import after, together
 from tests.features.calls.workflows import Count, Misuse, app, beat, flood, words
-
-COUNTED = ["begin", *map(str, range(1, 11)), "end"]
-
-
-async def read(run, **options):
-    return [word async for word in run.stream(words, **options)]
 
 
 @pytest.mark.long

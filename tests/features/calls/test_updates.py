@@ -6,15 +6,9 @@ import pytest
 
 import flowactor as fa
 from flowactor.testing.replay import assert_replays
+from tests.features.calls.cluster_sizes import ONE, SIZES, handles
 from tests.features.calls.together import after, together
 from tests.features.calls.workflows import LIMIT, Account, OverdrawnError, Purchase, app
-
-ONE = pytest.mark.simulated(nodes=1)
-SIZES = pytest.mark.parametrize("size", [pytest.param(1, marks=ONE), 3])
-
-
-async def handles(cluster, workflow_id):
-    return [(await cluster.client_of(node)).get_handle(workflow_id) for node in cluster.serving]
 
 
 @pytest.mark.long

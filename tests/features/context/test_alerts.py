@@ -7,7 +7,7 @@ import trio
 
 import flowactor as fa
 from flowactor.testing import assert_replays
-from tests.features.repair.test_levels import upgrade
+from tests.cluster.upgrading import upgrade
 from tests.features.sealing.vaults import K1, SECRET
 
 ALERTS: list[tuple[fa.FailedRun, dict[str, str], float]] = []

@@ -17,7 +17,7 @@ from flowactor.machine.level import CONTEXTS
 from flowactor.protocol.validation import checked_payload
 from flowactor.testing import assert_replays
 from flowactor.workflow import definition_of
-from tests.features.repair.test_levels import upgrade
+from tests.cluster.upgrading import upgrade
 
 Context = dict[str, str]
 ACME = {"tenant": "acme"}

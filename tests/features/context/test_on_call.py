@@ -12,9 +12,9 @@ from flowactor.limits import ATTEMPT_LOG_BYTES_MAX
 from flowactor.protocol.requests import DescribeRun, GetHistory, Request
 from flowactor.protocol.validation import readable_at
 from tests.features.sealing.vaults import K1, SECRET
+from tests.web.clocks import page_clock  # noqa: F401
 from tests.web.reading import check_numbers, get, section, words
 from tests.web.stuck_app import ALERTS, BROKEN, FILES, app, book, ingest, nightly, prepare, publish
-from tests.web.test_overview import page_clock  # noqa: F401
 
 
 @pytest.fixture(autouse=True)

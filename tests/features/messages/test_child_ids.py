@@ -9,8 +9,8 @@ import trio
 import flowactor as fa
 from flowactor.machine.level import CHILD_IDS_REUSED
 from tests.cluster.harness import cluster
+from tests.cluster.upgrading import upgrade
 from tests.features.messages.conftest import add_group
-from tests.features.repair.test_levels import upgrade
 
 
 @fa.workflow

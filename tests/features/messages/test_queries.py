@@ -12,8 +12,8 @@ import flowactor as fa
 from flowactor.codec.payloads.api import decode_payload
 from flowactor.identity import slot_of
 from flowactor.machine.level import RUN_QUERIES
+from tests.cluster.upgrading import upgrade
 from tests.features.messages.conftest import add_group
-from tests.features.repair.test_levels import upgrade
 
 
 @dataclass

@@ -10,20 +10,10 @@ from flowactor.cli.cluster_tables import print_cluster
 from flowactor.cli.output import Output
 from flowactor.cli.run_tables import print_family
 from flowactor.concurrency import Promise
-from flowactor.identity import slot_of
 from flowactor.limits import LEVEL
 from tests.features.messages import family, scenarios
 from tests.features.messages.conftest import add_group
-
-
-async def drained(c):
-    """Wait until no group has a row in its outbox."""
-
-    def is_empty():
-        groups = [each.group for n in c.running for each in c.node(n)._assembly.runtimes.values()]
-        return not any(group.machine.outbox.lanes for group in groups)
-
-    await c.until(is_empty, "all messages are acknowledged")
+from tests.features.messages.delivery import drained, name_in
 
 
 @pytest.mark.long
@@ -66,11 +56,6 @@ async def test_signals_keep_their_order_while_slots_move(nodes, autojump_clock):
             nursery.start_soon(scenarios.signals, c.client(1), 30, 2, 0.2)
             await add_group(c, apart=True)
         await drained(c)
-
-
-def name_in(c, group):
-    slots = c.node(1).controller.topology.slots
-    return next(name for name in "abcdefghijklmnop" if slots[slot_of(name)] == group)
 
 
 @pytest.mark.long

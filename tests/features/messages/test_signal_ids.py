@@ -6,9 +6,9 @@ import pytest
 
 import flowactor as fa
 from flowactor.machine.level import REPEATABLE_SIGNALS
+from tests.cli.conftest import Commands
+from tests.cluster.upgrading import upgrade
 from tests.features.messages.conftest import add_group
-from tests.features.messages.test_surfaces import Commands
-from tests.features.repair.test_levels import upgrade
 
 
 @fa.workflow

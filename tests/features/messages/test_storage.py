@@ -4,12 +4,12 @@ import pytest
 import trio
 
 from flowactor.observability.events import SnapshotInstalled, StorageFailed
-from tests.cluster.group.test_snapshots import EAGER
-from tests.cluster.group.test_storage import on_node
+from tests.cluster.group.compaction import EAGER
+from tests.cluster.group.stalling_disks import on_node
 from tests.cluster.harness import InlineDisk
 from tests.features.messages import family
 from tests.features.messages.conftest import add_group
-from tests.features.messages.test_scenarios import drained, name_in
+from tests.features.messages.delivery import drained, name_in
 from tests.storage.faulty_vfs import faulty_vfs
 
 

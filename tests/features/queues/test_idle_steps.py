@@ -8,7 +8,7 @@ import trio
 import flowactor as fa
 from flowactor.limits import STEPS_RUNNING_MAX
 from tests.cluster.harness import cluster
-from tests.features.values.test_changed_classes import deploy
+from tests.features.values.deploying import deploy
 
 BEGUN: list[str] = []
 QUEUE = fa.Queue("q", concurrency=1)

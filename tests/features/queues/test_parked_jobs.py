@@ -9,7 +9,7 @@ import trio
 
 import flowactor as fa
 from tests.cluster.harness import cluster
-from tests.features.values.test_changed_classes import deploy
+from tests.features.values.deploying import deploy
 
 BEGUN: list[tuple[str, int]] = []
 EXECUTING = Counter[str]()

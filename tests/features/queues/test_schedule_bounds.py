@@ -13,9 +13,9 @@ from flowactor.client.views.starting import backfill_span, backfilled
 from flowactor.observability.events import DeclarationIgnored
 from flowactor.workflow.starting.declared import declares_the_same
 from tests.cluster.harness import cluster
+from tests.cluster.upgrading import upgrade
 from tests.features.queues.jobs import Report, app_with
-from tests.features.queues.test_schedules import minutely, starts, until, until_next
-from tests.features.repair.test_levels import upgrade
+from tests.features.queues.scheduling import minutely, starts, until, until_next
 from tests.features.sealing.vaults import K1
 
 at, MINUTE = dt.datetime.fromisoformat, dt.timedelta(minutes=1)

@@ -10,7 +10,7 @@ from flowactor.security import Account, Role
 from flowactor.testing import Scenario, check
 from tests.cli.conftest import Commands
 from tests.features.queues.jobs import Caller, Echo, Job, Report, app, app_with
-from tests.security.test_access import access
+from tests.security.access_checks import access
 from tests.web.conftest import Visitor
 
 

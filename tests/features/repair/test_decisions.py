@@ -1,130 +1,27 @@
 """A retry that cannot tell whether a call repeats finished work asks the operator."""
 
-from itertools import count
-
 import pytest
 import trio
 
 import flowactor as fa
 from flowactor.machine.level import CHECKED_RETRIES
 from flowactor.testing import assert_replays
-from tests.cluster.harness import OUTSIDE
+from tests.features.repair.invoice_jobs import (
+    APP,
+    COUNTED,
+    counted,
+    invoices,
+    keyed,
+    prepared,
+    summarized,
+    tenants,
+)
+from tests.features.repair.payroll_jobs import KEYS, failed, node, payroll
 from tests.features.repair.retrying import settled
-from tests.features.repair.test_finished_work import KEYS, failed, node, pay, payroll
-from tests.features.repair.workflows import BROKEN, counts, work
+from tests.features.repair.workflows import BROKEN, counts
 
 __all__ = ["node"]
 LONG = pytest.mark.long
-NUMBERS = count()
-COUNTED = []
-
-
-@fa.step
-async def next_number() -> int:
-    return next(NUMBERS)
-
-
-@fa.step
-async def slowly() -> None:
-    OUTSIDE.bump("slow begins")
-    await trio.sleep(30)
-
-
-@fa.step(retry=fa.RetryPolicy(maximum_attempts=1))
-async def bill() -> str:
-    return await pay.function(fa.current_context()["tenant"])
-
-
-async def each(names, body):
-    results, errors = {}, []
-    for name in names:
-        try:
-            results[name] = await body(name)
-        except (ConnectionError, ValueError) as error:
-            errors.append(error)
-    if errors:
-        raise errors[0]
-    return results
-
-
-@fa.workflow
-async def invoices(names: list[str], has_branch: bool = False) -> dict[str, int]:
-    async def one(name):
-        await pay(name)
-        if has_branch and name == "a":
-            return (await fa.gather(slowly(), later_number()))[1]
-        return await next_number()
-
-    async def later_number():
-        await fa.sleep(1)
-        return await next_number()
-
-    return await each(names, one)
-
-
-@fa.workflow
-async def keyed(names: list[str]) -> dict[str, int]:
-    async def one(name):
-        await work(name)
-        await pay(f"paid {name}", key := fa.random().getrandbits(60))
-        return key
-
-    return await each(names, one)
-
-
-@fa.workflow
-async def tenants(names: list[str]) -> dict[str, str]:
-    async def one(name):
-        with fa.context(tenant=name):
-            return await bill()
-
-    return await each(names, one)
-
-
-@fa.workflow
-async def counted(names: list[str]) -> None:
-    async def one(name):
-        await pay(name)
-        if not fa.is_replaying():
-            COUNTED.append(name)
-
-    if not fa.is_replaying():
-        COUNTED.append("start")
-    await each(names, one)
-
-
-@fa.workflow
-async def summarized(names: list[str]) -> int:
-    paid = []
-
-    async def one(name):
-        paid.append(await pay(name))
-
-    async def summary() -> int:
-        return len(paid)
-
-    try:
-        await each(names, one)
-    except ConnectionError as error:
-        failure = error
-    else:
-        failure = None
-    total = await fa.compute("summary", summary)
-    if failure:
-        raise failure
-    return total
-
-
-@fa.workflow
-async def prepared(names: list[str]) -> dict[str, str]:
-    async def one(name):
-        await work(f"prepare {name}")
-        return await pay(name)
-
-    return await each(names, one)
-
-
-APP = fa.App([prepared, invoices, keyed, tenants, counted, summarized, payroll])
 
 
 async def question(run):

@@ -6,6 +6,7 @@ from attrs import evolve
 
 import flowactor as fa
 from flowactor.client.forks.planning import fork_request
+from tests.features.repair.failed_runs import failed
 from tests.features.repair.workflows import (
     BROKEN,
     Careful,
@@ -18,14 +19,6 @@ from tests.features.repair.workflows import (
     counts,
     work,
 )
-
-
-async def failed(client, broken, *call, **options):
-    BROKEN.add(broken)
-    run = await client.start(*call, **options)
-    assert (await run.wait()).status is fa.RunStatus.FAILED
-    BROKEN.remove(broken)
-    return run
 
 
 @pytest.mark.long

@@ -8,7 +8,7 @@ import trio
 import flowactor as fa
 from tests.cluster.harness import cluster
 from tests.features.messages.conftest import add_group
-from tests.features.repair.test_fork import failed
+from tests.features.repair.failed_runs import failed
 from tests.features.repair.workflows import BROKEN, Line, counts, work
 
 PRICES: list[str] = []

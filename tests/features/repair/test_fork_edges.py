@@ -15,7 +15,7 @@ from flowactor.machine.interaction.promises import parse_token
 from flowactor.machine.requests import SettlePromise
 from flowactor.machine.retention.attributes import Filing, Keep
 from tests.cluster.harness import cluster
-from tests.features.repair.test_fork import failed
+from tests.features.repair.failed_runs import failed
 from tests.features.repair.workflows import BROKEN, Careful, Fan, Line, Parent, counts, work
 
 

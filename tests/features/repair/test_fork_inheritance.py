@@ -17,8 +17,8 @@ from flowactor.protocol import old_clients
 from flowactor.protocol.requests import ExportHistory, Request
 from flowactor.protocol.validation import readable_at
 from tests.cluster.harness import cluster
+from tests.cluster.upgrading import upgrade
 from tests.features.messages.conftest import add_group
-from tests.features.repair.test_levels import upgrade
 from tests.features.repair.workflows import BROKEN, Line, counts, work
 
 

@@ -1,11 +1,10 @@
 """Repair and queues in a cluster that has a node of an earlier version."""
 
 import pytest
-import trio
 
 import flowactor as fa
-from flowactor.limits import LEVEL
 from tests.cluster.harness import cluster
+from tests.cluster.upgrading import upgrade
 from tests.features.messages.conftest import add_group
 from tests.features.repair.workflows import BROKEN, Line, counts
 
@@ -19,15 +18,6 @@ class Foreman:
 
 
 APP = fa.App([Line, Foreman], queues=[LINES])
-
-
-async def upgrade(c, *numbers):
-    for number in numbers:
-        await c.stop(number)
-        c.members[number].level = LEVEL
-        await c.start(number)
-        await c.settle()
-    await trio.sleep(2)
 
 
 @pytest.mark.long

@@ -13,9 +13,7 @@ import pytest
 import flowactor as fa
 from flowactor.cli.commands import bulk
 from tests.cli.conftest import Commands
-from tests.features.repair import closing_jobs
-from tests.features.repair import test_decisions as decisions
-from tests.features.repair import test_fork_sagas as sagas
+from tests.features.repair import closing_jobs, invoice_jobs, sagas
 from tests.features.repair.workflows import APP, BROKEN, Line
 from tests.web.conftest import Visitor
 
@@ -118,7 +116,7 @@ def test_the_dashboard_forks_pauses_and_resumes(node):
 def test_doubtful_calls_are_decided_by_command_and_on_the_page(tmp_path):
     """Both work for one run and for many."""
     config = fa.NodeConfig(data=tmp_path, listen="127.0.0.1:0", bootstrap=True, web="127.0.0.1:0")
-    with fa.sync.Node(decisions.APP, config) as node:
+    with fa.sync.Node(invoice_jobs.APP, config) as node:
         command, client = Commands(node.address), node.client
 
         def asks(name, call):
@@ -132,7 +130,7 @@ def test_doubtful_calls_are_decided_by_command_and_on_the_page(tmp_path):
 
         BROKEN.add("a")
         for name in ("cli", "web", "plain"):
-            client.start(decisions.invoices, list("abcd"), id=name).wait(30)
+            client.start(invoice_jobs.invoices, list("abcd"), id=name).wait(30)
         BROKEN.clear()
         command.json("fork", "plain", "--matching", "arguments")
         client.get_handle("plain").result(30)

@@ -14,6 +14,7 @@ from flowactor.security import Role
 from flowactor.security.keys import Keys
 from tests.cluster.harness import cluster
 from tests.features.sealing import vaults
+from tests.features.sealing.key_rings import give, parked
 from tests.features.sealing.vaults import (
     APP,
     K1,
@@ -37,18 +38,6 @@ from tests.features.sealing.vaults import (
 def _reset():
     vaults.COMPUTED.clear()
     vaults.OUTAGE.clear()
-
-
-def give(c, ring, *numbers):
-    for number in numbers or c.members:
-        c.members[number].keys.ring = ring
-
-
-async def parked(run) -> str:
-    with trio.fail_after(60):
-        while (view := await run.describe()).status is not fa.RunStatus.PARKED:  # noqa: ASYNC110
-            await trio.sleep(0.5)
-    return view.reason
 
 
 @pytest.mark.long

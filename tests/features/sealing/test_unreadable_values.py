@@ -7,7 +7,7 @@ import flowactor as fa
 from flowactor.codec.sealing import Sealer
 from tests.cluster.harness import cluster
 from tests.features.sealing import vaults
-from tests.features.sealing.test_sealing import give, parked
+from tests.features.sealing.key_rings import give, parked
 from tests.features.sealing.vaults import (
     APP,
     K1,

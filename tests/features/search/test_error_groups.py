@@ -5,7 +5,7 @@ from flowactor.machine.failure_members import member_types
 from flowactor.machine.values.sealed_failures import seal_failure
 from flowactor.workflow import encode_failure
 from tests.cluster.harness import cluster
-from tests.codec.test_sealing import RING, sealer
+from tests.codec.sealers import RING, sealer
 
 
 @fa.step(retry=fa.RetryPolicy(maximum_attempts=1))

@@ -3,7 +3,7 @@
 import pytest
 
 import flowactor as fa
-from tests.features.tracing.test_spans import cluster, provider, spans
+from tests.features.tracing.recorded_spans import cluster, provider, spans
 
 __all__ = ["provider", "spans"]
 

@@ -5,23 +5,20 @@ import subprocess
 import sys
 import threading
 from collections import Counter
-from functools import partial
 
 import pytest
 import trio
 from opentelemetry import trace
-from opentelemetry.sdk.trace import SpanProcessor, TracerProvider, sampling
-from opentelemetry.sdk.trace.export import SimpleSpanProcessor
-from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from opentelemetry.sdk.trace import SpanProcessor, sampling
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 import flowactor as fa
-from flowactor.client.connection.system import SystemEntropy
 from flowactor.cluster.api.router import Router
 from flowactor.identity import slot_of
 from flowactor.machine.requests import StartRun
 from flowactor.machine.traces import TraceContext
 from tests.cluster import harness
+from tests.features.tracing.recorded_spans import cluster, provider, spans
 from tests.features.tracing.traced import (
     WORKFLOWS,
     Batch,
@@ -35,6 +32,8 @@ from tests.features.tracing.traced import (
     copy_rows,
 )
 
+__all__ = ["provider", "spans"]
+
 APP = fa.App(WORKFLOWS)
 RUN = [
     "run Order",
@@ -45,39 +44,6 @@ RUN = [
 ORDER = sorted(
     ["web", "web/signal packed", "web/start Order", *(f"web/start Order/{x}" for x in RUN)]
 )
-cluster = partial(harness.cluster, entropy=SystemEntropy())
-
-
-class Spans(InMemorySpanExporter):
-    def paths(self) -> list[str]:
-        """Each span with the names of its ancestors. Fails if a parent is missing."""
-        spans = self.get_finished_spans()
-        by_id = {(span.context.trace_id, span.context.span_id): span for span in spans}
-
-        def path(span) -> str:
-            if span.parent is None:
-                return span.name
-            return f"{path(by_id[span.context.trace_id, span.parent.span_id])}/{span.name}"
-
-        return sorted(map(path, spans))
-
-    def named(self, name: str) -> list:
-        return [span for span in self.get_finished_spans() if span.name == name]
-
-
-@pytest.fixture
-def provider(monkeypatch):
-    """The global provider, for one test. The API would set it for the whole process."""
-    made = TracerProvider(shutdown_on_exit=False)
-    monkeypatch.setattr(trace, "_TRACER_PROVIDER", made)
-    return made
-
-
-@pytest.fixture
-def spans(provider):
-    exporter = Spans()
-    provider.add_span_processor(SimpleSpanProcessor(exporter))
-    return exporter
 
 
 def web(context=None):

@@ -7,6 +7,7 @@ import flowactor as fa
 from flowactor.testing import check_deployment
 from tests.cluster.harness import cluster
 from tests.codec.edited_classes import HEADER, deployed
+from tests.features.values.deploying import deploy
 
 PROGRAM = """
 Status = enum.IntEnum("Status", "NEW PAID")
@@ -85,14 +86,6 @@ RESULT = "PAID 5000 PAID Decimal('1.50') PAID"
 @pytest.fixture
 def load(monkeypatch):
     return lambda source: deployed(HEADER + source, monkeypatch)
-
-
-async def deploy(c, program):
-    await c.stop()
-    await c.start(app=program.app)
-    await c.settle()
-    await trio.sleep(2)
-    return c.client(1)
 
 
 async def test_a_run_follows_a_new_member_and_a_removed_hint(tmp_path, autojump_clock, load):

@@ -18,7 +18,7 @@ from flowactor.machine.rows.history import whole_row
 from flowactor.machine.rows.schema import all_tables
 from flowactor.security.keys import Keys
 from tests.cluster.harness import cluster
-from tests.codec.test_sealing import RING
+from tests.codec.sealers import RING
 
 SEALING = pytest.mark.parametrize(
     ("ring", "compress", "level"),

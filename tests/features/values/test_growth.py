@@ -17,7 +17,7 @@ from flowactor.machine.values.sealed_records import opened
 from flowactor.security.keys import Keys
 from flowactor.testing.replay import replay_histories
 from tests.cluster.harness import cluster
-from tests.codec.test_sealing import RING
+from tests.codec.sealers import RING
 
 RINGS = pytest.mark.parametrize("ring", [None, RING], ids=["plain", "encrypted"])
 LINE = 2000

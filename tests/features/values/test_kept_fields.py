@@ -13,7 +13,7 @@ from flowactor.codec.payloads import api as payloads
 from flowactor.testing import check_deployment
 from tests.cluster.harness import cluster
 from tests.codec.edited_classes import HEADER, SORTS, VALUES, deployed
-from tests.features.values.test_changed_classes import deploy
+from tests.features.values.deploying import deploy
 
 KIND = 'Kind = enum.Enum("Kind", "A B C")\n'
 FIELDS = {hint: text.replace("{member}", "Kind.B") for hint, text in VALUES.items()}

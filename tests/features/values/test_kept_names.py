@@ -11,7 +11,7 @@ from flowactor.protocol.validation import readable_at
 from flowactor.testing import check_deployment
 from tests.cluster.harness import cluster
 from tests.codec.edited_classes import HEADER, deployed
-from tests.features.values.test_changed_classes import deploy
+from tests.features.values.deploying import deploy
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ from flowactor.worker import bodies
 from tests.cluster.harness import OUTSIDE
 from tests.features.messages.conftest import add_group
 from tests.features.workers import remote
+from tests.features.workers.parcels import PARCEL
 from tests.features.workers.remote import ENDED, JOIN_JSON, job, numbers, ship, steps_of
-from tests.features.workers.test_protocol import PARCEL
 
 pytestmark = pytest.mark.long
 

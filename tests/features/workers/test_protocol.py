@@ -28,10 +28,10 @@ from flowactor.protocol.workers import (
 )
 from flowactor.transport.hello import Hello, with_facts
 from flowactor.transport.link import dial_and_greet
-from tests.codec.payloads.test_costly_input import MAP
+from tests.codec.payloads.colliding_keys import MAP
+from tests.features.workers.parcels import PARCEL
 from tests.features.workers.remote import JOIN_JSON, Parcel, numbers, ship
 
-PARCEL = Parcel(1.5, date(2030, 1, 2))
 LARGE_TEXT = b'"' + b"x" * 40_000 + b'"'
 """JSON in a string of bytes, where a payload belongs."""
 

@@ -17,7 +17,7 @@ from flowactor.simulation.checks.clients import (
 )
 from flowactor.simulation.checks.linearizability import check_linearizable
 from flowactor.simulation.failure import CheckFailed
-from tests.simulation.checks.test_linearizability import (
+from tests.simulation.checks.variable_histories import (
     PLANS,
     delete,
     executed,

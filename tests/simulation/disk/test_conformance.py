@@ -12,18 +12,18 @@ from flowactor.testing.conformance import (
     WorkerWorld,
 )
 from tests.simulation.disk.building import HeapEventQueue, make_device, make_disk
-from tests.storage.test_directory import (
+from tests.storage.corruption_cases import (
+    test_missing_entry_is_corruption,
+    test_state_ahead_of_its_log_is_corruption,
+)
+from tests.storage.directory_cases import (
     test_damaged_identity_is_reported,
     test_directory_of_another_node_is_refused,
     test_facts_can_be_replaced,
     test_identity_is_kept,
     test_newer_storage_version_is_refused,
 )
-from tests.storage.test_rules import (
-    test_missing_entry_is_corruption,
-    test_state_ahead_of_its_log_is_corruption,
-)
-from tests.storage.test_state_store import (
+from tests.storage.state_store_cases import (
     test_close_flushes,
     test_groups_have_separate_files,
     test_index_without_rows_is_flushed,

@@ -5,12 +5,12 @@ import sys
 
 import pytest
 
-from tests.simulation.disk.test_crashes import lives
+from tests.simulation.disk.crashing import lives
 from tests.storage.building import ENVIRONMENT
 
 PROGRAM = """
 import sys
-from tests.simulation.disk.test_crashes import lives
+from tests.simulation.disk.crashing import lives
 for seed in map(int, sys.argv[1:]):
     print(seed, lives(seed, 4)[0].digest())
 """

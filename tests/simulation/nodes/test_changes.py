@@ -11,7 +11,7 @@ from flowactor.simulation.orders import Abort, Dismiss, Drain, Enlist, Found, Sh
 from flowactor.simulation.run import simulate
 from flowactor.simulation.scenario import Depth, Read
 from flowactor.simulation.trace import Kind
-from tests.simulation.test_faults import scenario
+from tests.simulation.fault_scenarios import scenario
 
 CHANGES = {
     "join": (1, (Join(2, 1.0), Join(3, 2.0, (2,)))),

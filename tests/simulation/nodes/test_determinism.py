@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from flowactor.simulation.nodes.run import simulate_nodes
-from tests.simulation.test_faults import FAULTS, scenario
+from tests.simulation.fault_scenarios import FAULTS, scenario
 
 ROOT = Path(__file__).parents[3]
 MIXED = (*FAULTS["crash"], *FAULTS["loss"], *FAULTS["reset"], *FAULTS["clock-jump"])

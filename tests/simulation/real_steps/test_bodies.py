@@ -18,7 +18,7 @@ from flowactor.errors import ConfigurationError, InvalidInput
 from flowactor.simulation.faults import PowerCut, WorkerCrash
 from flowactor.simulation.real_steps import bodies
 from flowactor.simulation.run import simulate
-from flowactor.simulation.scenario import Depth, Scenario, Start
+from flowactor.simulation.scenario import Depth, Start
 from flowactor.simulation.strike import Strike
 from flowactor.testing import (
     ScenarioFailed,
@@ -30,26 +30,14 @@ from flowactor.testing import (
     scenarios,
     simulate_test,
 )
+from tests.simulation.real_steps.scenarios import LOG, scenario_of
 
-LOG = []
 WORDS = fa.Stream("words", str)
 KINDS = ("plain", "asyncio", "trio")
 
 
 def log():
     return LOG
-
-
-def scenario_of(step, *, lifespan=None, nodes=1, loop="trio", others=(), **options):
-    """One run of a workflow that calls the step, on a small cluster."""
-
-    @fa.workflow
-    async def main() -> object:
-        return await step()
-
-    app = fa.App([main, *others], lifespan=lifespan, loop=loop)
-    options = {"setup": LOG.clear, "seconds": 1.0, "acts": (Start(0.0, "main", "m"),)} | options
-    return Scenario(app=app, nodes=nodes, real_steps=True, deviations=frozenset(), **options)
 
 
 def step_of(kind, before, after, seconds=0.0, **options):

@@ -26,7 +26,7 @@ from flowactor.workflow import summary
 from tests.cluster.harness import cluster
 from tests.workflow.driver import Driver, complete
 from tests.workflow.flows import echo
-from tests.workflow.guards import test_forgotten_awaits as older
+from tests.workflow.guards import forgetful
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"),
@@ -309,10 +309,10 @@ def test_another_task_may_await_a_stored_call():
     assert driver.run() == 1
 
 
-@pytest.mark.parametrize("how", older.WAYS)
+@pytest.mark.parametrize("how", forgetful.WAYS)
 def test_what_older_runs_found_is_still_found(how):
     """The rule of level 6 includes the rule that it replaces."""
-    driver = older.ended(how, level=EVERY_AWAIT_IS_CHECKED)
+    driver = forgetful.ended(how, level=EVERY_AWAIT_IS_CHECKED)
     assert isinstance(driver.ended, FailRun)
     assert "calls step echo without await" in summary(driver.ended.failure)
 

@@ -1,0 +1,24 @@
+"""Reads the metrics of a node the way Prometheus does."""
+
+from prometheus_client.parser import text_string_to_metric_families
+
+import flowactor as fa
+
+
+class Scrape:
+    """The metrics of a node, read back with Prometheus' own parser."""
+
+    def __init__(self, text: str) -> None:
+        self.families = {family.name: family for family in text_string_to_metric_families(text)}
+        self.samples = {
+            (sample.name, tuple(sorted(sample.labels.items()))): sample.value
+            for family in self.families.values()
+            for sample in family.samples
+        }
+
+    def __call__(self, name: str, /, **labels: str) -> float:
+        return self.samples.get((name, tuple(sorted(labels.items()))), 0)
+
+
+async def scrape(node: fa.Node) -> Scrape:
+    return Scrape(node.metrics.text(await node.metrics.read()))
