@@ -1,6 +1,12 @@
 """The node controller: carries out the steps that the reconciler (``flowactor.placement``) finds
 for this node.
 
+The *topology* says which nodes exist, and which of them should hold a replica of each Raft group.
+It is the state of the *management group*, which every node follows. For example, when the topology
+adds node 4 to group 2, the controller on node 4 opens an empty replica. The controller on the
+leader of group 2 changes the group's Raft membership, and reports the result to the management
+group. The two controllers never talk to each other.
+
 Each tick of the management group checks which replicas to open or close, and which nodes to declare
 lost. Each tick of a group that this node leads checks its next configuration and its report. Every
 change of the topology checks everything. A group with work to do does not rest.

@@ -14,7 +14,7 @@ import trio
 
 from flowactor.cluster.group.actor import ManagementGroup
 from flowactor.errors import FlowactorError
-from flowactor.identity import NodeId, SessionId
+from flowactor.identity import NodeId
 from flowactor.limits import RESEND_SECONDS, TICK_SECONDS
 from flowactor.ports import Clock
 from flowactor.protocol.peers import Peers
@@ -45,7 +45,7 @@ async def discover_peers(
         is_led: returns whether this node hears from a leader of the management group.
         on_view: called with each answer.
     """
-    request = Request(0, int(RESEND_SECONDS * 1000), SessionId(""), 0, 0, DescribeCluster())
+    request = Request.without_session(DescribeCluster(), timeout_ms=int(RESEND_SECONDS * 1000))
     while True:
         await clock.sleep(RESEND_SECONDS)
         for node in () if is_led() else filter(peers.connected, list(known())):

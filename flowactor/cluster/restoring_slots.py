@@ -44,6 +44,7 @@ def settle_slots(topology: Topology, groups: Mapping[GroupId, StoredGroup]) -> i
     machines: dict[GroupId, Machine] = {key: each.machine for key, each in groups.items()}
     owners = [_newest_copy(machines, slot) for slot in ALL_SLOTS]
     known = (each.placement(slot).move for each in machines.values() for slot in ALL_SLOTS)
+    # New moves need ids above all that the topology or any group has seen.
     numbers = count(max(topology.last_move, max(known, default=0)) + 1)
     for key, group in groups.items():
         if operations := list(_end_moves(key, machines[key], owners, numbers)):
@@ -52,9 +53,9 @@ def settle_slots(topology: Topology, groups: Mapping[GroupId, StoredGroup]) -> i
             group.append([ForgetSlots(move) for move in sorted(machines[key].moves)])
     lost = tuple(slot for slot in ALL_SLOTS if owners[slot] == NOBODY)
     if lost and groups:
-        heir = min(groups)
-        groups[heir].append(_serve_empty(next(numbers), lost, heir))
-        owners = [owner or heir for owner in owners]
+        fallback = min(groups)
+        groups[fallback].append(_serve_empty(next(numbers), lost, fallback))
+        owners = [owner or fallback for owner in owners]
     for owner in sorted(set(owners)):
         changed = [slot for slot in ALL_SLOTS if owners[slot] == owner != topology.slots[slot]]
         if changed:
@@ -87,11 +88,14 @@ def _end_moves(
             continue
         if move.phase is MigrationPhase.FINISHING:
             yield ReleaseMove(number, move.slots)
+        # Keep the slots by calling off an outgoing move, or by completing an incoming one.
+        # Otherwise get rid of them by doing the opposite.
         elif any(owners[slot] == group for slot in move.slots):
             served.update(move.slots)
             yield ReleaseMove(number, move.slots) if is_leaving else ActivateSlots(number)
         else:
             yield ForgetSlots(number) if is_leaving else ReleaseMove(number, move.slots)
+    # Delete the outdated copies that this group still serves, by pretending to move them away.
     for owner in sorted({owners[slot] for slot in served} - {group}):
         number = next(numbers)
         outdated = tuple(slot for slot in sorted(served) if owners[slot] == owner)

@@ -1,5 +1,9 @@
 """Moves hash slots between execution groups. This is the work of the two leaders in a move.
 
+Each workflow id hashes to a *slot*, and one group serves each slot. In a *move*, the source group
+freezes some slots, their rows are copied in *pages*, the target group activates the slots, and the
+source deletes its rows. ``machine.migration`` has the rules, and this module drives them.
+
 Every step except sending pages is an entry in the group's own log, and is idempotent. To send a
 page, the source's leader asks a replica of the target for its progress, reads the next page, and
 has the target's leader propose it. The target ignores a page that does not follow the last page it
@@ -17,7 +21,7 @@ from flowactor.cluster.group.actor import ExecutionGroup
 from flowactor.cluster.group.nursery import Tasks
 from flowactor.codec.records import encode
 from flowactor.errors import FlowactorError
-from flowactor.identity import GroupId, NodeId, SessionId
+from flowactor.identity import GroupId, NodeId
 from flowactor.limits import DRAIN_SECONDS, LOOK_SECONDS, NANOSECONDS, RESEND_SECONDS
 from flowactor.machine import MigrationPhase
 from flowactor.machine.level import PLANNED_HANDOVERS
@@ -135,7 +139,7 @@ class SlotMigrator:
         replica = self._groups().get(move.target)
         if replica is not None:
             return replica.machine.copied(move.id) if replica.machine.level >= level else None
-        request = Request(0, 1000, SessionId(""), 0, 0, DescribeMove(move.target, move.id))
+        request = Request.without_session(DescribeMove(move.target, move.id), timeout_ms=1000)
         nodes = deque(filter(self._links.connected, self._members(move.target)))
         nodes.rotate(int(trio.current_time()))  # do not keep asking a node that is cut off
         for node in nodes:

@@ -41,7 +41,7 @@ from flowactor.cluster.workers.connected import WorkerPool
 from flowactor.concurrency.bridge import LoopPortal
 from flowactor.concurrency.gil import GIL_WATCH
 from flowactor.errors import FlowactorError
-from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, GroupId, NodeId, SessionId
+from flowactor.identity import ACTOR_VERSION, BUILT_IN_TYPES, GroupId, NodeId
 from flowactor.limits import METRIC_SERIES_MAX, NANOSECONDS
 from flowactor.machine import Machine
 from flowactor.machine.dormancy.index import WithPromises
@@ -324,7 +324,7 @@ async def _other_pages(parts: _Parts, seconds: float) -> dict[int, str]:
     pages = {each.core + 1: silent for each in others}
 
     async def ask(process: NodeRecord) -> None:
-        request = Request(0, int(seconds * 1000), SessionId(""), 0, 0, ReadMetrics())
+        request = Request.without_session(ReadMetrics(), timeout_ms=int(seconds * 1000))
         with suppress(FlowactorError):
             if isinstance(answer := await parts.links.relay(process.id, request), MetricsPage):
                 pages[process.core + 1] = answer.text

@@ -444,6 +444,19 @@ class Request:
     hides_values: bool = since(SEALED_VALUES, default=False)
     wait_ms: int = since(WAITING_STARTS, default=0)
 
+    @staticmethod
+    def without_session(body: Body, *, timeout_ms: int, group: int = 0) -> "Request":
+        """A request that a node makes itself, and that is safe to repeat without a session."""
+        return Request(
+            number=0,
+            timeout_ms=timeout_ms,
+            session=SessionId(""),
+            sequence=0,
+            acknowledged=0,
+            body=body,
+            group=group,
+        )
+
     def for_level(self, level: int) -> "Request":
         """The request for a node that knows ``level``: without fields that it could not decode."""
         if self.wait_ms and level < WAITING_STARTS:

@@ -1,9 +1,14 @@
-"""Cuts the logs of all groups at one instant, for a backup.
+"""Finds a consistent *cut* for a backup: the index at which each group's log ended at one instant.
 
-The instant lies after the last leader has reported the end of its log, and before the first leader
-is released. Each leader then confirms that its log did not grow in between, and that it was the
-real leader all that time. So the cut has every entry that was committed at that instant, and no
-entry that was appended later. No clock is involved: the hold only makes a confirmation likely.
+1. The client's node sends ``HoldWrites`` to every leader. Each stops appending for a short time,
+   and reports the end of its log.
+2. When all have answered, it sends ``ReleaseWrites``. Each leader resumes, and confirms that its
+   log has not grown, and that it was the real leader all that time.
+3. If all confirm, every log had its reported length at the instant between steps 1 and 2. Otherwise
+   the result is ``NoCut``, and the caller can try again.
+
+So the cut has every entry that was committed at that instant, and no entry that was appended later.
+Correctness does not depend on clocks: the pause only makes a confirmation likely.
 
 **Why.** Runs in different groups exchange messages, and hash slots move between groups. Copies from
 different moments can lose a message, or drop a new one as a duplicate. One instant is what a power

@@ -18,7 +18,6 @@ from flowactor.identity import (
     BACKUP_SCHEDULE,
     BACKUP_TYPE,
     SCHEDULE_TYPE,
-    SessionId,
     actor_of,
 )
 from flowactor.machine.commands import Send
@@ -105,7 +104,7 @@ async def _stored_types(request: Request, serve: Serve) -> list[str]:
     workflow_id, found = body.workflow_id, []
 
     async def read(asked: DescribeRun | Query) -> Answer:
-        sent = Request(0, request.timeout_ms, SessionId(""), 0, 0, asked, group=request.group)
+        sent = Request.without_session(asked, timeout_ms=request.timeout_ms, group=request.group)
         answer = await serve(evolve(sent, hides_values=True))  # their key may be lost
         if isinstance(answer, Rejected) and answer.code != NotFound.__name__:
             raise by_code(answer.code, answer.message)

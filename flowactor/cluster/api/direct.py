@@ -28,7 +28,10 @@ def begin_change(
     done: Callable[[Answer | None], None],
     rejection: Callable[[Request, FlowactorError], Rejected],
 ) -> Callable[[], None] | None:
-    """Send the change to the variable's actor. See ``DirectChannel.begin``.
+    """Send the change to the variable's actor, and return a function that stops waiting for it.
+
+    Return None if the fast path does not apply. ``done`` gets the answer, or None if the client has
+    to repeat the request in the ordinary way, for example because the variable has moved.
 
     Raises:
         FlowactorError: the change is refused, and nothing happened.

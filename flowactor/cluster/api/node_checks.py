@@ -19,7 +19,7 @@ from attrs import evolve
 
 from flowactor.cluster.group.actor import GroupActor
 from flowactor.errors import FlowactorError, Unavailable
-from flowactor.identity import ClusterId, GroupId, NodeId, SessionId
+from flowactor.identity import ClusterId, GroupId, NodeId
 from flowactor.placement.state import MANAGEMENT_GROUP, Liveness, NodeState, Topology
 from flowactor.protocol.node_checks import CheckReady, CheckSafeToStop, NodeCheck
 from flowactor.protocol.peers import Peers
@@ -266,7 +266,7 @@ class NodeChecks:
         return unreached
 
     async def _ask(self, peer: NodeId, body: Body) -> Answer | None:
-        request = Request(0, int(CATCH_UP_SECONDS * 1000), SessionId(""), 0, 0, body)
+        request = Request.without_session(body, timeout_ms=int(CATCH_UP_SECONDS * 1000))
         with suppress(FlowactorError):
             return await self._peers.relay(peer, request)
         return None

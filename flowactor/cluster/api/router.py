@@ -55,7 +55,6 @@ from flowactor.identity import (
     SCHEDULE_TYPE,
     GroupId,
     NodeId,
-    SessionId,
     actor_of,
     slot_of,
 )
@@ -213,8 +212,9 @@ class Router:
         return await self._admit_and_ask(request)
 
     def _admit_and_ask(self, request: Request) -> Awaitable[Answer]:
-        """A relayed change was admitted by the client's node. If it had to wait here as well, two
-        nodes could wait for each other.
+        """Pass a change through admission control, and then ask its group. A relayed change was
+        already admitted by the client's node. If it waited here too, two nodes could wait for each
+        other.
         """
         if type(request.body) in CHANGES and not request.hops:
             return self.admission.answer(request, self._group_of(request), self._ask)
@@ -268,6 +268,8 @@ class Router:
                 )
             await trio.sleep(LOOK_SECONDS)
             known = self._group_of(request)
+            # Follow the old group's redirect only if the move is complete, and this node's topology
+            # still points to the old group.
             group = known if known != group or not moved.group or moved.under_way else moved.group
 
     def _groups(self) -> list[GroupId]:
@@ -288,7 +290,9 @@ class Router:
         return answer
 
     async def _id_taken(self, request: Request, piece: ImportRun) -> Rejected | None:
-        """A group sees only its own run ids. Two runs with the same one would meet after a move."""
+        """Refuse an import whose run id exists under another workflow id. All groups are searched,
+        because two runs with the same id would collide when a hash slot moves.
+        """
         if request.hops or not piece.run_id or (piece.after and not piece.is_last):
             return None
         found = await self._find(evolve(request, body=requests.DescribeRun("", piece.run_id)))
@@ -319,7 +323,9 @@ class Router:
         )
 
     async def _relay_to(self, node: NodeId, request: Request) -> Answer:
-        """A node that does not answer is asked last for a while."""
+        """Relay a request to one node. If it does not answer, other nodes are preferred for a
+        while.
+        """
         has_failed = True
         try:
             with trio.fail_after(request.timeout_ms / 1000):
@@ -377,7 +383,7 @@ class Router:
         return sorted(filter(self._peers.connected, nodes))
 
     async def _fetch_report(self, node: NodeId, reports: list[ReplicasView]) -> None:
-        request = Request(0, _REPORTS_MS, SessionId(""), 0, 0, requests.DescribeReplicas())
+        request = Request.without_session(requests.DescribeReplicas(), timeout_ms=_REPORTS_MS)
         with suppress(FlowactorError):
             answer = await self._peers.relay(node, request)
             if isinstance(answer, ReplicasView):

@@ -15,7 +15,7 @@ from flowactor.cluster.api.run_lists import join_pages
 from flowactor.codec import records
 from flowactor.codec.payloads import api as payloads
 from flowactor.errors import AlreadyExists, Forbidden, NotFound
-from flowactor.identity import DEBOUNCE_TYPE, SCHEDULE_TYPE, RunId, SessionId, actor_of
+from flowactor.identity import DEBOUNCE_TYPE, SCHEDULE_TYPE, RunId, actor_of
 from flowactor.machine.actors.lifecycle import NO_ACTOR_TYPE
 from flowactor.machine.commands import Send
 from flowactor.machine.messages.kinds import StartChild
@@ -238,7 +238,7 @@ class TypeRights:
 
     async def _read(self, request: Request, body: Read) -> Answer:
         return await self._serve(
-            Request(0, request.timeout_ms, SessionId(""), 0, 0, body, group=request.group)
+            Request.without_session(body, timeout_ms=request.timeout_ms, group=request.group)
         )
 
 

@@ -10,7 +10,6 @@ from attrs import evolve
 
 from flowactor.codec.payloads.context_envelope import with_context
 from flowactor.errors import UnknownWorkflowType, WorldError, by_code
-from flowactor.identity import SessionId
 from flowactor.limits import REQUEST_TIMEOUT_SECONDS
 from flowactor.machine.failures import Failure
 from flowactor.machine.replies import Rejected
@@ -43,7 +42,7 @@ async def _query(call: StepCall, serve: Serve) -> bytes | Failure:
     """Pass the payloads through without decoding them, because that could run users' code."""
     (workflow_id, run_id, name, arguments), _ = query_step.signature.decode(call.arguments)
     query = Query(workflow_id, run_id, name, with_context(arguments, call.context))
-    answer = await serve(Request(0, _QUERY_MS, SessionId(""), 0, 0, query))
+    answer = await serve(Request.without_session(query, timeout_ms=_QUERY_MS))
     if isinstance(answer, PayloadAnswer):
         return answer.payload
     assert isinstance(answer, Rejected), f"a query was answered with {answer!r:.80}"

@@ -1,4 +1,10 @@
-"""Calls the user code of one group's runs, and tracks each call in the flight recorder."""
+"""Calls the user code of one group's runs, and tracks each call in the flight recorder.
+
+The flight recorder is a memory-mapped file that tells the next process which code was executing
+when this one died. Each call has an *entry* in it, whose first byte says what the code is doing. An
+async step spends most of its time suspended, and can hardly crash the process then. So its entry
+switches between ``RUNNING`` and ``WAITING`` at every suspension.
+"""
 
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Generator
@@ -113,6 +119,9 @@ async def _awaited(result: Awaitable[T]) -> T:
 def _await_tracked(
     memory: memoryview, entry: int, body: Coroutine[Any, Any, T]
 ) -> Generator[Any, Any, T]:
+    """The equivalent of ``await body``, which updates the entry each time the body resumes or
+    waits.
+    """
     resume: Callable[[Any], Any] = body.send
     value: Any = None
     try:

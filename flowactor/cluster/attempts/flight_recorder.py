@@ -1,4 +1,5 @@
-"""Flight recorder: notes which user code is at work, in memory that outlives the process.
+"""The flight recorder notes which user code is executing, in a memory-mapped file that survives a
+crash of the process. The file is an array of fixed-size *entries*, each identified by its offset.
 
 If the process dies, the next one finds these notes. It reports the runs that may have caused the
 death to their groups, which count the reports and park a run that keeps killing processes.
@@ -49,7 +50,9 @@ from flowactor.ports import Disk
 
 FILE: Final = "at-work"
 _ENTRY: Final = Struct("<BBB?I40s80s")
-"""The work, the state of the trial, the retrial, ``Suspect.is_shared``, group, run and step."""
+"""The layout of an entry. Bytes 0 to 3 are the ``Work``, the state of the trial, the retrial (see
+``crash_isolation``) and ``Suspect.is_shared``. The group, the run id and the step's name follow.
+"""
 _ENTRIES: Final = 2048
 """Twice the number of step bodies that run at once by default. Further ones are not noted."""
 _SCRATCH: Final = 0
@@ -57,7 +60,7 @@ _SCRATCH: Final = 0
 
 _NO_CODE: Final = 0
 _SUSPECT: Final = 16
-"""Plus its weight: an entry that an earlier process left, and that is not reported yet."""
+"""A first byte of this value plus a weight marks a suspect that has not been reported yet."""
 
 NOT, HARDLY, PERHAPS, PROBABLY = 0, 1, 2, 4
 """The likelihood that a run killed a process, as ``Suspect.weight``. ``SUSPICION_MAX`` is three
@@ -156,7 +159,9 @@ def suspects_among(notes: Sequence[Note]) -> list[Suspect]:
 
 
 def _joined_last(note: Note, active: Sequence[Note]) -> bool:
-    """If the latest trial has ended, the order of the earlier ones is unknown."""
+    """True if this step may be the last one whose trial began. If no trial is in progress, their
+    order is unknown, so that is true for all of them.
+    """
     return note.trial == Trial.IN_PROGRESS or all(x.trial != Trial.IN_PROGRESS for x in active)
 
 
@@ -225,6 +230,10 @@ class FlightRecorder:
             self.memory[entry + 1] = Trial.PASSED
 
     def _read(self) -> None:
+        """Turn the entries that the previous process has left into suspects, and free the others.
+        Each verdict is written back, so that it survives if this process also dies before reporting
+        it.
+        """
         notes: dict[int, Note] = {}
         for entry in range(_ENTRY.size, len(self.memory) - _ENTRY.size + 1, _ENTRY.size):
             note = self._note(entry) if self.memory[entry] else None

@@ -49,7 +49,12 @@ _STILL_RUNNING: Final = (
 
 @define
 class _Reporting:
-    """An attempt that has reported something. ``number`` counts its proposed reports."""
+    """An attempt that has reported something.
+
+    Attributes:
+        number: the sequence number of its latest proposed report.
+        recorded: settled when the body has ended and all its reports are applied.
+    """
 
     step: StepKey
     attempt: int
@@ -89,7 +94,7 @@ class StepReports:
 
     @property
     def has_news(self) -> bool:
-        """True if a report waits for its time."""
+        """True if a body has reported something that has not been proposed yet."""
         return bool(self._active) and any(reports.has_news for reports in self._active)
 
     @property
@@ -145,6 +150,7 @@ class StepReports:
 
     def is_waiting(self, attempt: tuple[StepKey, int]) -> bool:
         """False if ``execute`` has begun the attempt's body, or its outcome is being recorded."""
+        # ``StepRunner`` sets this attribute just before it starts the body.
         has_begun = hasattr(self._executing.get(attempt), "recorded")
         return not has_begun and attempt not in self._proposals
 
@@ -180,7 +186,9 @@ class StepReports:
     def open(
         self, call: StepCall, attempt: tuple[StepKey, int], wake: Callable[[], None]
     ) -> AttemptReports:
-        """Return what the body of an attempt reports to, until ``close``."""
+        """Create the object to which the attempt's body reports. Call ``close`` for it
+        afterwards.
+        """
 
         def on_news(reports: AttemptReports) -> None:
             if not reports.is_over:
@@ -193,7 +201,9 @@ class StepReports:
     def end(
         self, reports: AttemptReports, attempt: tuple[StepKey, int], outcome: Outcome | None
     ) -> Promise[None] | None:
-        """The body has ended. If reports are left, return what tells that they are recorded."""
+        """Note that the body has ended. If some of its reports are not recorded yet, return a
+        promise that is settled when they are.
+        """
         reports.is_over = True
         if isinstance(outcome, bytes):
             reports.drop_details()
@@ -215,6 +225,7 @@ class StepReports:
             last = progress.of(run.run_id, sent.step)
             if not sent.number and last.attempt == sent.attempt:
                 sent.number = last.number  # the record of its start was the first report
+            # Wait while the previous report is still on its way to the log.
             if sent.number and (last.attempt, last.number) != (sent.attempt, sent.number):
                 continue
             self._proposals.settle(reports)

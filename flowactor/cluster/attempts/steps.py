@@ -1,5 +1,9 @@
 """Executes step bodies. This is the only place where users' side effects happen.
 
+The *body* of a step is the user's function, and an *attempt* is one execution of it. A node has a
+fixed number of *slots*, which limit how many bodies run at once. Many methods here take ``due``, a
+function that returns the attempt if the committed state still wants it, and otherwise None.
+
 A body runs on the owner, after the activation that scheduled it is committed. It may run again
 elsewhere (at least once), unless the step is at-most-once; its outcome is recorded once.
 
@@ -182,6 +186,9 @@ class StepRunner:
         if self._workers is not None and self._workers.is_remote(call):
             return await self._execute_on_worker(self._workers, call, due, reports, starts)
         begun, takes_turns = await self._take_slots(call, due), False
+        # This run may have crashed the previous process. Its step waits for the replays, and may
+        # have to take turns with other suspects, so that another crash identifies the culprit. Such
+        # a turn is a trial; see ``crash_isolation``.
         if begun is not None and _may_kill_in_a_thread(call, begun[0]):
             run, _, taken = begun
             taken.release()
@@ -253,6 +260,7 @@ class StepRunner:
     async def _in_engine(
         self, call: StepCall, due: DueAttempt | None, serve: Serve
     ) -> bytes | Failure | None:
+        """Execute one of flowactor's built-in steps, which needs no slot or thread."""
         if due is None:
             return None
         run, pending = due
@@ -267,6 +275,7 @@ class StepRunner:
     async def _take_slots(
         self, call: StepCall, due: Callable[[], DueAttempt | None]
     ) -> tuple[RunState, PendingStep, TakenSlots] | None:
+        """Wait for slots, and return them with the attempt. Return None if it is no longer due."""
         taken = await self._slots.acquire(call.slots)
         while not self.large_values.has_room_for_results:
             taken.release()
@@ -287,6 +296,9 @@ class StepRunner:
         trial: Trial | None,
         reports: AttemptReports,
     ) -> Attempt:
+        """Build the ``StepInfo``, report the start, and note a local body in the flight
+        recorder.
+        """
         key, attempt, level = pending.command.step, pending.attempt, self._group.machine.level
         name = describe_key(key)
         info = StepInfo(
@@ -367,6 +379,7 @@ class StepRunner:
         trial: Trial | None,
         reports: AttemptReports,
     ) -> bytes | Failure:
+        """Run an attempt that has its slots, and enforce its timeouts."""
         outcome: bytes | Failure | None = None
         kind, seconds = self._limit(pending)
         attempt = self._prepare(call, run, pending, taken, trial, reports)
@@ -395,7 +408,9 @@ class StepRunner:
     async def _until_deadline(
         self, body: Awaitable[bytes | Failure | None], pending: PendingStep, info: StepInfo
     ) -> bytes | Failure | None:
-        """A body's time limit stops while it is held back, but ``schedule_to_close`` does not."""
+        """Enforce ``schedule_to_close``. The executor's own time limit is not enough, because it
+        stops counting while a body is held back.
+        """
         seconds = max(0, pending.deadline_ns - self._group.clock.now_ns()) / NANOSECONDS
         with trio.move_on_after(seconds + _LATE_SECONDS):
             return await body
@@ -415,6 +430,9 @@ class StepRunner:
         return ProbedStep(call, _is_at_most_once(call, attempt.pending), where)
 
     def _runner(self, attempt: Attempt) -> RunBody:
+        """The function that runs the body, locally or on a worker, inside a span if tracing is
+        on.
+        """
         executor = attempt.taken if isinstance(attempt.taken, RemoteAttempt) else self._executor
         if self._spans is None or not self._spans.is_on:
             return executor.run
@@ -601,5 +619,7 @@ def _is_at_most_once(call: StepCall, pending: PendingStep) -> bool:
 
 
 def _may_kill_in_a_thread(call: StepCall, run: RunState) -> bool:
-    """Any death gives a waiting async step ``HARDLY``. With more, it may have used a thread."""
+    """True if the run is suspected of having crashed a process from a thread. Any crash gives a
+    waiting async step the weight ``HARDLY``, so an async step counts only if it has more.
+    """
     return run.suspicion > (0 if call.is_plain else HARDLY) and not call.in_process

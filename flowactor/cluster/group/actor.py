@@ -1,13 +1,21 @@
 """The group actor: one Raft group on this node, and the state machine that its log drives.
 
-All input of the group passes through its mailbox and is handled in ``process``: a batch of messages
-becomes Raft events, one step of the core, and the effects of that step. The visible state (the
-machine and the applied index) changes only there, between two checkpoints, so every task on the
-event loop sees a consistent state.
+The Raft *core* is pure: it takes events and returns *effects*, such as messages to send and entries
+that are now committed. This actor feeds the core and carries out its effects. A client's change,
+called an *operation*, takes this path when it arrives at a follower:
 
-A follower forwards operations to the leader, and the leader adds them to its next log entry. Every
-node applies committed entries to its state machine, gives the replies to the requests that wait on
-this node, and passes the notices on to the actors of the runs.
+1. ``submit`` puts it into the mailbox, and ``process`` forwards it to the leader.
+2. The leader's ``process`` combines it with other operations into one log entry.
+3. Once the entry is committed, ``_apply`` runs it through the state machine on every node.
+4. The follower's own machine has now computed the reply, so ``submit`` returns. The machine's
+   *notices*, which say what has changed, go to the actors of the runs.
+
+All input passes through the mailbox, and ``process`` handles a whole batch of it without awaiting.
+The machine and the applied index change only there, so every task on the event loop sees a
+consistent state.
+
+A periodic *tick* drives Raft's timeouts and all retries. An idle group becomes *quiet* and stops
+its heartbeats. If nothing else is pending either, it *rests*, which means that it gets no ticks.
 
 Installing a snapshot replaces ``GroupActor.machine`` and ``.state``, so do not keep references to
 them. The skipped entries produce no notices. Instead, actors check their state (``resync``), and
@@ -105,7 +113,9 @@ from flowactor.raft import (
 
 _NO_SEALING: Final = Sealer()
 _PROPOSAL_TOKEN: Final = 0
-"""One proposal per step at most. Reads number their tokens from 1."""
+"""The core reports the outcome of a request under its token. A step has at most one proposal, so a
+constant is enough. Reads number their tokens from 1.
+"""
 _ASIDE_TOKEN: Final = -1
 """For requests whose outcome the caller checks in the status."""
 
@@ -212,7 +222,7 @@ class GroupActor(Generic[M]):
         self.ticking: Final = Ticking(clock)
         self.stalled_ticks = self._committed_at_tick = 0
 
-    # -- doors ------------------------------------------------------------------------------------
+    # -- interface --------------------------------------------------------------------------------
 
     @property
     def leader(self) -> NodeId:
@@ -450,7 +460,9 @@ class GroupActor(Generic[M]):
         self._set_alarm()
 
     def _measure_stall(self, status: Status) -> None:
-        """A learner, or a voter whose disk is stalled, still names a leader that is long gone."""
+        """Count the ticks without progress. Knowing a leader is not enough to count as healthy: a
+        learner, or a voter whose disk is stalled, may still name a leader that is long gone.
+        """
         is_heard = status.leader and status.leader_ticks_silent < ELECTION_TICKS_MAX
         is_idle = (self.is_leader or is_heard) and status.commit_index == status.last_index
         is_well = is_idle or status.quiet or status.commit_index > self._committed_at_tick
@@ -499,6 +511,9 @@ class GroupActor(Generic[M]):
         self._answer_reads(self._reads.refuse_older(now - age), -1)
 
     def _request_reads(self, batch: BatchInput) -> None:
+        """Ask the leader, which may be this node, for the log index that new reads must wait
+        for.
+        """
         if not self.is_leader:
             self._answer_reads(self._reads.take_remote(), -1)
         if self._reads.has_new and self.leader:
@@ -595,6 +610,7 @@ class GroupActor(Generic[M]):
             self._proposals.refused(reason, frozenset(batch.operations))
 
     def _answer_reads(self, remote: list[RemoteRead], index: int) -> None:
+        """Send peers the index for their reads. -1 tells them to ask again."""
         for peer, token in remote:
             self._send(peer, ReadAnswer(self.group, token, index))
 
@@ -618,7 +634,9 @@ class GroupActor(Generic[M]):
         self._callbacks.restored(before)
 
     def _apply(self, entries: list[Entry]) -> tuple[NodeId, ...]:
-        """Return the peers that should learn of this commit at once."""
+        """Apply committed entries. Return the peers that should learn of this commit at once,
+        because they wait for a reply or now have work to do.
+        """
         share: dict[NodeId, None] = {}
         for entry in entries:
             if entry.index != self.applied + 1:
@@ -649,6 +667,9 @@ class GroupActor(Generic[M]):
         return tuple(share)
 
     def _applied_large(self, entry: Entry) -> None:
+        """Update the limits on large operations, and flush early if many bytes are only in
+        memory.
+        """
         self._large.applied(entry)
         if len(entry.data) >= LARGE_BYTES_MIN and self._unstored.add(entry):
             self.defer(self.flush)

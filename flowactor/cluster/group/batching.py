@@ -92,6 +92,7 @@ class NextEntry:
         self._until_ns = self._clock.monotonic_ns() + _HELD_NS_MAX
 
     def _take(self, batch: BatchInput) -> None:
+        """Move all operations from ``batch`` to the held ones."""
         held = self._held
         self._bytes += sum(map(len, batch.operations)) + sum(map(len, batch.forwarded))
         held.operations += batch.operations
@@ -119,9 +120,13 @@ class NextEntry:
         self.is_holding = bool(self._bytes)
 
     def _release_portion(self, batch: BatchInput, applied: int) -> None:
-        """A node applies all that is committed in one pass, so only a portion may be in flight."""
+        """Hold back a large backlog, and put its next portion into ``batch`` once the previous
+        entry is applied. A node applies all committed entries in one pass, so releasing more would
+        stall it.
+        """
         self.hold(batch)
         if applied >= self._last_index:
+            # Own and forwarded operations get half each, plus whatever the others leave unused.
             held, half = self._held, PORTION_OPERATIONS_MAX // 2
             own = min(len(held.operations), max(half, 2 * half - len(held.forwarded)))
             batch.operations, batch.forwarded = (

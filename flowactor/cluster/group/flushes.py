@@ -1,8 +1,10 @@
-"""Decides when a group writes its applied state to the state file, and tracks who waits for that.
+"""Decides when a group *flushes* its applied state to the state file, and tracks who waits for
+that.
 
-A flush costs by the pages that it touches, and most of them are touched by the next one again. So
-flushes are rare. Whoever reads the file with SQL asks for one, and they are frequent while somebody
-waits for news in it.
+The log already makes every change durable, so flushes can be rare. That saves work, because the
+cost of a flush depends on the database pages that it touches, and consecutive flushes mostly touch
+the same ones. A request that queries the file with SQL asks for a flush first, and flushes are more
+frequent while a request waits for new rows.
 
 The price is a higher tail latency of steps during a flush.
 """

@@ -31,8 +31,8 @@ from flowactor.raft import Entry
 _PREFIX_BYTES: Final = 256
 """The start of an operation has its session and sequence number, or its run and position."""
 _MISSES_MAX: Final = 3
-"""Operations reach the log in the order in which they were sent, unless some are lost. So the
-search of an entry ends when it lacks this many.
+"""Searching an entry stops after this many operations were not found in it. Operations reach the
+log in the order in which they were sent, so the later ones are unlikely to be there.
 """
 
 
@@ -99,20 +99,24 @@ class LargeOperations:
 
     def refused(self) -> None:
         """The leader has refused the latest batch."""
-        self._land([operation for operation in self._in_flight if not operation.index])
+        self._remove_in_flight([operation for operation in self._in_flight if not operation.index])
 
     def applied(self, entry: Entry) -> None:
-        """Make room for other operations in place of the ones in this entry."""
-        landed, misses = [], 0
+        """Stop counting the operations in an applied entry, which makes room for others.
+
+        A leader knows the index of each operation. A follower does not, so it searches the entry's
+        bytes for the operations that it has forwarded.
+        """
+        finished, misses = [], 0
         for operation in self._in_flight:
             if 0 < operation.index <= entry.index:
-                landed.append(operation)
+                finished.append(operation)
             elif misses < _MISSES_MAX:
                 if _contains(entry.data, operation.data):
-                    landed.append(operation)
+                    finished.append(operation)
                 else:
                     misses += 1
-        self._land(landed)
+        self._remove_in_flight(finished)
 
     def _queue_large(self, operations: Sequence[bytes], now_ns: int, is_own: bool) -> list[bytes]:
         """Queue the large operations that are new, and return the small ones."""
@@ -129,11 +133,13 @@ class LargeOperations:
     def _expire(self, now_ns: int) -> None:
         """Forget operations that may be lost, and the ones whose clients may have given up."""
         unsure = (operation for operation in self._in_flight if not operation.index)
-        self._land([operation for operation in unsure if operation.expires_ns <= now_ns])
+        self._remove_in_flight(
+            [operation for operation in unsure if operation.expires_ns <= now_ns]
+        )
         while self._waiting and self._waiting[0].expires_ns <= now_ns:
             self._forget(self._waiting.popleft())
 
-    def _land(self, operations: Sequence[_Operation]) -> None:
+    def _remove_in_flight(self, operations: Sequence[_Operation]) -> None:
         for operation in operations:
             self._in_flight.remove(operation)
             self._forget(operation)

@@ -1,5 +1,13 @@
 """Sends the leader's state to followers that need log entries which are already deleted.
 
+A transfer has these steps:
+
+1. The Raft core reports that a follower is too far behind, and the leader copies its state file.
+2. The leader sends ``SnapshotOffer``. The follower answers with ``SnapshotWanted`` and an offset.
+3. The leader sends chunks. The *window* limits how many bytes may be unacknowledged.
+4. The follower verifies the file and answers ``SnapshotHeld``.
+5. The leader tells its core (``SnapshotStaged``), which sends Raft's ``InstallSnapshot``.
+
 All followers that need a snapshot at the time share one copy of the state. Chunks are read as they
 are sent, so memory holds only what is in flight: at most one window for each of a few receivers.
 
@@ -195,7 +203,7 @@ class SnapshotSender:
             self._make_copy()
 
     def _may_begin(self, peer: NodeId, status: PeerStatus, now_ns: int) -> bool:
-        """No snapshot for dead peers, and a pause after each failed transfer."""
+        """True if the peer is alive, and the pause after its last failed transfer is over."""
         is_alive = status.ticks_silent < ELECTION_TICKS_MIN
         return is_alive and self._not_before_ns.get(peer, now_ns) <= now_ns
 
@@ -267,6 +275,9 @@ class SnapshotSender:
     # -- the copy ---------------------------------------------------------------------------------
 
     def _make_copy(self) -> None:
+        """Flush the state, copy it, and look up the Raft metadata for its index. Each step runs in
+        the background, and its callback stops if the attempt has been abandoned meanwhile.
+        """
         self._attempts += 1
         attempt, self._copying_index = self._attempts, self._states.current.applied_index
 
@@ -319,7 +330,12 @@ class SnapshotSender:
 
     def _begin(self, peer: NodeId, now_ns: int) -> None:
         del self._requested[peer]
-        transfer = _Transfer(0, now_ns, now_ns, self._transfer_rate().chunk_bytes)
+        transfer = _Transfer(
+            number=0,
+            offered_ns=now_ns,
+            progress_ns=now_ns,
+            window=self._transfer_rate().chunk_bytes,
+        )
         self._transfers[peer] = transfer
         self._offer(peer, transfer)
 
@@ -342,10 +358,10 @@ class SnapshotSender:
         """Double the window while chunks are answered within a tick. A slow link gets one chunk at
         a time, so that other messages do not queue behind the snapshot.
         """
-        left_ns = now_ns
+        sent_ns = now_ns
         while transfer.in_flight and transfer.in_flight[0][0] <= transfer.received:
-            _, left_ns = transfer.in_flight.popleft()
-        if now_ns - left_ns >= _TICK_NS:
+            _, sent_ns = transfer.in_flight.popleft()
+        if now_ns - sent_ns >= _TICK_NS:
             transfer.window = self._transfer_rate().chunk_bytes
         else:
             transfer.window = min(2 * transfer.window, self._transfer_rate().window_bytes_max)
@@ -375,6 +391,7 @@ class SnapshotSender:
     def _read(
         self, prepared: _PreparedCopy, peer: NodeId, transfer: _Transfer, chunk: Chunk | WorldError
     ) -> None:
+        """Send a chunk that has been read from disk, unless the transfer has changed meanwhile."""
         transfer.reading = False
         if self._prepared is not prepared or self._transfers.get(peer) is not transfer:
             return

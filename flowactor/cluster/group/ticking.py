@@ -1,4 +1,9 @@
-"""The schedule of a group: when it wakes for a tick or a timer. A resting group has no ticks."""
+"""Decides when a Raft group wakes up without a message.
+
+A group normally gets a *tick* every ``TICK_SECONDS``, which drives heartbeats, elections and
+retries. A leader also wakes between ticks when a workflow's timer is due. A group with nothing to
+do *rests*: it gets no ticks, and only a message or a timer wakes it.
+"""
 
 import math
 from collections.abc import Callable
@@ -43,9 +48,11 @@ class Ticking:
                 await trio.sleep_forever()
 
     def is_due(self) -> bool:
-        """Whether the current batch includes a tick. A batch shortly before the time of the tick
-        does: wake-ups are most of the cost of an idle node, and so the ticks of a follower coincide
-        with the leader's heartbeats.
+        """Return True if the current batch of messages should include a tick, and schedule the
+        next.
+
+        A tick may come slightly early if the group is awake anyway. So a follower's ticks coincide
+        with the leader's heartbeats, which saves wake-ups, the main cost of an idle node.
         """
         now_ns = self._clock.monotonic_ns()
         if self.rests:  # ticks were off, so the time that passed is no silence

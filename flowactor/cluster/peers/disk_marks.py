@@ -12,6 +12,13 @@ before any Raft message. It is told the expected mark, and stops permanently if 
 that one. A copy passes if no mark was written after it was taken. A hello that the network has
 delayed is refused in the same way, so only the node itself ever reports an old copy.
 
+For example:
+
+1. Node 1 has the mark 5, and somebody takes a snapshot of its disk.
+2. The node keeps working, and its peers store its mark 9.
+3. The snapshot is restored. Node 1 starts, writes the mark 6, and greets a peer.
+4. The peer refuses it and names the mark 9. Node 1 sees that it has lost data, and stops.
+
 The peers that know the latest mark may be down when an old copy starts, and others let it in. So
 each new mark is sent together with all known marks of other nodes. A node that finds a mark of its
 own there which it has never had stops too. Nodes of level 1 have no marks and are always accepted.
@@ -45,7 +52,9 @@ MARK_DIGITS: Final = 6
 
 
 def is_behind(mark: Mark | None, known: Mark | None) -> bool:
-    """Whether a directory at ``mark`` was never at ``known``, although the node has been there."""
+    """True if a directory with ``mark`` is an old copy, given that its node has once had
+    ``known``.
+    """
     if mark is None or known is None:
         return False
     return known.count > mark.count or (known.count == mark.count and known.word != mark.word)

@@ -1,8 +1,17 @@
-"""The workflow code of one run, as the run's actor uses it.
+"""The connection between a run's actor and the interpreter of its workflow code.
 
-Answers may come while the actor is elsewhere, or after the run has changed. The session keeps
-track of what is in progress, and discards outdated answers together with the interpreter that gave
-them.
+The interpreter normally runs in another thread, so each request is answered later. By then the
+answer may be outdated:
+
+1. The actor asks for an activation, in which the code handles new events.
+2. The run gets another owner. The actor discards the interpreter, and opens a new one.
+3. The old interpreter's answer arrives. It must not be proposed.
+
+So each interpreter has a *generation* number, which every request carries in its ``Ticket``. The
+session ignores answers from earlier generations, except those to queries.
+
+With ``InlineCode``, which simulations use, the answer arrives during the request itself. The actor
+is then in the middle of its turn, and need not be woken (``_is_submitting``).
 """
 
 from collections.abc import Sequence
@@ -189,7 +198,7 @@ class CodeSession:
         self._submit(request, run)
 
     def proceed(self, run: RunState) -> None:
-        """Go on with the activation if it is paused."""
+        """Continue an activation that has paused to let other runs have a turn."""
         if self._is_paused:
             self._is_paused = False
             self._submit(Proceed(), run)
@@ -228,7 +237,9 @@ class CodeSession:
                 self._client.wake()
 
     def check(self) -> None:
-        """Raise the error with which an answer was handled between two turns of the actor."""
+        """Raise any error that occurred while an answer was handled between two turns of the
+        actor.
+        """
         if self._crash is not None:
             raise self._crash
 

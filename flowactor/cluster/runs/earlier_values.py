@@ -1,14 +1,23 @@
 """Records only what is new in a run's large values. Since level 8.
 
-This covers the values that a run tends to repeat (``machine.values.repeated_values``). Most become
-deltas. A value that outlives the history must not carry a base, so it refers only to the
+Suppose that a run passes a growing conversation to each of its steps. Storing every version whole
+would make its history grow quadratically. So before the owner proposes a new history row:
+
+1. It scans the newest rows for large values, and keeps a few samples of each (a ``Candidate``).
+   Since these come from the history, a new owner continues where the previous one stopped.
+2. ``_seal`` picks the candidate that resembles the new value most, and *seals* the value (see
+   ``codec.sealing``) as a small delta followed by the bytes of that earlier value, its *base*.
+3. ``_sealed_from`` describes the result as *pieces*, each ``(row, offset, length)``. The delta is a
+   piece of the new row, and the base consists of pieces of earlier rows.
+4. ``_without_shared`` replaces the pieces of earlier rows with references.
+
+Only the owner does this, and its choices are not replicated rules: whatever it picks, every node
+restores the same bytes (``machine.values.shared_values``).
+
+This covers the values that a run tends to repeat (``machine.values.repeated_values``). A value that
+outlives the history must not carry a base, which may contain deleted data, so it refers only to the
 parts that it shares with an earlier value. Messages, answers, stream values and the entries of
 collections are stored whole. Any value in the history can be a base.
-
-Only the owner does this, and its choices are not rules: whatever it picks, every node restores the
-same bytes (``machine.values.shared_values``). It keeps a few samples of each recent value, and
-takes the value whose samples best match the new one. It finds these values in the newest rows of
-the history, so a new owner continues where the previous one stopped.
 """
 
 from collections.abc import Callable, Sequence
@@ -74,8 +83,15 @@ _REFERENCES_KEPT: Final = 16
 
 
 class _Sealed(NamedTuple):
-    """A value of the row that is being made, which consists of the ``pieces``. Since that row has
-    no number yet, the row ``~index`` stands for ``own``, the bytes that its value ``index`` adds.
+    """A sealed value of the history row that is being built.
+
+    Attributes:
+        stored: its complete sealed form.
+        own: the bytes of ``stored`` that are new, and therefore go into this row.
+        pieces: where each part of ``stored`` comes from. The new row has no number yet, so negative
+            numbers are used: ``~index`` (-1, -2, ...) means the ``own`` bytes of the row's value
+            with that index.
+        candidate: lets later values of the same row use this one as their base.
     """
 
     stored: bytes
@@ -126,6 +142,10 @@ class EarlierValues:
     def _run(
         self, operation: object, pack: Callable[[Stored | None], object], done: Callable[..., None]
     ) -> None:
+        """Call ``pack``, in another thread if the values are large, and pass its result to
+        ``done``. ``pack`` gets a function that reads a row by its number, or None if nothing may be
+        shared.
+        """
         machine, size = self._group.machine, plain_bytes(operation)
         if machine.level < DELTAS or size > OPERATION_BYTES_MAX:
             self._run_by_size(size, partial(pack, None), done)
@@ -169,9 +189,12 @@ class EarlierValues:
         return rows[::-1]
 
     def _add_candidates(self, rows: list[tuple[int, bytes]], first: int) -> None:
+        """Sample the newest large values in ``rows``, and forget candidates before the row
+        ``first``.
+        """
         found, room = list[Candidate](), _SCAN_BYTES_MAX
         places = [(*row, value) for row in rows for value in _large_values(row[1])]
-        for number, whole, value in places[: -CANDIDATES_MAX - 1 : -1]:
+        for number, whole, value in reversed(places[-CANDIDATES_MAX:]):
             size = plain_size(value)
             try:
                 samples = self._sampled.get(_hint(value))
@@ -206,8 +229,11 @@ class EarlierValues:
         return advance, records.encode(SharedAdvance(*head, shared, rest)) if shared else rest
 
     def _report(self, report: ReportProgress, block: int | None, stored: Stored | None) -> bytes:
-        """``block`` is the first row of an actor's newest block. The bases of its checkpoints must
-        come from there, or each would pass on the data of the block before.
+        """Seal and encode a step's report, whose checkpoints may become deltas.
+
+        An actor's history is deleted in blocks, and ``block`` is the first row of its newest one.
+        The bases must come from that block, or each block would carry on the data of the one
+        before.
         """
         if block is not None and stored is not None:
             self._candidates = [
@@ -220,9 +246,14 @@ class EarlierValues:
         bases = tuple(value.pieces[1:] for value in values)
         report = self._with_rest_sealed(evolve(report, checkpoints=()), ())
         checkpoints = tuple(zip(keys, [value.own for value in values], strict=True))
-        return records.encode(evolve(report, checkpoints=checkpoints, bases=any(bases) * bases))
+        return records.encode(
+            evolve(report, checkpoints=checkpoints, bases=bases if any(bases) else ())
+        )
 
     def _import(self, piece: ImportRun, earlier: Stored) -> ImportRun:
+        """Return a part of an imported history with a ``short`` form for each row that can share
+        bytes.
+        """
         sealer, values = self._group.sealer, list[_Sealed]()
         rows, short = dict[int, bytes](), list[tuple[int, int, bytes]]()
 
@@ -252,6 +283,7 @@ class EarlierValues:
         return shortened if len(records.encode(shortened)) <= OPERATION_BYTES_MAX // 2 else piece
 
     def _with_rest_sealed(self, record: T, values: Sequence[_Sealed], actor_type: str = "") -> T:
+        """Seal the values of a record that are not among the already sealed ``values``."""
         sealer, done = self._group.sealer, {id(value.stored) for value in values}
         return sealed(record, sealer, actor_type, done) if sealer.is_on else record
 
@@ -282,7 +314,8 @@ class EarlierValues:
             in_parts = self._group.machine.level >= VALUES_IN_PARTS
             parts = sealer.seal_sharing(value, similar, in_parts=in_parts)
         elif made := sealer.seal_as_delta(value, similar):
-            parts = [made[0][: -made[1]], range(len(similar) - made[1], len(similar))]
+            with_base, base_size = made
+            parts = [with_base[:-base_size], range(len(similar) - base_size, len(similar))]
         else:
             parts = [sealer.seal(value)]
         new = _sealed_from(parts, similar, pieces, own_row, may_copy=outlives)
@@ -342,7 +375,7 @@ def _without_shared(
 
 
 def _hint(stored: bytes) -> tuple[int, bytes, bytes]:
-    """Tells stored values apart well enough for their samples, which only guide a choice."""
+    """A cheap cache key for a stored value. A collision can only lead to a worse choice of base."""
     return len(stored), stored[:96], stored[-32:]
 
 

@@ -1,4 +1,8 @@
-"""Keeps the sealing and opening of large values off the engine's thread."""
+"""Keeps the sealing and opening of large values off the engine's thread.
+
+Sealing means compressing and encrypting. For a large value it takes long enough to delay
+heartbeats, so it is done in the thread that runs workflow code, the *workflow side*.
+"""
 
 from collections.abc import Callable
 from typing import Any, Final, TypeVar

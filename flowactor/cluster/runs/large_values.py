@@ -1,4 +1,9 @@
-"""Limits the large values that the runs of a group work on at once."""
+"""Limits the large values that the runs of a group work on at once.
+
+If a thousand runs each receive a megabyte at the same moment, the node would hold several copies of
+each. Two limits prevent that. Runs take turns to pass large events to their code, and no new step
+starts while too many bytes of results are waiting to be recorded.
+"""
 
 from collections.abc import Callable, Iterable
 from typing import Final
@@ -67,6 +72,7 @@ class LargeValuesOfRun:
         """Call this after each turn of the run's actor, with the position of the activation that
         is not committed yet, if any.
         """
+        # The run no longer asks for a turn, and the activation that had it is over.
         if not self._has_asked and activating_at != self._position:
             self._group.activations.leave(self)
         self._has_asked = False

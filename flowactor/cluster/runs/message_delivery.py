@@ -1,9 +1,16 @@
 """Delivers the messages that runs send to other runs, while this node leads the senders' group.
 
-``Courier`` has at most one round in progress for each target group. A round proposes ``Deliver`` in
-the target group and then ``Settle`` in its own group. Messages that are sent in the meantime share
-the next round. A round is a generator that yields the promises it waits for, so it can run both
-under Trio and in the simulator's core depth.
+The sender and the receiver may be in different Raft groups, so no single log entry can change both.
+A message first goes into the replicated *outbox* of the sender's group. The ``Courier`` then
+delivers it in a *round*:
+
+1. It proposes ``Deliver`` in the target group, which applies the messages and answers.
+2. It proposes ``Settle`` with those answers in its own group, which updates the outbox.
+
+If the leader fails in between, the next leader repeats step 1, and the target group recognizes the
+duplicates (``machine.messages``). There is at most one round in progress for each target group, and
+messages that are sent in the meantime share the next one. A round is a generator that yields the
+promises it waits for, so the simulator can also drive it without Trio.
 
 ``RoutedGroups`` connects the courier to other groups through the node's router, like a client.
 """
@@ -102,6 +109,7 @@ class Courier:
                 self._advance(target, self._round(target, route, deliveries))
 
     def _advance(self, target: GroupId, steps: _Round, *, has_waited: bool = False) -> None:
+        """Resume a round until it yields its next promise or ends."""
         try:
             promise = next(steps)
         except StopIteration as end:
@@ -135,6 +143,7 @@ class Courier:
         return pending.promise.result()
 
     def _session(self) -> SessionId:
+        """A unique id by which the reply to one operation finds its way back."""
         self._operations += 1
         return SessionId(f"courier {self._incarnation} {self._operations}")
 
@@ -174,8 +183,8 @@ class RoutedGroups:
     def deliver(self, group: GroupId, operation: Deliver) -> Promise[Delivered]:
         """See ``OtherGroups``."""
         promise: Promise[Delivered] = Promise()
-        request = Request(
-            0, int(DELIVER_SECONDS * 1000), SessionId(""), 0, 0, operation, group=group
+        request = Request.without_session(
+            operation, timeout_ms=int(DELIVER_SECONDS * 1000), group=group
         )
         self._tasks.start_soon(self._ask, request, promise, name=f"deliver to group {group}")
         return promise

@@ -1,6 +1,17 @@
-"""Owner leases. Each node registers itself; the leader reassigns the runs of any node that stays
-silent for a lease. The leader also raises the group's level once all nodes of the cluster know the
-next one.
+"""Registers this node with a group, and takes runs away from nodes that have gone silent.
+
+Each running run has an *owner*, the node that executes it. A node keeps its runs for as long as the
+group's leader hears from it at least once per *lease*:
+
+1. Node 2 starts. It declares its app's retention and failure handler, *announces* its workflows,
+   and then declares its queues and schedules. Once it is announced, it can be given runs.
+2. Node 2 is cut off. After a lease, the leader proposes ``ReassignRuns``. Its runs get new owners
+   and a higher *epoch*, so the state machine refuses whatever node 2 still proposes for them.
+3. Node 2 comes back, sees that it no longer counts as alive, and announces itself again.
+
+Each tick compares the replicated state with what it should be, and proposes what is missing, so
+lost proposals need no special care. The leader also raises the group's *level*, the version of its
+rules, once all nodes support a higher one.
 
 Silence is counted in the leader's own ticks, so clocks of different nodes are never compared. In an
 idle group, heartbeats keep the count correct. In a quiet group, which has no ticks and no
@@ -54,7 +65,9 @@ from flowactor.workflow import App
 from flowactor.workflow.starting.declared import declares_the_same, needs_level_8
 
 _LEVEL_KEY: Final = NodeId(0)
-"""The key of the proposal that concerns no node."""
+"""``_propose`` limits repetitions for each node id. Proposals that are not about a node use these
+impossible ids instead.
+"""
 _RETENTION_KEY: Final = NodeId(-1)
 _DECLARATIONS_KEY: Final = NodeId(-2)
 _HANDLER_KEY: Final = NodeId(-3)
@@ -177,6 +190,7 @@ class OwnerLeases:
             self._observer(LevelNotRaised(self._group.group, self._group.machine.level, reason))
 
     def _report_ignored(self) -> None:
+        """Warn about each queue or schedule of this app whose declaration has not taken effect."""
         machine = self._group.machine
         for ours in self._declarations:
             known = machine.declarations.known.get(ours.actor, ours)
@@ -201,7 +215,12 @@ class OwnerLeases:
                 self._observer(DeclarationIgnored(ours.actor, reason))
 
     def _awaits_level(self) -> bool:
-        """Called in each tick in which this process could continue, but for the level of the group.
+        """Return True if startup should keep waiting for the group's level to rise. Counts one
+        tick.
+
+        A run keeps the level at which it starts, so a node should not serve before the level is
+        final. The nodes of a new cluster may come up one after another, so it waits for up to a
+        lease.
 
         It serves once the group has its level: a run keeps the level at which it starts. The nodes
         of a new cluster may come up one after another, so wait for a lease.
@@ -290,10 +309,17 @@ class OwnerLeases:
             return None
         if machine.level >= APP_ROLLBACKS:
             known = machine.declarations.apps.get(self._node)
-            app = self._older_app if machine.level >= DESCRIBED_VALUES else self._undescribed_app
-            app = self._unrevised_app if machine.level >= KEY_LIMITS else app
-            app = self._app if machine.level >= REVISED_SCHEDULES else app
-            return None if known == (None if app.is_empty else app) else app
+            # Use the most complete form that all nodes at this level can read.
+            if machine.level >= REVISED_SCHEDULES:
+                app = self._app
+            elif machine.level >= KEY_LIMITS:
+                app = self._unrevised_app
+            elif machine.level >= DESCRIBED_VALUES:
+                app = self._older_app
+            else:
+                app = self._undescribed_app
+            expected = None if app.is_empty else app
+            return None if known == expected else app
         new = machine.declarations.new_among(self._undescribed_app.declarations)
         return Declare(new) if new else None
 
@@ -344,6 +370,9 @@ class OwnerLeases:
         ]
 
     def _propose(self, subject: NodeId, operation: bytes) -> None:
+        """Propose an operation, unless one with this subject was proposed within
+        ``RESEND_SECONDS``.
+        """
         now = self._clock.monotonic_ns()
         proposed_ns = self._proposed_ns.get(subject)
         if proposed_ns is None or now - proposed_ns >= RESEND_SECONDS * NANOSECONDS:

@@ -1,4 +1,17 @@
-"""Reads the committed history of a run from its rows."""
+"""Reads the committed history of a run, so that its workflow code can be replayed.
+
+A history is stored as numbered rows, which only the engine's thread may read. The replay runs in
+another thread, the *workflow side* (``cluster.user_code``). A history may be too large to load at
+once, so ``HistoryPages`` passes it across in pages:
+
+1. The engine creates the object, which notes the number of the last row and reads the first page.
+2. The workflow side iterates over the rows, and feeds them to the interpreter.
+3. When a page is used up, the workflow side asks the engine for the next one, and waits for it.
+4. The engine keeps applying log entries in between, so the history may have been truncated or moved
+   to another group. The iterator then finds a row missing, and raises ``Unavailable``.
+
+Pages are limited by rows and by bytes, because a single row can have megabytes.
+"""
 
 from collections.abc import Iterator
 from itertools import accumulate
@@ -22,27 +35,33 @@ from flowactor.storage import StateStore
 from flowactor.workflow import CallUserCode, RunInfo, WorkflowDefinition
 
 _FIRST_ROWS: Final = 100
-"""All of most histories."""
+"""The number of rows in the first page. Most histories are shorter, so their replay never has to
+wait for a second page.
+"""
 _SIZES_SQL: Final = (
     "SELECT length(data) FROM history WHERE run_id = ? AND number >= ? ORDER BY number LIMIT ?"
 )
 
 
 class HistoryPages:
-    """The encoded history of a run, open or closed, as this node has applied it by now; oldest row
-    first. The workflow side iterates over it once, and the engine reads a page at a time.
+    """The encoded rows of a run's history, oldest first, as this node has applied them so far.
 
-    The iteration raises ``Unavailable`` if rows were deleted meanwhile.
+    Create it in the engine's thread, and iterate over it once on the workflow side.
+
+    Args:
+        side: the workflow side, through which later pages are requested from the engine.
+        first: the number of the first row to read. Row 1 only opens the run, and is not replayed.
 
     Attributes:
         last: the number of the last row.
-        total: the number of rows.
-        done: how many of them were taken.
+        total: the number of rows to read.
+        done: the number of rows that were yielded so far.
     """
 
     def __init__(
         self, group: ExecutionGroup, run_id: RunId, side: UserCode, first: int = 2
     ) -> None:
+        # Make the state machine's latest rows visible in ``group.state``.
         group.hand_over_rows()
         self._group: Final = group
         self._run_id: Final = run_id
@@ -51,27 +70,37 @@ class HistoryPages:
         if run is None:
             raise Unavailable(f"run {run_id} has moved to another group")
         self.last: Final = history_length(run)
-        self._count = min(_FIRST_ROWS, REPLAY_PAGE_ROWS)
+        self._next_page_rows = min(_FIRST_ROWS, REPLAY_PAGE_ROWS)
         self._page = self._read(max(first, history_start(group.state, run_id)))
         self.total: Final[int] = self.last - self._page[0][1] + 1 if self._page else 0
         self.done = 0
 
     def _read(self, first: int) -> list[tuple[Any, ...]]:
-        count = self._fitting(first, min(self._count, self.last - first + 1))
-        state, page, size_bytes = self._group.state, [], 0
+        """Read the page that begins at row ``first``, and choose the length of the next page.
+
+        ``row[1]`` is the number of a row, and ``row[-1]`` is its data. A stored row may refer to
+        bytes in earlier rows instead of repeating them. ``whole_row`` fills those in, which makes
+        the row larger, and gives it None as its data if they are gone.
+        """
+        count = self._fitting(first, min(self._next_page_rows, self.last - first + 1))
+        state, page, added_bytes = self._group.state, [], 0
         for row in state.page("history", (self._run_id,), first, count):
             whole = whole_row(state, row)
-            if whole[-1] is None or size_bytes > PAGE_BYTES_MAX:  # shared values add to its size
+            if whole[-1] is None or added_bytes > PAGE_BYTES_MAX:  # shared values add to its size
                 break
             page.append(whole)
-            size_bytes += len(whole[-1]) - len(row[-1])
+            added_bytes += len(whole[-1]) - len(row[-1])
         fitting = PAGE_BYTES_MAX * len(page) // (1 + sum(len(row[-1]) for row in page))
-        self._count = max(1, min(fitting, REPLAY_PAGE_ROWS))  # if the next rows are like these
+        self._next_page_rows = max(
+            1, min(fitting, REPLAY_PAGE_ROWS)
+        )  # if the next rows are like these
         return page
 
     def _fitting(self, first: int, count: int) -> int:
-        """Return how many of these rows may be read at once, since each can have megabytes. SQLite
-        knows their sizes without reading them, and rows that it lacks are in memory already.
+        """Return how many of the next ``count`` rows it takes to fill a page, or ``count``.
+
+        SQLite knows the sizes of rows without reading them. Rows that have not been written to
+        SQLite yet are in memory anyway, so they need not be counted.
         """
         state = self._group.state
         if count <= 1 or not isinstance(state, StateStore):
@@ -102,12 +131,15 @@ def replay_of(group: ExecutionGroup, run_id: RunId, side: UserCode) -> Replay:
     actor = actors.active.get(run_id)
     if actor is None:
         return Replay(HistoryPages(group, run_id, side))
+    # A keyed actor's state is stored, so only the message in progress has to be replayed.
     rows = HistoryPages(group, run_id, side, actor.current_row) if actor.current else ()
     return Replay(rows, actors.rows.page(run_id, b""))
 
 
 def with_state(source: CodeSource, group: ExecutionGroup, side: UserCode) -> CodeSource:
-    """Let the code read its rows, if it belongs to a keyed actor."""
+    """If the code belongs to a keyed actor, give it a function that reads the actor's stored
+    state.
+    """
     if source.info.version != ACTOR_VERSION:
         return source
 
@@ -124,7 +156,9 @@ def source_of(
     call: CallUserCode = without_trio,
     receivers: Receivers | None = None,
 ) -> CodeSource:
-    """Return what an interpreter of the run needs. ``call`` calls its code."""
+    """Collect what is needed to create an interpreter for the run. ``call`` is the wrapper through
+    which the interpreter calls the user's code.
+    """
     info = RunInfo(run.workflow_id, run.run_id, run.workflow_type, run.version, run.started_ns)
     return CodeSource(definition, info, call, sealer, None, receivers)
 

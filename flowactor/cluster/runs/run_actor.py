@@ -1,15 +1,28 @@
 """The actor of one open run on this node, as its owner or as a standby.
 
-On every wake-up it compares three things and brings them in line: how far the run's history is
-committed (the machine), how far this node's interpreter has followed it, and which steps run here.
-It acts only after it has read its whole mailbox, so that no message is older than the state it
-reads. Notices only wake it. Values come from the applied state by position (rule
-*one_delivery_path*), so a lost, late or repeated notice costs at most time.
+An *activation* gives new events to the workflow code, and runs it until it waits again. It is
+recorded in the Raft log as an ``Advance``, which lists the *commands* that the code has issued. A
+run's *position* counts its activations. One node, the *owner*, makes the activations and executes
+the steps. The run's *epoch* rises when it gets a new owner, which invalidates older proposals.
 
-A standby passes every committed ``Advance`` to its own interpreter and compares the commands. The
-owner runs one activation ahead, proposes it and waits for the commit. None of its effects happens
-earlier (rule *effect_after_output_commit*). Events that arrive in the meantime are part of the next
-activation.
+On the owner, a step goes like this:
+
+1. ``_activate`` runs the code, which calls a step. ``on_activated`` proposes the ``Advance``. The
+   interpreter is now one activation *ahead* of the log.
+2. The ``Advance`` is committed. Only now does ``_start_steps`` start the step's function, its
+   *body* (rule *effect_after_output_commit*).
+3. ``_step_ended`` keeps the result, which becomes an event of the next activation, together with
+   anything else that has arrived.
+
+If the epoch changes between 1 and 2, the proposal is refused, and the interpreter has seen
+something that never happened. ``_discard_code`` drops it, and a replay of the history builds a new
+one. A *standby* passes every committed ``Advance`` to its own interpreter and compares the
+commands, so it is ready to take over.
+
+In each *turn*, the actor first reads its whole mailbox, so that no message is older than the state
+that it reads. It then brings its interpreter and its running steps in line with the committed
+state. Notices only wake it. Values come from the applied state by position (rule
+*one_delivery_path*), so a lost, late or repeated notice costs at most time.
 
 If the owner's code does not match the history, the owner parks the run. Every other node then
 replays it, and asks to become the owner if its own code matches. A process never asks for a run
@@ -172,7 +185,7 @@ class RunActor:
         if not run.position and self._follows(run):
             self._code.open()  # without activations, there is nothing to replay
         self._followed = 0  # advances passed to the interpreter, without a proposed one
-        self._ownership: tuple[int, bool] = (0, False)
+        self._ownership: tuple[int, bool] = (0, False)  # the epoch, and whether this node owns it
         self._proposed: Advance | None = None  # the activation that this owner is ahead of the log
         self._is_mismatch = False  # ``diverged`` is about the code, so other code may do better
         self._divergence: Diverged | None = None  # the details, if the code has reported it
@@ -180,6 +193,7 @@ class RunActor:
         self._advance_refused = False  # an Advance was refused since the last turn
         self._blocked = 0  # how often in a row the code was interrupted
         self._check_steps = True
+        # For each step that was started here: its attempt number, and a handle to cancel it.
         self._bodies: Final[dict[StepKey, tuple[int, trio.CancelScope | DirectAttempt]]] = {}
         self._results: Final[dict[StepKey, StepCompleted]] = {}
         # Keys: _ADVANCE, _PARK, _RECOVER, _RELEASE, and (step, attempt) for failed attempts.
@@ -286,6 +300,9 @@ class RunActor:
 
     @property
     def _is_held(self) -> bool:
+        """True if the run's code must not continue, because it is paused or waits in a queue, for
+        example.
+        """
         return self._group.machine.hold_of(self.run_id) is not None
 
     def _lacks_space(self, run: RunState) -> bool:
@@ -293,7 +310,9 @@ class RunActor:
         return bool(self._group.machine.disks.blocking()) and run.workflow_type != BULK_TYPE
 
     def _has_small_results(self, run: RunState) -> bool:
-        """These are recorded even on a full disk, or a restart to enlarge it would repeat steps."""
+        """True if step results are waiting, and all are small. These are recorded even on a full
+        disk, because otherwise a restart to enlarge the disk would repeat their steps.
+        """
         sizes = [len(each.result) for step, each in self._results.items() if step in run.steps]
         return bool(sizes) and max(sizes) <= DISK_RESERVE_RESULT_BYTES_MAX
 
@@ -315,7 +334,7 @@ class RunActor:
             )
 
     def release(self) -> None:
-        """After the last turn and ``close``: without reference cycles, memory is free at once."""
+        """Break reference cycles after ``close``, so that the memory is freed immediately."""
         self._code.release()
         self.on_mail = lambda: None
 
@@ -427,6 +446,9 @@ class RunActor:
 
     @property
     def _has_doubt(self) -> bool:
+        """True if the code has stopped at a call that a person has to decide about
+        (``UndecidedCall``).
+        """
         return bool(self.diverged and doubtful_call(self.diverged))
 
     def _is_executing(self, run: RunState) -> bool:
@@ -458,8 +480,8 @@ class RunActor:
             self._code.replay(request)
 
     def _must_try_input(self, run: RunState) -> bool:
-        """A task that was parked before its first activation has no history that a replay could
-        fail at. Only its input shows whether this node has the code.
+        """True for a task that was parked before its first activation. It has no history on which a
+        replay could fail, so only trying its input shows whether this node has the right code.
         """
         return self._is_task and not run.position and run.has_mismatch
 
@@ -475,6 +497,9 @@ class RunActor:
     # -- owning -----------------------------------------------------------------------------------
 
     def _perform(self, run: RunState, tasks: Tasks) -> None:
+        """Do what is due: answer queries, and as the owner also start steps and activate the
+        code.
+        """
         owning = self._is_owner(run)
         if (run.epoch, owning) != self._ownership:
             self._change_ownership(run, owning)
@@ -560,6 +585,7 @@ class RunActor:
             self._code.settle()
 
     def _give_up(self, run: RunState) -> None:
+        """Propose to park the run, because this node lacks its code or cannot continue it."""
         if self._definition is None:
             kind = f"version {run.version}" if run.version else "actor"
             reason = f"{run.workflow_type} {kind} is not registered on node {self._node}"
@@ -698,7 +724,9 @@ class RunActor:
     def _return_slots(self, run: RunState) -> None:
         """Give up the attempts of a paused run that have a queue's slot, but have not begun."""
         machine = self._group.machine
-        for step, pending in run.steps.items() if machine.level >= IDLE_STEPS_LEAVE_QUEUES else ():
+        if machine.level < IDLE_STEPS_LEAVE_QUEUES:
+            return
+        for step, pending in run.steps.items():
             if pending.command.place is None or not machine.queued_steps.has_slot(run, step):
                 continue
             key, (attempt, body) = (step, pending.attempt), self._bodies.get(step, (0, None))
@@ -712,6 +740,7 @@ class RunActor:
                 self._steps.record(key, ReturnSlot(self.run_id, run.epoch, *key))
 
     async def _await_cleanup(self, ended: FailAttempt, scope: trio.CancelScope) -> None:
+        """Wait for a cancelled body to end, and then record that it has cleaned up."""
         with scope:
             await self._steps.wait_for_cleanup(ended.step)
             if not scope.cancel_called:
@@ -719,6 +748,9 @@ class RunActor:
                 self.wake()
 
     def _start_steps(self, run: RunState, tasks: Tasks) -> None:
+        """Start the attempts that the committed state lists as running, and that have no body here
+        yet.
+        """
         self._stop_dropped(run, tasks)
         # Steps that the code has cancelled in an activation that is not committed yet.
         ahead = self._proposed.commands if self._proposed is not None else ()
@@ -774,6 +806,10 @@ class RunActor:
             self._step_ended(step, attempt, scope, outcome)
 
     def _step_ended(self, step: StepKey, attempt: int, by: object, outcome: Outcome | None) -> None:
+        """Keep the result of an attempt, or propose its failure. ``by`` is its entry in
+        ``_bodies``. If that entry has been removed or replaced, the attempt was cancelled and is
+        ignored.
+        """
         if outcome is None or self._bodies.get(step) != (attempt, by) or self._steps.unreadable:
             return
         outcome = outcome_at_level(outcome, self._group.machine.level)

@@ -1,20 +1,24 @@
 """The actors of all open runs of a group on this node. Starts them, passes them notices, and
 restarts them after a crash.
 
-Runs that are found open at a start, or after a snapshot replaced the log, sleep at first: they have
-no actor. Most runs only wait, and replaying their code takes longer than the rest of a restart. A
-run that advances, is queried, or has work for this node is woken at once. Every tick wakes a few of
-the others, so that each run is followed here in the end: its code may disagree with its history, or
-may have unfinished work.
+A *notice* reports a change that the state machine has applied. A ``RunActor`` *follows* its run,
+which means that it keeps an interpreter up to date. That costs memory and a replay, so many open
+runs have no actor. Such a run is in one of these states:
 
-A run that has been followed and only waits may be dropped from memory (``IdleRuns``). It has no
-actor then, either. It gets a new one as soon as it advances, is queried, or has work for this node.
+- *Sleeping*: it was found open after a restart or a snapshot. Replaying all runs at once would
+  delay the restart, so every tick wakes a few. Each is replayed in the end, because its code may
+  disagree with its history, or may have unfinished work.
+- *Dropped*: it only waits, and ``IdleRuns`` has evicted its actor. Ticks do not wake it.
+- *Young*: it is new and another node owns it, so it will probably end before a standby is of any
+  use (``YoungRuns``). If it stays open, it becomes a sleeping run.
+- *Given up*: its actor has crashed too often; see below.
 
-A new run that another node owns has no actor while it is young (``YoungRuns``), even if it
-advances. It gets one if it is queried or assigned to this node. Otherwise it sleeps afterwards.
+A sleeping or dropped run gets an actor as soon as it advances, is queried, or has work for this
+node. A young run gets one only if it is queried or assigned to this node.
 
 All these runs are loaded in the state machine. If too many of them wait, their owners make some
-dormant (``Unloader``). This class forgets a dormant run, and treats it as a new run when it wakes.
+*dormant* (``Unloader``). This class forgets a dormant run, and treats it as a new run when it
+wakes.
 
 A run that a mismatch has parked gets an actor on every node that could own it, to find out whether
 the code there matches. An actor is tied to one version of a workflow, so it is replaced when its
@@ -216,7 +220,9 @@ class RunActors:
                     assert_never(notice)
 
     def _slots_left(self, notice: notices.SlotsLeft) -> None:
-        """Dormant runs leave without notices of their own, but requests may be waiting for them."""
+        """Wake all waiting requests after hash slots have moved to another group. Dormant runs
+        leave without notices of their own, so any request may be affected.
+        """
         self._variables.slots_left(frozenset(notice.slots))
         self.waiters.wake_all()
         self._release_waiters(list(self._close_waiters))
@@ -260,7 +266,9 @@ class RunActors:
             self._propose_again(Recheck())
 
     def _wake_some(self) -> None:
-        """Replays share a thread with the runs that have work, so they must not pile up there."""
+        """Wake a few sleeping runs. Unfinished replays count towards the limit, because they share
+        a thread with the runs that have real work.
+        """
         replaying = [run_id for run_id in self._woken if any(self.replay_progress(run_id))]
         further = list(islice(self._sleeping, INSTANCES_WOKEN_PER_TICK - len(replaying)))
         self._woken = replaying + further
@@ -437,7 +445,7 @@ class RunActors:
         self._young.discard(run_id)
 
     def _is_queued(self, run_id: RunId) -> bool:
-        """A run that waits in a queue needs no actor."""
+        """True if the run waits in a queue, where it needs no actor."""
         hold = self._group.machine.hold_of(run_id)
         return hold is not None and bool(hold.queue)
 

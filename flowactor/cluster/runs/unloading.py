@@ -1,5 +1,7 @@
 """Decides which of this node's waiting runs become dormant (see ``machine.dormancy``).
 
+A *dormant* run exists only on disk, and is loaded again when something happens to it.
+
 A group has an allowance of waiting runs, so that a small installation never unloads any.
 Beyond it, each owner makes *passes* over the loaded runs, a portion in every tick, starting with
 those that were loaded first. It proposes to unload the runs that are unlikely to be needed soon. A
@@ -80,6 +82,9 @@ class Unloader:
         """When each loaded run that was dormant has woken, in log time. The caller maintains it."""
 
     def _surplus(self) -> int:
+        """How many runs the group should unload. It is 0 while the group is within its
+        allowance.
+        """
         machine = self._group.machine
         allowance = self._policy.per_voter * len(machine.voters) - machine.dormant.count
         if len(machine.runs) <= allowance or machine.level < DORMANT_RUNS:

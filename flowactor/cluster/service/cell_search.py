@@ -1,5 +1,10 @@
 """Finds the runs of one *cell*, that is of one type and status, that match some criteria.
 
+For example, a search for the failed ``Order`` runs with the attributes ``tenant=acme`` and
+``region=eu`` concerns the cell ``("Order", "failed")``, and reads two ranges of the attribute
+index. If acme has 20 such runs, each is looked up in the region's range. If both ranges have many
+thousands, they are intersected until the page is full.
+
 Each criterion is a *source*: a part of an index that yields the start time and run id of its
 matches. If one source is short, its runs are looked up in the others. Otherwise SQLite merges the
 sources, which are all sorted by start time. Neither plan reads the rows of ``runs``, which would
@@ -61,9 +66,11 @@ class _Source(NamedTuple):
     is_excluded: bool = False
 
     def rows(self, *more: str) -> str:
+        """The ``FROM`` and ``WHERE`` clauses for these entries, with ``more`` conditions."""
         return f"FROM {self.table} WHERE {' AND '.join((self.bounds, *self.filters, *more))}"
 
     def lookup(self) -> str:
+        """An SQL condition that tests the run ``first`` of an outer query against this source."""
         rows = self.rows("started_ns = first.started_ns", "run_id = first.run_id")
         return f"{'NOT ' * self.is_excluded}EXISTS (SELECT 1 {rows})"
 
@@ -141,6 +148,7 @@ class CellSearch:
             self._skip_to_oldest()
 
     def _parameter(self, value: object) -> str:
+        """Bind a value for the queries of this search, and return its placeholder."""
         name = f"value{len(self._values)}"
         self._values[name] = value
         return f":{name}"
@@ -234,8 +242,9 @@ class CellSearch:
         return best
 
     def _skip_later_starts(self) -> None:
-        """A list begins with the newest runs. Those that started after ``closed_before`` cannot
-        match, unless they ended before their start.
+        """Derive an upper bound for the start time from ``closed_before``, so that a list need not
+        scan the newer runs. The bound allows for the rare runs whose recorded end precedes their
+        start.
         """
         sql = f"SELECT max(started_ns) FROM {ENDED_EARLY} AND {_IN_CELL} AND {_CLOSED}"
         ((latest_ns,),) = self._query(sql)
@@ -243,8 +252,8 @@ class CellSearch:
         self._values["before_ns"] = min(self._values["before_ns"], limit_ns)
 
     def _skip_to_oldest(self) -> None:
-        """A list by id looks up each run until it has a page. Ids often grow with time, so it pays
-        to find out first how old a match can be.
+        """Raise the lower bound of the start time to the oldest possible match. A list by id looks
+        up each run until it has a page. Ids often grow with time, so this spares it many lookups.
         """
         if included := [each for each in self._others if not each.is_excluded]:
             oldest = self._query(f"{_merged(included)} ORDER BY 1, 2 LIMIT 1")
@@ -321,7 +330,9 @@ class CellSearch:
         return self._keys(f"{sql} ORDER BY workflow_id, started_ns DESC, run_id", limit, **place)
 
     def _keys(self, matches: str, most: int, **values: Any) -> list[Key]:
-        """The keys come as one row, because each row would have to wait for the GIL."""
+        """Run a query, and return the sort keys of its first ``most`` matches. They are fetched as
+        one JSON array, because Python has to reacquire the GIL for each row of a result.
+        """
         workflow_id = "''"
         if self._criteria.id_prefix:
             same_run = "started_ns = found.started_ns AND run_id = found.run_id"

@@ -192,7 +192,8 @@ class RequestContext:
         if isinstance(reply, Moved):
             raise WrongGroup(reply)
         if admitted := ADMITTED.get():
-            admitted[0].leave(admitted[1])
+            window, key = admitted
+            window.leave(key)
         start = body if isinstance(body, StartRun) else getattr(body, "start", None)
         if start and (start.place or isinstance(body, ForkRun)) and not isinstance(reply, Rejected):
             return await self._until_known(start.workflow_id) or reply

@@ -1,5 +1,9 @@
 """Validates the values in the history that a client sends for a fork.
 
+A *fork* is a new run that reuses part of the history of another run, its *origin*. The client
+builds that history, so the node cannot trust it. ``refusals_in`` finds the values that would be
+refused as input. ``check_recorded`` then accepts those that the origin really has recorded.
+
 A replay decodes these values, so like any other input they must not run code of undeclared classes.
 Their types are not known before the replay, so each object is checked against the class it names.
 
@@ -29,7 +33,6 @@ from flowactor.codec.payloads.guard import check_hashing, from_caller, with_work
 from flowactor.codec.payloads.types import TypeMismatch, find_imported
 from flowactor.codec.sealing import Sealer, key_id_of
 from flowactor.errors import InvalidInput, MalformedDataError, by_code
-from flowactor.identity import SessionId
 from flowactor.machine.forks.plan import ForkedFrom
 from flowactor.machine.forks.plan_values import listed_values
 from flowactor.machine.replies import Rejected
@@ -84,7 +87,7 @@ async def check_recorded(
     left, after, offset, partial_row = dict(refusals), 0, 0, b""
     while left:
         body = ExportHistory(origin.workflow_id, origin.run_id, after, offset, opened=True)
-        part = await serve(Request(0, timeout_ms, SessionId(""), 0, 0, body))
+        part = await serve(Request.without_session(body, timeout_ms=timeout_ms))
         if isinstance(part, Rejected):
             raise by_code(part.code, part.message)
         assert isinstance(part, HistoryPart)
@@ -116,6 +119,9 @@ def _may_name_class(data: bytes) -> bool:
 
 
 def _check(data: bytes) -> None:
+    """Check every object in a payload that names its class, including those in nested
+    exceptions.
+    """
     waiting, room = list(_decoded(data)), _COPIES_MAX * len(data)
     while waiting:
         match waiting.pop():

@@ -198,7 +198,9 @@ def _with_attribute(criteria: Criteria, name: str, value: str) -> Criteria:
 
 
 def _versions(types: Sequence[str], select: Select) -> Iterator[VersionCount]:
-    """With ``types``, the open runs of other types are not read."""
+    """Yield the number of open runs for each version and owner, and the versions that each node
+    has. If ``types`` is given, the runs of other types are not read.
+    """
     sql = _VERSIONS.format(runs=_OPEN_OF_TYPES if types else _OPEN)
     own = json.dumps([name for name in types if name not in BUILT_IN_TYPES])
     rows = select(sql, {"types": own})
@@ -216,7 +218,11 @@ def _versions(types: Sequence[str], select: Select) -> Iterator[VersionCount]:
 
 
 class _Cells:
-    """The cells that may have matches, by their types, statuses, versions and flags."""
+    """The cells that may have matches, according to their types, statuses, versions and flags.
+
+    A *flag*, such as failing or paused, is a property that is stored in other tables. It is given
+    as ``FROM ... WHERE`` clauses, and a run has the flag if any of them has a row for it.
+    """
 
     def __init__(self, criteria: Criteria, select: Select, housekeeping: Collection[str]) -> None:
         self._criteria: Final = criteria
@@ -365,7 +371,11 @@ def _has_flag(flag: Sequence[str]) -> str:
 
 
 class _Found:
-    """Collects the counts of the cells, and the keys of their first matches."""
+    """Collects the counts of the cells, and the sort keys of their first matches.
+
+    Counting by scanning is slow, so all cells share a budget of ``count_max`` runs. Once it is
+    exceeded, ``is_exact`` is False. A cell whose size is already known costs nothing.
+    """
 
     def __init__(self, asked: SelectRuns, offset: int) -> None:
         self._asked: Final = asked

@@ -17,6 +17,7 @@ Parameter = Callable[[object], str]
 """Stores a value for a query, and returns its placeholder."""
 
 _KINDS: Final = {"i": "number", "f": "number", "t": "time", "s": "string"}
+"""The value of a bound begins with a letter that gives its type."""
 _IS_DATED: Final = "value GLOB '[0-9]???-[01]?-[0-3]?*'"
 _INSTANT: Final = f"""CASE
     WHEN value GLOB '????-??-??T??:??:??.??????Z' THEN value
@@ -58,7 +59,11 @@ def in_range(bounds: Sequence[Bound], parameter: Parameter) -> str:
 
 
 def _compare_time(bound: Bound, parameter: Parameter) -> str:
-    """Parsing is slow, so only values near the bound are parsed. An offset is less than a day."""
+    """The SQL condition for one bound on a time.
+
+    Parsing is slow, so most values are decided by comparing their date as a string. A UTC offset is
+    less than a day, so only the values within a day of the bound have to be parsed.
+    """
     time = datetime.fromisoformat(text_of(bound.value)).replace(tzinfo=None)
     exact = parameter(time.isoformat(timespec="microseconds") + "Z")
     early, late = parameter(_day(time, -1)), parameter(_day(time, 2))

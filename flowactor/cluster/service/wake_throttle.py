@@ -24,6 +24,8 @@ class WakeThrottle:
             return
         now = trio.current_time()
         cost = machine.dormancy.wake_cost_ns / NANOSECONDS
+        # A token bucket: each wake-up reserves ``cost`` seconds, and unused time allows a burst of
+        # up to WAKES_AT_ONCE_MAX. The delay is capped so that no request waits for long.
         turn = max(self._spent, now - WAKES_AT_ONCE_MAX * cost) + cost
         self._spent = min(turn, now + WAKE_DELAY_SECONDS_MAX)
         if self._spent > now:

@@ -1,9 +1,16 @@
-"""The workflow side in threads of its own, so that no code of a workflow can stop the engine.
+"""Runs workflow code in threads of its own, so that it cannot block the engine's event loop.
 
-One thread runs the code of all runs, one request after another. If a request keeps it busy, another
-thread takes over all other runs as they are: interpreters belong to no thread. The blocked one
-continues alone, and ends when its code does. ``watch`` finds such threads, and gives up code that
-runs for too long.
+Normally one *active* thread handles the requests of all runs, one after another. Suppose that the
+code of run A enters an endless loop:
+
+1. The watchdog, which runs in the engine, sees that the thread is stuck at one request.
+2. It *displaces* the thread: a new thread becomes the active one, and serves all other runs. That
+   needs no replay, because interpreters are not tied to a thread.
+3. The old thread continues with run A alone, and ends when that code does.
+4. If that takes too long, the watchdog *gives up*. It tells the actor of run A, and interrupts the
+   thread. Any later answer from it is ignored.
+
+A *worker* in this module is such a thread, not a process that executes steps.
 
 The engine hands over what it has collected in one pass of its event loop, when it is about to wait
 and the GIL is free. Answers come back in bursts, too.
@@ -74,7 +81,7 @@ class _Work(Task, Protocol):
 
 
 class _Worker(Watched):
-    """A daemon thread: code that never ends does not keep the process."""
+    """A thread for workflow code. It is a daemon, so endless code cannot keep the process alive."""
 
     def __init__(self, serve: "Callable[[_Worker], None]") -> None:
         super().__init__()
@@ -172,7 +179,7 @@ class CodeThreads(trio.abc.Instrument):
         self._watch.close()
 
     def submit(self, work: _Work) -> None:
-        """Have the work done. Called in the engine's loop."""
+        """Queue work. It is handed to the thread when the engine's loop is about to wait."""
         self._collected.append(work)
         self._watch.stir()
 
@@ -251,7 +258,9 @@ def _run_into(outcome: "TimedQueue[Any]", function: Callable[..., Any], *args: A
 
 
 class _ThreadRun:
-    """The code of one run. The engine appends requests; any worker handles them, one at a time."""
+    """The code of one run. The engine appends requests, and any thread may handle them, one at a
+    time. None in place of a request means that the interpreter should be closed.
+    """
 
     __slots__ = (
         "_back",
@@ -320,6 +329,7 @@ class _ThreadRun:
         return partial(self._lose_code, item[0], reason, counts=False)
 
     def _lose_code(self, ticket: Ticket, reason: str, *, counts: bool) -> None:
+        """Fail the waiting queries, and tell the run's actor that this interpreter is unusable."""
         for waiting in list(self._requests):
             if waiting is not None and isinstance(waiting[1], Query):
                 lost = Unavailable(f"the code of the run was busy: {reason}")
@@ -365,7 +375,7 @@ class _ThreadRun:
 
 
 class _Call:
-    """A function that calls classes of users."""
+    """A single call that belongs to no run, but may execute users' code, such as a validator."""
 
     def __init__(self, back: Crossing, function: Callable[[], Any]) -> None:
         self.outcome: Final[Promise[Any]] = Promise()

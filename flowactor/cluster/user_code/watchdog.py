@@ -1,7 +1,13 @@
 """Detects workflow code that blocks its thread, and abandons it after a timeout.
 
-The engine looks at the threads from outside. A loop in Python is interrupted by an exception. Code
-that waits in C cannot be: it is abandoned, and its thread ends when it returns.
+The engine samples the threads at short intervals, and each sample is called a *look*. If a thread
+is at the same request in consecutive looks, the watchdog escalates:
+
+1. It *displaces* the thread, which means that a new thread takes over all other runs.
+2. After ``BLOCKED_REPORT_SECONDS`` without progress, it reports the file and line.
+3. At the ``CodeLimits``, it *gives up*: the request fails, and ``Interrupted`` is raised in the
+   thread. That ends a loop in Python. Code that waits in C cannot be interrupted, so its thread is
+   abandoned, and ends when the call returns.
 
 Each loop slows down all other threads. So only the oldest few continue. Others are postponed: they
 are interrupted at once, and tried again when there is room.
@@ -46,7 +52,9 @@ _REST_SECONDS: Final = 1.0
 _SOON_LOOKS: Final = 3
 """Quick looks after a thread was displaced, because many runs may block at the same time."""
 _RUNNING_SHARE: Final = 0.02
-"""A thread that uses less of a processor waits for something. Others may only have to share it."""
+"""A thread that gets less than this share of a CPU counts as waiting. The threshold is low, because
+a busy thread may have to share the GIL with many others.
+"""
 _DISPLACED_NS: Final = round(CODE_DISPLACED_SECONDS * NANOSECONDS * 0.9)
 _PASSED_NS_MAX: Final = NANOSECONDS
 """More time between two looks does not count: the process may have been suspended."""
@@ -87,15 +95,19 @@ class Task(Protocol):
         """True if a client waits for the outcome."""
 
     def give_up(self, item: Any, reason: str) -> None:
-        """It has run for too long. What its thread still answers does not count."""
+        """Fail the request, because it has run for too long. Ignore any later answer of its
+        thread.
+        """
 
     def postpone(self, item: Any, reason: str) -> Callable[[], None] | None:
-        """It must make room. Return a function that has it tried again, or None if it failed."""
+        """Stop the request to make room. Return a function that retries it, or None if it has
+        failed.
+        """
 
 
 @define(eq=False)
-class _Stay:
-    """A thread that is at the same work as before.
+class _Stall:
+    """Measurements of a thread for as long as it stays at one request.
 
     Attributes:
         turn, progress: the counters of the thread and of its task.
@@ -147,7 +159,7 @@ class Watched:
     def __init__(self) -> None:
         self.turn = 0
         self.work: tuple[Task, Any] | None = None
-        self.stay: _Stay | None = None
+        self.stall: _Stall | None = None
         self.given_up: Task | None = None
 
     def begin(self, task: Task, item: Any) -> None:
@@ -199,11 +211,11 @@ class CodeWatch:
         self._threads[thread] = None
 
     def discard(self, thread: Watched) -> None:
-        """It ends."""
+        """Stop watching a thread that is ending."""
         self._threads.pop(thread, None)
 
     def stir(self) -> None:
-        """There is work, so there is something to watch."""
+        """Note that work was submitted, and end the watchdog's idle sleep."""
         self._has_work = True
         if self._stirred is not None:
             self._stirred.set()
@@ -212,11 +224,13 @@ class CodeWatch:
     def close(self) -> None:
         """Interrupt all code that a look has found, as nobody needs it any more."""
         for thread in self._threads:
-            if thread.work and thread.stay and thread.stay.turn == thread.turn:
+            if thread.work and thread.stall and thread.stall.turn == thread.turn:
                 _interrupt(thread.thread)
 
     async def run(self) -> None:
-        """Look again and again, as long as there is work."""
+        """Sample the threads until cancelled: often while there is work, and ever more rarely
+        without.
+        """
         looks_at_rest, rest_seconds = 0, _REST_SECONDS
         while True:
             if looks_at_rest > _LOOKS_AT_REST:
@@ -242,41 +256,40 @@ class CodeWatch:
         for thread in list(self._threads):
             turn, work = thread.turn, thread.work
             if work is None:
-                thread.stay = None
+                thread.stall = None
                 continue
             task, item = work
-            cpu_ns, stay = cpu_ns_of(thread.cpu_clock), thread.stay
-            if stay is None or stay.turn != turn:
-                thread.stay = _Stay(turn, task.progress, cpu_ns)
+            cpu_ns, stall = cpu_ns_of(thread.cpu_clock), thread.stall
+            if stall is None or stall.turn != turn:
+                thread.stall = _Stall(turn, task.progress, cpu_ns)
                 continue
-            stay.look(task.progress, cpu_ns, passed_ns)
-            if stay.is_running and thread.given_up is not task:
-                if loops >= CODE_LOOPS_MAX and self._postpone(thread, stay, task, item):
+            stall.look(task.progress, cpu_ns, passed_ns)
+            if stall.is_running and thread.given_up is not task:
+                if loops >= CODE_LOOPS_MAX and self._postpone(thread, stall, task, item):
                     displaced = True
                     continue
-                loops += stay.spent_ns >= _BLOCKED_NS
-            running += stay.is_running
+                loops += stall.spent_ns >= _BLOCKED_NS
+            running += stall.is_running
             if running <= CODE_THREADS_RUNNING_MAX and (
-                stay.seen_ns >= _DISPLACED_NS or not stay.is_running
+                stall.seen_ns >= _DISPLACED_NS or not stall.is_running
             ):
                 displaced |= self._displace(thread)
-            self._judge(thread, stay, task, item)
+            self._judge(thread, stall, task, item)
         if running < CODE_LOOPS_MAX and now_ns - self._retried_ns >= _BLOCKED_NS:
             self._retry_next(now_ns)
         return displaced
 
-    def _postpone(self, thread: Watched, stay: _Stay, task: Task, item: Any) -> bool:
+    def _postpone(self, thread: Watched, stall: _Stall, task: Task, item: Any) -> bool:
         """Interrupt the code if it is blocked, or at a line where other code was. Return True if
         so. Without the second rule, each run of a faulty workflow would delay all others.
         """
         place = _place_of(thread)
-        if place is None or (stay.spent_ns < _BLOCKED_NS and place not in self._places):
+        if place is None or (stall.spent_ns < _BLOCKED_NS and place not in self._places):
             return False
-        if not self._abandon(thread, stay, task):
+        if not self._abandon(thread, stall, task):
             return False
-        reason = (
-            f"{place} did not await anything, while other code kept the node busy. {_cure(thread)}"
-        )
+        advice = _advice_for(thread)
+        reason = f"{place} did not await anything, while other code kept the node busy. {advice}"
         if (retry := task.postpone(item, reason)) is not None:
             self._postponed.append((task, retry))
         _interrupt(thread.thread)
@@ -290,39 +303,41 @@ class CodeWatch:
                 retry()
                 return
 
-    def _abandon(self, thread: Watched, stay: _Stay, task: Task) -> bool:
+    def _abandon(self, thread: Watched, stall: _Stall, task: Task) -> bool:
         """Prepare to interrupt a thread. Return False if it has just ended this work: it may be at
         the code of another run.
         """
         self._displace(thread)
-        if thread.work is None or thread.turn != stay.turn:  # ``begin`` sets them the other way
+        if thread.work is None or thread.turn != stall.turn:  # ``begin`` sets them the other way
             return False
-        thread.given_up, stay.used_ns = task, 0
+        thread.given_up, stall.used_ns = task, 0
         return True
 
-    def _judge(self, thread: Watched, stay: _Stay, task: Task, item: Any) -> None:
+    def _judge(self, thread: Watched, stall: _Stall, task: Task, item: Any) -> None:
         """Report a blocked thread, and end its code after a while."""
         if thread.given_up is task:
-            if stay.is_running and stay.used_ns >= _CLEAN_UP_NS:
+            if stall.is_running and stall.used_ns >= _CLEAN_UP_NS:
                 _interrupt(thread.thread)  # it has caught the exception, or loops in its clean-up
             return
-        spent_ns, used_ns = stay.spent_ns, stay.used_ns
+        spent_ns, used_ns = stall.spent_ns, stall.used_ns
         if spent_ns < _BLOCKED_NS:
             return
         limit_ns = _REQUEST_NS if task.answers_request(item) else self._seconds_ns
         is_over = spent_ns >= limit_ns or used_ns >= self._cpu_ns or task.is_closed
-        if stay.is_reported and not is_over:
+        if stall.is_reported and not is_over:
             return
         place, seconds = _place_of(thread), round(spent_ns / NANOSECONDS, 1)
         if place is None:
             return
-        if not stay.is_reported:
-            stay.is_reported = True
+        if not stall.is_reported:
+            stall.is_reported = True
             if place not in self._places:
                 self._places.add(place)
                 self._observer(WorkflowBlocked(RunId(task.run_id), place, seconds))
-        if is_over and self._abandon(thread, stay, task):
-            task.give_up(item, f"{place} did not await anything for {seconds:g} s. {_cure(thread)}")
+        if is_over and self._abandon(thread, stall, task):
+            task.give_up(
+                item, f"{place} did not await anything for {seconds:g} s. {_advice_for(thread)}"
+            )
             _interrupt(thread.thread)
 
 
@@ -332,7 +347,7 @@ def _place_of(thread: Watched) -> str | None:
     return None if frame is None else user_line(frame)
 
 
-def _cure(thread: Watched) -> str:
+def _advice_for(thread: Watched) -> str:
     frame = current_frames().get(thread.thread.ident or 0)
     if frame is not None and is_in_converter(frame):
         return "This is a converter: make it faster, or pass the value as a blob."

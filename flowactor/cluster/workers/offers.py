@@ -1,9 +1,15 @@
 """Decides which worker gets which waiting attempt.
 
-Every node sends offers to the same workers, and only a worker knows how many of its slots are free.
-So an offer promises nothing: it asks the worker to say when it has room. The node then hands over
-its oldest attempt that fits, or withdraws the offer. A new attempt causes one offer. While it keeps
-waiting, ``widen`` asks more and more workers, so a busy or frozen worker delays nothing for long.
+All nodes share the same workers, so only a worker knows how many of its slots are free. A node
+therefore does not push work. It sends an *offer*, which asks the worker to say when it has room:
+
+1. An attempt arrives (``add``). It waits in a queue, and worker A gets an offer.
+2. A is busy with work from other nodes, and does not answer. ``widen`` sends offers to more and
+   more workers, so a busy or frozen worker delays nothing for long.
+3. Worker B reserves a slot and answers. ``take`` gives it the oldest attempt that fits.
+4. A answers later. If nothing is waiting by then, the offer is withdrawn, and A frees its slot.
+
+So an offer is not tied to one attempt, and promises nothing. A worker is called a ``Taker`` here.
 
 This module does no I/O and reads no clock. Times are the seconds of the node's event loop.
 
@@ -224,6 +230,7 @@ class Offers(Generic[A]):
 
 
 def _share(taker: Taker[A]) -> float:
+    """The fraction of a worker's slots that this node has asked for or is using."""
     return taker.load / taker.join.slots
 
 
