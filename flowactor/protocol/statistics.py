@@ -119,8 +119,9 @@ class RunStatistics:
 
     Attributes:
         started: the number of runs that started in each bucket.
-        completed, failed, stopped: the number of runs that ended in each bucket. ``failed``
-            includes runs that timed out, and ``stopped`` runs were cancelled or terminated.
+        completed: the number of runs that completed in each bucket.
+        failed: the same for runs that failed or timed out.
+        stopped: the same for runs that were cancelled or terminated.
         types: every workflow type that has stored runs, by name.
         errors: most frequent first.
         retention_ns: the shortest retention that the apps declare or that recent runs have; 0 if
