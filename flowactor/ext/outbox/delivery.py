@@ -1,5 +1,13 @@
 """Delivers the rows of the outbox exactly once, in the order that ``ordering`` has chosen.
 
+A batch goes through ``arrange``, ``mark``, ``send`` and ``settle``, in that order. Each row has a
+``Turn`` in the batch, and belongs to one or two *chains* whose rows must stay in order: its
+workflow id, and its *line* in a queue. Two columns hold the state of a row's delivery:
+
+- ``attempted`` is the time of the first delivery whose outcome is unknown, or 0.
+- ``due`` is 0 for a new row, negative once a relay has marked it, the time of the next attempt
+  after a refusal, and ``NEVER`` once the relay has given up.
+
 A relay may die after it has delivered a row and before it has removed it. Repeating it is harmless
 for a limited time: a start is recognized for as long as its run is retained, and a signal or a
 cancellation for 24 hours. So the relay first notes the time in the row, and never repeats a
@@ -159,7 +167,15 @@ async def send(client: fa.Client, batch: Batch) -> list[Outcome]:
 
 
 class _Sending:
-    """The delivery of one batch."""
+    """The delivery of one batch. Each row has a task, which waits for the previous row of its
+    chains.
+
+    Attributes:
+        _obstacles: for each chain, the first row that was not delivered. It blocks the later ones.
+        _undeployed: for each chain, the workflow types and queues that the cluster turned out to
+            lack.
+        _advanced: the chains in which a row was delivered. They stop once ``_until`` has passed.
+    """
 
     def __init__(self, client: fa.Client, batch: Batch) -> None:
         self._client: Final = client
@@ -207,6 +223,7 @@ class _Sending:
         return outcome
 
     async def _take(self, turn: Turn, answer: _Answer | None) -> Outcome:
+        """Send one row, unless an earlier row blocks it or its chain has used up its time."""
         if obstacle := self._obstacles.get(turn.chains[0]):
             self._note_undeployed(turn, obstacle.turn.pending.call, obstacle.error)
             is_refused = obstacle.is_refused and obstacle.turn.pending.table == "messages"
@@ -239,6 +256,7 @@ class _Sending:
             self._undeployed[turn.chains[-1]][ordering.missing_part(error, call)] = error
 
     async def _refused(self, turn: Turn, row: Row, error: fa.FlowactorError) -> Outcome:
+        """Decide when to retry a refused row, and whether a later row resolves or replaces it."""
         due = _next_attempt(row, error, system.now())
         fa.logger.warning(
             "the outbox could not %s %r, and %s: %s",
@@ -318,6 +336,8 @@ def settle(tables: Tables, outcomes: Sequence[Outcome], began: float, now: float
 def _update_remaining(
     tables: Tables, table: Table, left: dict[str, Outcome], began: float, now: float
 ) -> None:
+    # These rows certainly did not arrive. Clear their mark, unless another batch has also attempted
+    # them.
     if certain := [key for key, x in left.items() if not (x.error and x.error.outcome_unknown)]:
         is_only_attempt: list[Condition] = [("attempted", "exact", began), ("due", "exact", -began)]
         tables.update(table, ("key", "in", certain), *is_only_attempt, attempted=0)
@@ -379,11 +399,12 @@ def _text_of(error: fa.FlowactorError) -> str:
 
 
 def _may_last(error: fa.FlowactorError) -> bool:
-    """False for an outage, which never makes the relay give up."""
+    """True if the error is about the row itself. False for an outage, which is always retried."""
     return isinstance(error, fa.CallerError | MalformedDataError | _DoubtError)
 
 
 def _next_attempt(row: Row, error: fa.FlowactorError, now: float) -> float:
+    """The time at which to retry a refused row, or ``NEVER`` to give up."""
     seconds = now - (row.created if isinstance(row, Start) else row.refused or now)
     if isinstance(row, Message) and _may_last(error):
         # A cancellation must not wait for a run: that would be a later one with the same id.
@@ -396,8 +417,11 @@ def _next_attempt(row: Row, error: fa.FlowactorError, now: float) -> float:
 
 
 async def _send_start(client: fa.Client, row: Start, answer: _Answer | None) -> None:
-    """The cluster remembers its reply to a start with policies, so such a row looks for an obstacle
-    first. Other rows look only if they did not create a run, which is rare. A row with an
+    """Start a run, and raise if the start would only attach to a cancelled run
+    (``Start.obstacle``).
+
+    The cluster remembers its reply to a start with policies, so such a row must check before it is
+    sent. Other rows check only if they did not create a run, which is rare. A row with an
     ``answer`` has been sent already.
     """
     if row.policies and (run := await _find(client, row.id)) and (error := row.obstacle(run)):

@@ -1,25 +1,46 @@
 """Keeps delivered rows, so that a restored cluster can deliver again what its backup lacks.
 
-The relay advances a counter in the cluster before and after each batch, and stores both values with
-the batch's rows. A backup is one instant of the whole cluster, so its counter tells exactly where
-each row stands, without any clock:
+The *relay* delivers the rows of the outbox to the cluster in batches. If the cluster is later
+restored from a backup, it forgets the latest deliveries, while the application's database still has
+the transactions that caused them. So each delivered row becomes an ``Entry`` in a table of that
+database, the *journal*.
 
-- ``last <= counter``: the backup has the delivery.
-- ``counter < first``: it does not.
-- Otherwise it was taken during the batch, and the row is like one whose relay has died.
+**The counter.** The relay advances a counter in the cluster before and after each batch, and stores
+the two values with the batch's entries as ``first`` and ``last``. A backup is one instant of the
+whole cluster, so its counter tells where each row stands, without any clock. For an entry with
+``first`` 7 and ``last`` 8, the restored counter may be:
 
-A batch of starts that are safe to repeat reuses the previous counter as its ``first``.
+- 8 or more: the backup has the delivery, and nothing needs to be done.
+- 6 or less: the backup lacks it. ``requeue`` puts the row back into the outbox as a new row.
+- 7: the backup was taken during the batch. The row goes back marked as ``attempted``, as if its
+  relay had crashed, so ``delivery`` checks whether it is safe to repeat.
 
-A row that is delivered again after a restore keeps its ``first``, because a backup of the earlier
-cluster may still be restored. So if a backup was taken while a restored cluster had yet to repeat
-a row, the journal cannot tell that it lacks the row. That row, too, counts as interrupted.
+A ``first`` that is too low is therefore safe: it only turns the second case into the third. A batch
+of starts that are safe to repeat uses that to save a commit, and takes the previous counter as its
+``first``. A row that is delivered again after a restore keeps its original ``first``, because a
+backup of the earlier cluster may still be restored.
 
-While the group with the counter is stopped, entries are *provisional*: they have an origin of their
-own, and ``last`` only numbers their batches. They get their counter once the group is back. That
-must wait while a cluster has yet to recover from a takeover, or new rows could overtake lost ones.
+Counters can be compared only within one *origin*: a cluster, and all that were restored from it.
 
-A restored cluster could instead repeat the rows since the time of its backup, with a margin for
-clocks. But once the backup is a day old, it no longer recognizes the signals within that margin.
+**Provisional entries.** The counter lives in one Raft group. If that group is stopped, the relay
+still delivers to the other groups. It records these entries under the origin
+``"provisional ORIGIN"``, where ``last`` only numbers the batches. Once the group is back,
+``confirm`` gives them real counters.
+
+**The recovery marker.** Delivering without the counter would be wrong right after a restore:
+
+1. Signal A is delivered to a run. The cluster is lost, and is restored from an earlier backup.
+2. The new cluster takes over the outbox, but the counter's group stops before A is put back.
+3. The application writes signal B for the same run, and the relay delivers it provisionally.
+4. The group comes back, and A is delivered again. The run gets B before A.
+
+So the takeover in step 2 writes a marker into the journal (``set_recovering``), and the relay does
+not deliver without its counter until the marker is gone.
+
+**Rejected alternative.** A restored cluster could repeat the rows since the time of its backup,
+with a margin for clocks. But once the backup is a day old, it no longer recognizes the signals
+within that margin as duplicates.
+
 ``tests/ext/outbox/model.py`` runs the relay through crashes and restores.
 """
 
@@ -43,15 +64,18 @@ from flowactor.ext.outbox.tables import (
 PAGE_ROWS: Final = 200
 _PROVISIONAL: Final = "provisional "
 _RECOVERING: Final = "recovering"
-"""The key and the origin of an entry that stands for no row."""
+"""The recovery marker is a dummy entry with this string as both its key and its origin. No cluster
+has that origin, so queries for delivered rows never find it.
+"""
 
 
 @frozen
 class Entry:
-    """A delivered row. ``key`` to ``attempted`` are the fields of that row.
+    """A delivered row. The fields from ``key`` to ``attempted`` are copied from that row.
 
     Attributes:
-        number: 0 for a start.
+        data: the serialized call or message.
+        number: the sequence number of a message, or 0 if the row is a start.
         origin: shared by a cluster and all that were restored from it. They also share the counter.
         first: the counter before the row's first delivery; 0 if that is unknown.
         last, at: the counter and the time after its last delivery.
@@ -70,7 +94,9 @@ class Entry:
     at: float
 
     def row(self, counter: int, patience: float) -> Row:
-        """The row to deliver to a cluster that was restored with this counter."""
+        """The outbox row for a cluster that was restored with this ``counter``. A refused message
+        is retried for ``patience`` seconds longer than usual.
+        """
         attempted = self.attempted if self.first <= counter else 0.0
         if not self.number:
             return Start(self.key, self.id, self.data, self.created, self.not_before, attempted)
@@ -81,7 +107,9 @@ class Entry:
 
 @frozen
 class Span:
-    """The counter and the time before and after the deliveries of a batch."""
+    """The counter and the time before a batch (``first``, ``began``) and after it (``last``,
+    ``ended``). ``last`` is 0 if the counter's group is stopped.
+    """
 
     origin: str
     first: int
@@ -91,7 +119,9 @@ class Span:
 
 
 def record(tables: Tables, rows: Sequence[Row], span: Span) -> None:
-    """Add delivered rows. If one was delivered before, another backup may have that delivery."""
+    """Add delivered rows to the journal, before they are deleted from the outbox. A row that is
+    already in the journal keeps its ``first``, because another backup may have that delivery.
+    """
     is_listed: Condition = ("key", "in", [row.key for row in rows])
     if not span.last:
         origin = _PROVISIONAL + span.origin
@@ -115,22 +145,28 @@ def record(tables: Tables, rows: Sequence[Row], span: Span) -> None:
 
 
 def _entry(row: Row, attempted: float, span: Span) -> Entry:
-    data, number, not_before = (
-        (row.call, 0, row.not_before) if isinstance(row, Start) else (row.message, row.number, 0.0)
-    )
+    if isinstance(row, Start):
+        data = row.call
+        number = 0
+        not_before = row.not_before
+    else:
+        data = row.message
+        number = row.number
+        not_before = 0.0
+    # If an earlier batch has attempted the row, it may have arrived at any lower counter.
     first = span.first if attempted == span.began else 0
     return Entry(
-        row.key,
-        row.id,
-        data,
-        number,
-        row.created,
-        not_before,
-        attempted or span.began,
-        span.origin,
-        first,
-        span.last,
-        span.ended,
+        key=row.key,
+        id=row.id,
+        data=data,
+        number=number,
+        created=row.created,
+        not_before=not_before,
+        attempted=attempted or span.began,
+        origin=span.origin,
+        first=first,
+        last=span.last,
+        at=span.ended,
     )
 
 
@@ -150,7 +186,7 @@ def provisional_batches(tables: Tables, origin: str) -> list[int]:
 
 
 def confirm(tables: Tables, origin: str, batches: Sequence[int], last: int, now: float) -> None:
-    """Give provisional batches the counters up to ``last``."""
+    """Give these provisional batches consecutive counters, of which the highest is ``last``."""
     where: Condition = ("origin", "exact", _PROVISIONAL + origin)
     for counter, batch in enumerate(batches, last - len(batches) + 1):
         tables.update(
@@ -164,10 +200,24 @@ def is_recovering(tables: Tables) -> bool:
 
 
 def set_recovering(tables: Tables, since: float | None) -> None:
-    """Note a takeover, or with None the end of its recovery."""
+    """Write the recovery marker with the time of the takeover, or remove it if ``since`` is
+    None.
+    """
     tables.delete("journal", [_RECOVERING])
     if since is not None:
-        entry = Entry(_RECOVERING, "", b"", 0, since, 0.0, 0.0, _RECOVERING, 0, 0, since)
+        entry = Entry(
+            key=_RECOVERING,
+            id="",
+            data=b"",
+            number=0,
+            created=since,
+            not_before=0.0,
+            attempted=0.0,
+            origin=_RECOVERING,
+            first=0,
+            last=0,
+            at=since,
+        )
         tables.insert("journal", [asdict(entry)])
 
 
@@ -179,8 +229,10 @@ def counter_at(tables: Tables, origin: str, time: float, counter: int) -> int:
 
 
 def requeue(tables: Tables, origin: str, missing: range, counter: int, now: float) -> int:
-    """Copy the first rows whose ``last`` is in ``missing`` back to the outbox, and return the start
-    of the range that remains. A repetition is harmless.
+    """Copy one page of the entries whose ``last`` is in ``missing`` back to the outbox.
+
+    ``counter`` is the restored cluster's counter. Returns the start of the range that remains. Rows
+    that are already in the outbox are skipped, so the call can be repeated after a crash.
     """
     is_own: Condition = ("origin", "exact", origin)
     where: list[Condition] = [
@@ -209,8 +261,10 @@ def requeue(tables: Tables, origin: str, missing: range, counter: int, now: floa
 
 
 def note_attempts(tables: Tables, origin: str, counter: int) -> None:
-    """Mark the waiting rows that a backup with this counter may have. A cluster that was restored
-    from an older backup may have put them back.
+    """Mark the rows in the outbox as attempted that a backup with this counter may contain.
+
+    This matters after two restores. A cluster from an older backup puts a row back as new. If a
+    newer backup is restored next, that row is still waiting, although this backup may have it.
     """
     where: list[Condition] = [("origin", "exact", origin), ("first", "lte", counter)]
     for table in (Start.table, Message.table):

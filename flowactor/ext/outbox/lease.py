@@ -43,7 +43,8 @@ class Watch:
     """A cluster's observations of another cluster that holds the lease.
 
     Attributes:
-        watcher: that cluster. A cluster that is restored from its backup knows nothing.
+        watcher: the observing cluster. A cluster that is restored from its backup has another id,
+            so it does not inherit these observations.
         renewed, since: the lease's time, and when this cluster first saw it.
         has_seen_life: the lease was renewed while this cluster waited.
     """
@@ -78,6 +79,7 @@ def claimed(
     if lease.holder == own.holder:
         return evolve(lease, renewed=now)
     own = evolve(own, pruned=lease.pruned if is_related else 0)
+    # A holder that lost the lease to an unrelated cluster while it was down gets it back at once.
     if is_told or lease.usurped == own.holder:
         return own
     is_watched = not is_scheduled or now - watch.since >= WATCH_SECONDS

@@ -5,7 +5,9 @@ delivered one at a time, in the order in which they were written. So a row is se
 cluster has answered for its predecessors. All other rows are sent concurrently, and share commits.
 Starts without a key form a line only in a queue with a concurrency of 1.
 
-**A row does not block its own remedy.**
+**A row does not block its own remedy.** Suppose that a start is refused because an old run still
+has its id, and the next row cancels that run. In strict order, the cancellation would wait behind
+the start forever. So the rule has three exceptions:
 
 - Messages for an id without a run wait for its first start.
 - A cancellation passes a start that was refused because the id has an open run.
@@ -101,6 +103,7 @@ def plan(
         holders: the answers for ``ids_to_look_up``.
         unordered: the lines whose order does not matter.
     """
+    # The sort key of each row. Adding or subtracting 0.5 moves a row right next to another one.
     places = {each: float(index) for index, each in enumerate(rows)}
     sendable = set[Pending]()
     for name, own in by_id(rows).items():
@@ -113,6 +116,8 @@ def plan(
             for each in own[: own.index(first_start)]:
                 if not _is_cancellation(each):
                     places[each] = places[first_start] + 0.5
+        # The rows of an id can be sent up to the first one whose payload or predecessors are
+        # unread.
         earlier: list[Pending] = []
         for each in sorted(own, key=places.__getitem__):
             unread = each.unread - {"line"} if each.line in unordered else each.unread
@@ -132,9 +137,12 @@ def plan(
 
 
 def _needs_new_batch(earlier: list[Pending], later: Pending) -> bool:
-    """An interrupted batch is repeated from its beginning. So a row that may end a run must not
-    follow rows whose repetition would then find another run. Only a start with policies is safe,
-    because the cluster remembers its reply.
+    """True if a row must not share a batch with the ``earlier`` rows of its workflow id.
+
+    An interrupted batch is repeated from its beginning. If it held a signal and then a start that
+    replaces the run, the repeated signal could reach the new run. So a row that may end a run waits
+    for the next batch. Only earlier starts with policies are safe, because the cluster remembers
+    their replies.
     """
     if not earlier:
         return False

@@ -1,5 +1,8 @@
 """Deletes the rows of ``once`` that no run can need any more.
 
+``once`` stores a row in the same transaction as a step's work, so that a retry of the step can skip
+that work. Deleting the row too early would let the work happen twice.
+
 It asks the cluster about each old row's run, and about a fork that has taken over its workflow id,
 because age alone does not show that a step will never run again.
 """

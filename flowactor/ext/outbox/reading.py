@@ -1,5 +1,9 @@
 """Reads the rows of the next batch.
 
+Rows must stay in order if they have the same workflow id or the same *line*, which is a queue
+together with a key and a priority. A *lane* is a larger unit, roughly one queue or workflow type,
+that gets a fair share of each batch. ``keys`` encodes both in a start's primary key.
+
 First, *candidates* are chosen among the rows that are due. That choice is about fairness, and
 cannot affect the order, because every row that precedes a candidate in its workflow id or its line
 is then read as well. Such a row is tried again even if its retry is not due yet, so a new start
@@ -175,7 +179,9 @@ def _from_all_lanes(
 
 
 def _lanes(tables: Tables, limit: int) -> dict[str, str]:
-    """The lanes that have rows. The keys of each lane are between these two strings."""
+    """Map the key prefix of each lane that has rows to the end of its range of keys. Each query
+    jumps past the previous lane, so the cost does not depend on the size of the backlog.
+    """
     lanes, end = dict[str, str](), ""
     while len(lanes) < limit and (
         found := tables.select("starts", ["key"], ("key", "gt", end), order=["key"], limit=1)
@@ -240,8 +246,16 @@ class _Predecessors:
         return _in_order(chosen)
 
     def _read_ids(self, ids: set[str]) -> None:
-        """Only a statement that follows the one that found a row is sure to see all of the row's
-        predecessors. So the starts are read both before and after the messages.
+        """Read the first starts and messages of these workflow ids.
+
+        The starts are read both before and after the messages, because of this race:
+
+        1. The relay reads the starts of an id, and finds none.
+        2. The application commits a start, and then a signal for that run.
+        3. The relay reads the messages, and finds the signal without its start.
+
+        Only a statement that follows the one that found a row is sure to see all of the row's
+        predecessors. So a row loses an ``unread`` mark only through such a statement.
         """
         starts, _ = self._first_rows("starts", "id", ids)
         messages, more_messages = self._first_rows(
@@ -312,6 +326,7 @@ class _Predecessors:
         return [(LINE, "in", lines), *in_range]
 
     def _unique(self, found: Pending) -> Pending:
+        """Return the one ``Pending`` object for a row, which several statements may have found."""
         if found.error:
             self._refused_ids.add(found.id)
         return self._known.setdefault(found.key, found)
@@ -323,6 +338,7 @@ class _Predecessors:
 def _select(
     tables: Tables, table: Table, where: list[Condition], order: Sequence[str], limit: int
 ) -> list[Pending]:
+    """Read rows without their payloads, which are loaded only for those that fit into the batch."""
     is_start = table == "starts"
     columns = ["key", "id", "created", SIZE, "error", *([] if is_start else ["number"])]
     rows = []

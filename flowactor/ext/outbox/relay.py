@@ -1,4 +1,16 @@
-"""The relay: a scheduled step that looks after the bookkeeping tables of one database.
+"""The relay: a scheduled step that delivers the outbox of one database to the cluster.
+
+Each execution of the step is a ``Round`` of about five seconds:
+
+1. It takes or renews the *lease*, a row that names the one cluster which may relay this outbox.
+2. If the cluster was restored from a backup, it puts the lost rows back (see ``journal``).
+3. It delivers batches of rows, prunes old rows in between, and waits when there is nothing to do.
+4. It reports the size of the backlog for ``flowactor status``.
+
+No transaction spans both the database and the cluster. So ``deliver_batch`` first *marks* its rows
+as attempted, then *sends* them, and finally *settles* them, which moves the delivered rows to the
+journal. If the relay crashes in between, the next round sees the marks, and knows that these rows
+may have arrived.
 
 Its schedule is marked as polling (``Schedule.is_polling``), so simulations leave it out, and time
 skipping runs it once for each skip. A schedule that fires every five seconds would add 17,280 runs
@@ -53,6 +65,8 @@ KEEP: Final = timedelta(days=7)
 _GAP_SECONDS: Final = 86_400
 """For how long the status says that a backup was older than the journal."""
 _TEXT_MAX: Final = 400
+_STORED_KEYS: Final = {"pruning_paused_at": "uprooted"}
+"""The fields of ``State`` that released versions store under another name."""
 
 _HOLDERS: Final[dict[str, fa.Client | None]] = {}
 """The clusters that have held a lease in this process, with a node's client until it stops. Tests
@@ -126,7 +140,8 @@ class State:
         counter: see ``journal``.
         restores: how many of the cluster's restores the relay has dealt with.
         has_taken_over: it has yet to find out what the previous holder of the lease has delivered.
-        uprooted: when the cluster last found rows of runs that it may not know yet or any more.
+        pruning_paused_at: the time of the last restore or takeover. The cluster may not know
+            the runs of older ``once`` rows, so these are not pruned for another ``keep`` period.
         gap: when it last found that the journal does not reach back to its backup.
         watch: the fields of a ``Watch``.
     """
@@ -134,19 +149,30 @@ class State:
     counter: int = 0
     restores: int = 0
     has_taken_over: bool = False
-    uprooted: float = 0.0
+    pruning_paused_at: float = 0.0
     gap: float = 0.0
     watch: tuple[str, float, float, bool] = ("", 0.0, 0.0, False)
 
     @staticmethod
     def of(stored: dict[str, Any] | None) -> "State":
         """Read the variable. It is a dict, so that no stored value depends on this class."""
-        return State(**stored or {})
+        field_names = {key: name for name, key in _STORED_KEYS.items()}
+        return State(**{field_names.get(key, key): value for key, value in (stored or {}).items()})
+
+    def stored(self) -> dict[str, Any]:
+        """The value for the variable."""
+        fields = asdict(self, recurse=False)
+        return {_STORED_KEYS.get(name, name): value for name, value in fields.items()}
 
 
 class Round:
-    """One run of the relay. Its requests go through ``impatient``, so that a stopped group does not
-    hold up the rows of the others.
+    """One run of the relay.
+
+    Args:
+        use_tables: calls a function with the database's tables.
+        keep: the age in seconds at which old rows may be pruned.
+        impatient: a client that fails at once if a Raft group is stopped, so that such a group does
+            not hold up the rows of the others.
     """
 
     def __init__(
@@ -172,7 +198,11 @@ class Round:
     async def run(
         self, *, is_told: bool, is_scheduled: bool, wait: waking.Wait = anyio.sleep_forever
     ) -> OutboxReport | None:
-        """Work for one round, and return what to report. None if the database has no outbox."""
+        """Work for one round, and return what to report. None if the database has no outbox.
+
+        ``is_told`` means that an operator has ordered a takeover. ``wait`` returns when the
+        application commits a new row.
+        """
         until = anyio.current_time() + ROUND_SECONDS
         has_starts, has_lease = await self._use(lambda x: (x.has("starts"), x.has("lease")))
         if not has_starts:
@@ -219,10 +249,12 @@ class Round:
         return State.of((await self._variable.read()).value)
 
     async def _change(self, *, advance: int = 0, at_least: int = 0, **values: Any) -> State:
+        """Atomically update the relay's state in the cluster, and return the new state."""
+
         def changed(stored: dict[str, Any] | None) -> dict[str, Any]:
             state = State.of(stored)
             counter = max(state.counter + advance, at_least)
-            return asdict(evolve(state, counter=counter, **values), recurse=False)
+            return evolve(state, counter=counter, **values).stored()
 
         return State.of(await self._variable.update(changed))
 
@@ -258,9 +290,12 @@ class Round:
             lease, own, watch, is_told=is_told, is_scheduled=is_scheduled, is_gone=is_gone
         )
         if new is not None and not is_own:
-            uprooted: Any = {} if is_gone else {"uprooted": own.renewed}  # the holder may come back
-            await self._change(has_taken_over=True, **uprooted)
+            if is_gone:
+                await self._change(has_taken_over=True)
+            else:  # the holder may come back, and its runs then need their rows
+                await self._change(has_taken_over=True, pruning_paused_at=own.renewed)
         values = {"renewed": own.renewed} if is_own else asdict(new or lease)
+        # An automatic takeover succeeds only if the holder has not renewed since we looked.
         where = (
             _held_by(lease)
             if is_own or is_told
@@ -336,7 +371,7 @@ class Round:
             at_least=max(newest, int(now * 1e6)),
             restores=len(restores),
             has_taken_over=False,
-            uprooted=now if is_behind or new_restores else state.uprooted,
+            pruning_paused_at=now if is_behind or new_restores else state.pruning_paused_at,
             gap=gap,
         )
         await self._end_recovery()
@@ -460,7 +495,8 @@ class Round:
             return len(old) == journal.PAGE_ROWS
 
         has_more = await self._use(prune_journal)
-        if state.uprooted > before:  # a restored run may yet start the child that a row belongs to
+        # A restored run may yet start the child that a row belongs to.
+        if state.pruning_paused_at > before:
             return has_more
         return await pruning.prune_batch(self._impatient, self._use, before) or has_more
 
