@@ -4,6 +4,18 @@ Raft orders log entries, and ``Machine.apply`` defines their effect. A log entry
 leader's timestamp and a list of operations. Client operations are answered through sessions.
 Internal operations carry the state they were based on, and are refused if that state is stale.
 
+Some terms recur throughout the package:
+
+- An *activation* runs a workflow's code on the events in its *inbox* until the code waits again.
+  It is recorded as an ``Advance``, and a run's *position* counts its activations.
+- A run's *owner* is the node that executes it. Its *epoch* rises with each change of owner.
+- A *parked* run has no owner, because it cannot continue, for example until its code is deployed.
+- A *level* is a version of these rules. Nodes of different releases must compute the same state,
+  so a changed rule applies only once the group has reached its level.
+- Each workflow id hashes to a *slot*, and slots can move between groups.
+
+The modules are:
+
 - ``entries``, ``operations``, ``requests``: a log entry and what it can contain.
 - ``events``, ``commands``: the input and the output of workflow code.
 - ``replies``, ``state``, ``notices``, ``history``: the output for clients, readers, the node's

@@ -1,5 +1,9 @@
 """``Advance``: one activation of a run, applied completely or not at all.
 
+In an *activation*, the run's owner gives some events to the workflow code, and collects the
+*commands* that the code issues until it waits again. The run's *position* counts its activations,
+so it rejects a duplicate. Its *epoch* counts changes of owner, so it rejects a former owner.
+
 It is valid at exactly one epoch and position (rule *owner_epoch_compare_and_set*), and only if
 everything it consumes exists and all of its commands are possible. Everything is checked before
 anything is changed.
@@ -93,7 +97,9 @@ def whole_advance(live: LiveState, shared: SharedAdvance, kept: bytes | None) ->
     that are gone, so it is returned without its content, and will be refused.
     """
     run = live.open.get(shared.run_id)
-    advance = Advance(shared.run_id, shared.epoch, shared.position, 0, (), ())
+    advance = Advance(
+        shared.run_id, shared.epoch, shared.position, now_ns=0, consumed=(), commands=()
+    )
     if run is not None and not _stale(run, advance):
         data = restored(kept or records.encode(shared), partial(live.history.stored, run.run_id))
         assert data is not None, "only an activation can make the rows of an open run obsolete"
@@ -266,8 +272,10 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
 
 
 def _of_fork(live: LiveState, run: RunState, send: Send) -> Send:
-    """A fork may find the children of its origin, or replace them. So the run ids in the handles
-    of its children mean nothing, and messages to them go to the current run of a workflow id.
+    """Adjust a message that a fork sends.
+
+    A fork may attach to the children of its origin, or replace them. So the run ids in its handles
+    of children may be outdated, and its messages go to the current run of the workflow id.
     """
     if isinstance(send.message, StartChild):
         live.lineage.add_child(run.run_id, send)

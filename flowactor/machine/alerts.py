@@ -1,4 +1,6 @@
-"""Alerts: the runs of an app's failure handler. Since level 8.
+"""Starts an app's failure handler when a run fails, times out or is parked. Since level 8.
+
+The handler is a workflow, and each of its runs is called an *alert*.
 
 A run that fails or times out sends ``StartAlert`` in the log entry that closes it, so there is
 exactly one alert, whatever happens to the nodes or to the run. A parked run sends the message once
@@ -204,6 +206,7 @@ class Alerts:
         self._is_current = True
 
     def _review(self, run_id: RunId) -> None:
+        """Put a run into ``waiting``, into ``deferred`` or into neither, according to its state."""
         self.waiting.discard(run_id)
         if earlier := self._grace_ends.pop(run_id, None):
             self.deferred.discard(earlier)
@@ -217,7 +220,11 @@ class Alerts:
             self.deferred.add(self._grace_ends[run_id])
 
     def _grace_end_ns(self, run: RunState) -> int:
-        """A task steps aside when it is parked, which it does only from level 10 on."""
+        """The time until which a task that lacks its code is not reported, or 0 for any other run.
+
+        The period counts from ``aside_ns``, when the parked task gave up its queue slot. That is
+        set only from level 10 on, so older groups have no grace period.
+        """
         queued = self._live.queued.of(run)
         if run.workflow_type == TASK_TYPE and run.has_mismatch and queued and queued.aside_ns:
             return queued.aside_ns + TASK_DEPLOY_SECONDS * NANOSECONDS
@@ -247,6 +254,7 @@ class Alerts:
                 self._send(run, handler, f"alert-{run_id}-{run.position}")
 
     def _is_due(self, run_id: RunId) -> bool:
+        """True if the run is parked, and has not been reported at its current position."""
         run = self._live.parked.get(run_id)
         if run is None or run.workflow_type in BUILT_IN_TYPES or self._is_handler(run):
             return False

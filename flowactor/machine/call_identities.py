@@ -1,5 +1,9 @@
 """Identifies calls, so that each keeps its idempotency key after a restore. Since level 7.
 
+Suppose that an actor charges Ann for its message 7 and Bob for its message 8. The cluster is then
+restored from an earlier backup, and this time Bob's message arrives first. If keys were made from
+message numbers, Bob's charge would now have Ann's key.
+
 A ``StepKey`` is unique in its run, but it contains numbers that depend on timing: the number of an
 actor's message, the order in which handlers began, and the position of a continue-as-new. A
 restored cluster gives these numbers to other calls. An *identity* is made without them::

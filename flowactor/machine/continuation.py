@@ -1,4 +1,5 @@
-"""Continue-as-new: a run gets a new history, and keeps all that others know of it.
+"""Continue-as-new restarts a run's code with new arguments and an empty history, so that a
+long-lived run stays quick to replay. It keeps its run id, so handles and messages still reach it.
 
 Every history row but the first is truncated, and row numbers are never reused. The run's position
 becomes part of all task paths in the new history, so the keys of steps and messages do not repeat.
@@ -64,18 +65,21 @@ def continue_run(live: LiveState, run: RunState, command: ContinueAsNew) -> None
 
 
 def _unread(live: LiveState, run: RunState, consumed: int) -> list[RunEvent]:
-    """Code reads messages in order, so the unread ones are the last that arrived. A cancellation is
+    """Return the messages and the cancellation that the new history must receive again, in order.
+
+    ``consumed`` is the number of messages that have left the inbox, but that the code has not read.
+    Code reads messages in order, so the unread ones are the last that arrived. A cancellation is
     always unread, or it would have ended the run.
     """
     count = consumed + sum(isinstance(event, _Message) for event in run.inbox.values())
     lacks_cancel, unread = run.cancel_requested, list[RunEvent]()
-    for fact in live.history.newest_first(run):
+    for row in live.history.newest_first(run):
         if not count and not lacks_cancel:
             break
-        if isinstance(fact, Arrived) and isinstance(fact.event, CancelRequested):
+        if isinstance(row, Arrived) and isinstance(row.event, CancelRequested):
             lacks_cancel = False
-            unread.append(fact.event)
-        elif isinstance(fact, Arrived) and isinstance(fact.event, _Message) and count:
+            unread.append(row.event)
+        elif isinstance(row, Arrived) and isinstance(row.event, _Message) and count:
             count -= 1
-            unread.append(fact.event)
+            unread.append(row.event)
     return unread[::-1]

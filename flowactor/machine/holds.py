@@ -193,14 +193,25 @@ def begin_fork(live: LiveState, run: RunState, start: ForkStart) -> _Timers:
 
 
 def _change(
-    live: LiveState, run: RunState, hold: Hold, fact: Held | Released, timers: _Timers = ()
+    live: LiveState,
+    run: RunState,
+    hold: Hold,
+    history_record: Held | Released,
+    timers: _Timers = (),
 ) -> None:
+    """Store a run's new hold, record the change in its history, and tell its queue and its
+    owner.
+    """
     is_held = hold.paused or bool(hold.until_ns or hold.queue)
     if hold.queue and hold.is_in_line != (live.hold_of(run.run_id) or _NONE).is_in_line:
-        (live.queued.joined if hold.is_in_line else live.queued.paused)(run)
+        if hold.is_in_line:
+            live.queued.joined(run)
+        else:
+            live.queued.paused(run)
     live.set_hold(run, hold if is_held else None)
-    live.record(run, fact)
+    live.record(run, history_record)
     live.notices.append(HoldChanged(run.run_id, is_held, timers, hold.until_ns))
+    # The owner changed during the hold, and restarting its steps was put off until now.
     if not is_held and hold.has_new_owner and run.status is RunStatus.RUNNING:
         restart_steps(live, run)
 

@@ -1,4 +1,14 @@
-"""Run owners. Only the owner's steps and advances count, under an epoch that only grows.
+"""Decides which node *owns* each run, which means that it runs the code and executes the steps.
+
+Every assignment raises the run's *epoch*, and the owner's proposals carry that number. This makes
+it safe to replace an owner that only seems dead:
+
+1. Node 1 owns a run at epoch 4, and is cut off while it executes a step.
+2. The leader declares node 1 lost. Node 2 gets the run at epoch 5, and executes the step again.
+3. Node 1 comes back and proposes its result with epoch 4. The proposal is refused.
+
+A run that cannot continue is *parked*. An *incarnation* identifies one process of a node, so a new
+incarnation means that the node has restarted.
 
 A loaded run has an owner unless it is parked. Candidates are voters that are alive (announced, and
 not declared lost since), are not draining, and have registered the run's type and version. The
@@ -162,8 +172,11 @@ class Ownership:
         return node if least < than else NodeId(0)
 
     def _may_move(self, run: RunState) -> bool:
-        """A keyed actor gets a new owner whenever it has been idle. A run that has recovered from a
-        mismatch stays with the code that is known to match it.
+        """True if a run may move for the sake of balance: no step is in progress, and it has waited
+        long enough to justify a replay.
+
+        Keyed actors are left out, because they get a new owner whenever they have been idle. A run
+        that has recovered from a mismatch stays with the code that is known to match it.
         """
         retried = self._live.steps.became_due.get(run.run_id, ())
         steps = run.steps.items()
@@ -347,8 +360,11 @@ class Ownership:
             self.resume(run)
 
     def _count_crash(self, suspects: tuple[Suspect, ...]) -> None:
-        """A culprit explains the earlier crashes, so the other suspects stop taking turns. If there
-        is a second culprit among them, its next crash makes them take turns again.
+        """Raise the suspicion of the runs that were executing when a node's process died.
+
+        If that parks a run, it explains the earlier crashes. The other suspects then get a lower
+        suspicion, so that their steps no longer run one at a time. If there is a second culprit
+        among them, its next crash raises it again.
         """
         live, parked_before = self._live, len(self._live.parked)
         for suspect in suspects:
@@ -401,11 +417,14 @@ class Ownership:
         return reason
 
     def _in_order(self) -> list[RunState]:
+        """The loaded runs sorted by id, so that all replicas process them in the same order."""
         open_runs: dict[RunId, RunState] = self._live.open
         return [open_runs[run_id] for run_id in sorted(open_runs)]
 
     def _continue_parked(self) -> None:
-        """Runs return to their queues in the order in which they have stepped aside."""
+        """Resume the runs that were waiting for a node with their code. They return to their queues
+        in the order in which they gave up their slots.
+        """
 
         def order(run: RunState) -> tuple[int, RunId]:
             queued = self._live.queued.of(run)
@@ -416,7 +435,9 @@ class Ownership:
                 self._try_to_continue(run)
 
     def _owned_by(self, node: NodeId) -> list[RunState]:
-        """A new node owns nothing, and announces itself every second until it has the state."""
+        """The runs of a node, sorted by id. The scan is skipped if it owns none, because a new node
+        announces itself every second until it has received the state.
+        """
         runs = self._in_order() if self._live.nodes[node].owned else []
         return [run for run in runs if run.owner == node]
 

@@ -1,5 +1,9 @@
 """Client sessions: every client operation is applied at most once (rule *proposal_once*).
 
+A client numbers its requests, and that number is the *sequence*. Suppose that request 7 is applied,
+but the connection breaks before the reply arrives. The client sends request 7 again, and gets the
+stored reply. A later request *acknowledges* the reply, so that the group can forget it.
+
 A session remembers the reply to each sequence until the client acknowledges it, and returns the
 same reply to a repeated request. Sequences below its ``floor`` are forgotten, so requests with them
 are refused. The floor rises when the client acknowledges replies, or when more than
@@ -105,6 +109,7 @@ class Sessions:
         """Remove expired sessions."""
         while self.due and self.due[0][0] <= clock_ns:
             session = self._live[heappop(self.due)[1]]
+            # Using a session does not update the heap, so its real expiry may be later.
             due_ns = session.last_ns + EXPIRY_NS
             if due_ns > clock_ns:
                 heappush(self.due, (due_ns, session.id))
@@ -159,8 +164,9 @@ class Sessions:
         return session if reply is None else reply
 
     def remember(self, session: SessionState, sequence: int, reply: Reply) -> None:
-        """Store the reply to an admitted operation. That may have taken the rows of the session, as
-        a deletion does.
+        """Store the reply to an admitted operation. The session may have to be marked as dirty
+        again, because some operations, such as a deletion, call ``take_writes`` while they are
+        applied.
         """
         session.remember(sequence, reply)
         if not session.dirty:

@@ -162,6 +162,7 @@ def _for_history(step: PendingStep, failure: Failure) -> Failure:
     traceback of an encrypted failure is hidden, which leaves the type.
     """
     last = step.last_failure
+    # The first few failures are kept whole, and then those whose attempt is a power of two.
     is_sample = step.attempt <= WHOLE_FAILURES or step.attempt.bit_count() == 1
     if is_sample or last is None:
         return failure
@@ -224,6 +225,7 @@ def restart_steps(live: LiveState, run: RunState) -> None:
         live.set_hold(run, evolve(hold, has_new_owner=True))
         release_slots(live, run)
         return
+    # In a planned handover, the previous owner has promised that it never began these attempts.
     released = live.steps.take_released(run) if run.steps else ()
     for key, step in sorted(run.steps.items()):
         if step.state is not StepState.RUNNING:
@@ -238,7 +240,10 @@ def restart_steps(live: LiveState, run: RunState) -> None:
         elif not step.rule.at_most_once:
             if step.rule.counts_only_failures:
                 _leave_uncounted(step)
-            (_next_attempt if step.command.place is None else send_to_queue)(live, run, step)
+            if step.command.place is None:
+                _next_attempt(live, run, step)
+            else:
+                send_to_queue(live, run, step)
         elif live.progress.has_started(run.run_id, key):
             failure = outcome_unknown(key, "its node stopped or lost the run")
             _end(live, run, step, failure)
@@ -356,7 +361,9 @@ def _next_attempt(live: LiveState, run: RunState, step: PendingStep) -> None:
 
 
 def _may_retry(rule: RetryRule, attempt: int, failure: Failure) -> bool:
-    """Types are listed by their qualified name or by their class name."""
+    """True if the retry policy allows another attempt after this failure. ``non_retryable`` may
+    list an error type by its qualified name or by its class name.
+    """
     if rule.at_most_once or not failure.retryable:
         return False
     named = (failure.error_type, failure.error_type.rpartition(".")[2])
@@ -379,6 +386,7 @@ def _end(
 
 
 def _give_up(live: LiveState, run: RunState, step: PendingStep, failure: Failure) -> None:
+    """Remove a pending step, and put its failure into the run's inbox."""
     live.steps.drop(run, step.command.step)
     live.enqueue(run, StepEnded(step.command.step, step.attempt, failure))
 

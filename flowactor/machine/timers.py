@@ -76,7 +76,9 @@ class DueQueue:
         return self.heap[0][0] if self.heap else None
 
     def has_backlog(self, now_ns: int) -> bool:
-        """True if more than ``DUE_AT_ONCE_MAX`` entries are due. It looks at no others."""
+        """True if more than ``DUE_AT_ONCE_MAX`` entries are due. It walks down the heap's tree, and
+        skips each subtree whose root is not due.
+        """
         heap, places, left = self.heap, [0], DUE_AT_ONCE_MAX
         while places and len(self._live) > DUE_AT_ONCE_MAX:
             place = places.pop()
@@ -104,11 +106,11 @@ class DueQueue:
 
 
 class Deadlines:
-    """Tells with one look whether any feature has work for a log entry.
+    """A cheap test for whether any feature, such as timers or retention, has work for a log entry.
 
-    It reads the features' own containers, so there is no copy that could become stale. Merging them
-    into one heap would not do: most deadlines are in rows, and each feature has its own quota for
-    an entry, which the logs of released versions depend on.
+    It reads the features' own containers, so there is no copy that could become stale. They cannot
+    be merged into one heap: most deadlines are stored in rows, and each feature has its own limit
+    of work per entry, which must stay the same for the logs of released versions.
 
     Args:
         alarms: lists whose first item begins with their earliest time. That time needs an entry.

@@ -1,5 +1,11 @@
 """The life cycle of keyed actors: runs that are created by their first message and never end.
 
+For example, the first signal to ``Account/ann`` calls ``create``. The owner runs the handler, and
+its activation ends with an ``EndMessage``, whose changes ``advanced`` writes to the actor's rows.
+The actor now *rests*: it is still in memory, with an idle timer running. If no message arrives in
+time, ``fire_due`` unloads it. The next message calls ``wake``, and needs no replay, because the
+state is in the rows.
+
 An actor is *active* while it is one of the open runs. Otherwise it is *idle*: it has no owner and
 uses no memory on any node.
 
@@ -150,6 +156,7 @@ class KeyedActors:
                 self._keep(run_id, self._states.require(run_id))
 
     def _keep(self, run_id: RunId, state: ActorState) -> None:
+        """Update an active actor's state and its idle timer in memory."""
         if before := self.active.get(run_id):
             self._resting.discard((before.idle_at_ns, run_id, DueKind.IDLE, ()))
         self.active[run_id] = state
@@ -157,6 +164,9 @@ class KeyedActors:
             self._resting.add((state.idle_at_ns, run_id, DueKind.IDLE, ()))
 
     def _put(self, run: RunState, state: ActorState, *, rests: bool) -> None:
+        """Store an actor's state. Restart its idle timer if it ``rests``, and otherwise stop the
+        timer.
+        """
         idle_at_ns = min(self._live.clock_ns + state.idle_ns, INTEGER_MAX) if rests else 0
         state = evolve(state, idle_at_ns=idle_at_ns)
         self._keep(run.run_id, state)
@@ -222,6 +232,7 @@ class KeyedActors:
             run_id, key = reminder
             run = live.open.get(run_id) or self.wake(run_id)
             live.enqueue(run, records.decode(self.rows.get(run_id, key)))
+        # If too many actors rest, those whose timers end first become idle early.
         while self.active and (
             due := resting.pop(INTEGER_MAX if len(resting) > ACTORS_RESTING_MAX else live.clock_ns)
         ):
@@ -301,6 +312,9 @@ class KeyedActors:
             self._put(run, state, rests=state.current is None)
 
     def _change(self, run: RunState, end: EndMessage) -> None:
+        """Apply the changes of one message to the actor's rows. Clearing the empty prefix deletes
+        the whole actor.
+        """
         if end.writes:
             run.closed_ns = 0
         for prefix in end.cleared:
@@ -320,6 +334,9 @@ class KeyedActors:
                 self._live.retention.set_attributes(run, new)
 
     def _write(self, run: RunState, key: bytes, value: bytes) -> None:
+        """Write one row, and keep the index of reminders and the statistics of built-in actors
+        current.
+        """
         if key.startswith(REMINDER):
             if before := self.rows.get(run.run_id, key):
                 self.reminders.discard(run.slot, records.decode(before).due_ns, run.run_id, key)
@@ -406,6 +423,7 @@ class KeyedActors:
         return True
 
     def _skipping(self, run: RunState, message: BeginMessage, reason: str) -> tuple[Command, ...]:
+        """The commands that end a skipped message, as if its handler had failed."""
         event, name = message.event, handler_name(message.event)
         text = "an operator skipped the message" + (f": {reason}" if reason else "")
         failure = Failure(SKIPPED, text, retryable=False)

@@ -5,7 +5,11 @@ user payloads.
 
 Since level 5, clearing a large collection hides its rows immediately and deletes them in batches. A
 ``Clearing`` marks a range of keys as obsolete. A row that is written into that range afterwards
-gets a ``Fresh`` record, which keeps it visible.
+gets a ``Fresh`` record, which keeps it visible. For example:
+
+1. A handler clears a map with a million entries. That writes only a ``Clearing``.
+2. The next handler sets the key "x". Its row is in the obsolete range, so it is marked as fresh.
+3. ``sweep`` works through the range in later log entries. It keeps "x", and removes its mark.
 """
 
 from collections.abc import Iterator, Mapping
@@ -139,6 +143,7 @@ class ClearedEntries:
         return len(keys)
 
     def _around(self, run_id: RunId, key: bytes) -> Clearing | None:
+        """The unfinished clearing whose range contains this key, if any."""
         for clearing in self.by_run.get(run_id, {}).values():
             if clearing.start <= key < clearing.stop:
                 return clearing

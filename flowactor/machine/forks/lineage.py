@@ -1,5 +1,16 @@
 """The ancestry of runs: the origins of forks, and earlier runs of a workflow id. Since level 4.
 
+A *fork* is a new run that copies the history of another run, its *origin*, up to the *fork point*.
+Retrying a failed run creates a fork. The table ``origins`` holds several kinds of records for a
+run, under these keys:
+
+- ``""``: the run's origin.
+- ``fork``: a fork that was made of this run, and its status.
+- ``claim``: the workflow id that a retry of this run must use.
+- ``rerun`` and ``starter``: whose work the run repeats, and which run started it.
+- ``child RUN_ID``, ``latest ID`` and ``kept ID``: a fork's children (see ``messages.starts``).
+- ``resumed STEP``: a step that the origin left unfinished.
+
 The table ``workflows`` maps each id to its current run. When a start or a fork reuses the id, the
 earlier run moves to ``past_runs``, so that it still migrates with its slot.
 """
@@ -42,7 +53,9 @@ PAST_RUNS: Final = declare_table(
 @record(791)
 @frozen
 class NamedChild:
-    """The run id that a child has if the fork itself starts it."""
+    """The run id that a child gets if the fork itself starts it. The child's handle may come from
+    the copied history, and then has the run id of the origin's child instead.
+    """
 
     own: RunId
 

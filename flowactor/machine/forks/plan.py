@@ -1,5 +1,13 @@
-"""The records that a fork inherits from the run that it was forked from, its *origin*. Since level
-4.
+"""The initial state of a fork. Since level 4.
+
+A *fork* is a new run that reuses the beginning of the history of another run, its *origin*. Suppose
+that a run has charged a card, and then failed to ship. The plan for its retry *keeps* the
+activations up to the call of the shipping step. The fork replays them, so it has the result of the
+charge without charging again, and then attempts the shipping anew.
+
+A plan may also list the origin's *earlier* calls, so that the fork can reuse their outcomes. Plans
+have gained features over several *levels* of the cluster's rules. ``ForkPlan.level`` is the level
+that a plan needs, and ``for_level`` simplifies it for an older cluster where that is safe.
 """
 
 from typing import Any, TypeVar, cast

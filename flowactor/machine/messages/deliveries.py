@@ -1,5 +1,11 @@
 """Chooses the messages that the leader of a sender's group sends to one other group next. Nothing
 here is replicated: a new leader begins without it and sends everything again.
+
+A *lane* is the ordered messages from one run to one workflow id, and a ``Delivery`` carries the
+next messages of one lane. Its *floor* is the lowest number that still lacks an answer, so the
+target can forget the answers below it. Its *stamp* comes from an earlier reply of the target, and
+proves that the delivery is recent (see ``lanes``). The target responds with a ``Settlement`` for
+each lane.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -30,7 +36,9 @@ class _Pause(NamedTuple):
 
 
 class Route:
-    """The way to one group. Slots and lanes take turns, and a lane that waits holds up none."""
+    """The sender's state for one target group. Hash slots and lanes are served round-robin, and a
+    lane that makes no progress backs off without delaying the others.
+    """
 
     def __init__(self) -> None:
         self._stamp = Stamp()
@@ -53,7 +61,9 @@ class Route:
     def deliveries(
         self, outbox: Outbox, slots: Sequence[Slot], now_ns: int
     ) -> tuple[Delivery, ...]:
-        """As much as fits one operation, for targets in ``slots``. ``now_ns`` is log time."""
+        """Return as many deliveries as fit into one operation, for the targets in ``slots``.
+        ``now_ns`` is log time.
+        """
         found: list[Delivery] = []
         count, size = MESSAGES_AT_ONCE_MAX, DELIVER_BYTES_MAX
         for slot, lane, rows in self._due(outbox, slots, now_ns):
@@ -79,6 +89,9 @@ class Route:
     def _due(
         self, outbox: Outbox, slots: Sequence[Slot], now_ns: int
     ) -> Iterator[tuple[Slot, Lane, Mapping[int, Waiting]]]:
+        """Yield the lanes that are not backing off, starting where the last full operation
+        stopped.
+        """
         for slot in sorted(slots, key=lambda slot: (slot <= self._last_slot, slot)):
             lanes, last = outbox.lanes[slot], self._last_lanes.pop(slot, None)
             order = list(lanes)
@@ -91,7 +104,9 @@ class Route:
     def progress(
         self, sent: Sequence[Delivery], settlements: Sequence[Settlement], now_ns: int
     ) -> tuple[Settlement, ...]:
-        """The settlements that are worth an entry. The other lanes pause, longer each time."""
+        """Return the settlements that would change the outbox, and so are worth a log entry. The
+        other lanes back off, for twice as long each time.
+        """
         by_lane = {settlement.lane: settlement for settlement in settlements}
         useful: list[Settlement] = []
         for delivery in sent:

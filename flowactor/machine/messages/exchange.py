@@ -1,5 +1,14 @@
-"""Delivers messages to their targets: at once within a group, and otherwise by ``Deliver`` and
-``Settle``.
+"""Delivers messages between runs, exactly once and in order.
+
+If the target is in the sender's group, ``handle_new`` normally handles a message in the log entry
+that sent it. Otherwise the message becomes a row of the sender's outbox. It belongs to a *lane*,
+the numbered messages from one run to one workflow id. For message 5:
+
+1. The target's group applies ``deliver``. It handles the message, and stores the answer with the
+   lane. A repeated delivery only gets that answer again.
+2. The sender's group applies ``settle``. It marks the row as answered, and tells the sending run.
+3. The lane's next delivery has a *floor* above 5, which lets the target forget the answer.
+4. The settlement of that delivery lets the sender delete the row.
 """
 
 from typing import Final
@@ -40,7 +49,9 @@ from flowactor.machine.requests.state import MachineState
 
 
 class Exchange:
-    """The rules of one group, as sender and as target."""
+    """The rules of one group, as sender and as target. One log entry handles at most ``at_once``
+    messages directly, and the rest go through the outbox.
+    """
 
     def __init__(self, state: MachineState, slots: Slots, at_once: int) -> None:
         self._state: Final = state
@@ -170,6 +181,9 @@ class Exchange:
         return Done()
 
     def _tell_sender(self, lane: Lane, send: Send, answer: Done | Rejected) -> None:
+        """Act on the answer to a message, and put it into the sender's inbox if its code wants
+        it.
+        """
         is_refused = isinstance(answer, Rejected)
         if isinstance(send.message, StartChild) and answer != Done():
             parent = (slot_of(lane.sender), lane.run_id)

@@ -1,14 +1,20 @@
-"""The target's side: what has been handled of each lane, so that a repeated delivery is harmless.
+"""Remembers which messages a group has handled, so that a repeated delivery is harmless.
 
-Lanes take no memory. A sweep visits each slot once per ``LANE_EXPIRY_SECONDS`` and deletes the
-lanes that have not been used for that long. It advances with the entries of the log, so it never
-wakes an idle group.
+A *lane* is the sequence of numbered messages from one run to one workflow id. The target's group
+stores the number of the last one that it has handled, and skips any message up to that number.
 
-A delayed ``Deliver`` must not recreate a deleted lane. It therefore carries a *stamp*: the target's
-log time and the number of the slot's last move. If the lane does not exist, the delivery is refused
-when the move differs or the time is an hour old. Every reply brings a new stamp. The leader passes
-a read barrier before it uses one, because a deposed leader may still have rows that were settled
-long ago.
+Lanes are rows, and take no memory. A sweep visits each hash slot once per ``LANE_EXPIRY_SECONDS``,
+and deletes the lanes that have not been used for that long. It advances with the entries of the
+log, so it never wakes an idle group. Deleting lanes opens a race:
+
+1. A ``Deliver`` with message 1 is delayed. The sender repeats it, and the message is handled.
+2. The lane is not used again, and is deleted.
+3. The delayed ``Deliver`` arrives. Without its lane, message 1 would look new.
+
+So each delivery carries a *stamp* from an earlier reply of the target: the target's log time and
+the number of the slot's last move. If the lane does not exist, the delivery is refused when the
+move differs or the time is an hour old. The sender's leader passes a read barrier before it uses a
+new stamp, because a deposed leader may still have messages that were settled long ago.
 """
 
 from typing import Any, Final, NamedTuple

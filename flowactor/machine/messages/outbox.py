@@ -1,5 +1,11 @@
-"""The sender's side: messages from the moment they are sent until their target has forgotten
-them.
+"""Stores the messages that runs have sent to other runs, until their delivery is complete.
+
+A message starts in ``new``. If it cannot be handled in the same log entry, it becomes a row in its
+*lane*, the numbered messages from one run to one workflow id. When its answer arrives, the row
+loses its content but stays, as a reminder that the target still stores the answer. It is deleted
+once the target has been told to forget that answer. See ``exchange`` for the protocol.
+
+This is unrelated to ``ext.outbox``, which is a table in an application's database.
 """
 
 from collections import deque
@@ -96,7 +102,9 @@ class Outbox:
         self.reply(run, records.decode(caller), outcome)
 
     def closed(self, run: RunState) -> None:
-        """Tell all whom the end of a run concerns."""
+        """Send the messages for a run that has ended: cancel or terminate its children, and give
+        its outcome to its parent and to the runs that wait for it.
+        """
         key = (run.slot, run.run_id)
         related = self.relations.of(key)
         if related.children:
@@ -184,7 +192,9 @@ class Outbox:
                     self._forget(lane, number)
 
     def serve(self, slots: Collection[Slot], clock_ns: int) -> None:
-        """Go on with the messages of these slots. Times of another group mean nothing here."""
+        """Resume delivering the messages of these slots. Their waiting times start again, because
+        they may come from another group's clock.
+        """
         for row in self._rows.scan(OUTBOX.name):
             if row[0] in slots:
                 lane, number, waiting = _from_row(row)

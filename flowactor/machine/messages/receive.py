@@ -1,6 +1,9 @@
-"""The one rule by which a run gets a message, from its own group or from another.
+"""Applies a message from another run to its target, whichever group the sender is in.
 
-A message does what a client's request of the same kind does.
+A message has the same effect as a client's request of the same kind. But a client retries after a
+temporary refusal, such as a full inbox, and workflow code should not have to. So such a message
+gets no answer, stays in the sender's outbox, and is delivered again. Only when it has waited too
+long, and is marked as ``late``, does the sender get the refusal.
 """
 
 from typing import assert_never
@@ -86,9 +89,9 @@ def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
             if isinstance(run, Rejected):
                 return run
             if isinstance(message, Admit):
-                return Done(
-                    (steps.admit if message.step else holds.admit)(state.live, run, message)
-                )
+                if message.step:
+                    return Done(steps.admit(state.live, run, message))
+                return Done(holds.admit(state.live, run, message))
             digest = input_digest(message.arguments, state.live.level, message.digest)
             return Done(holds.postpone(state.live, run, message, digest))
         case AwaitEnd(era):
@@ -112,6 +115,9 @@ def _reply(state: MachineState, sender: Address, send: Send, reply: SendReply) -
 
 
 def _note_fork(state: MachineState, fork: Address, send: Send, message: TellOrigin) -> Reply:
+    """Record a fork's status with the run that it was forked from. If the fork has completed, pass
+    the news on to that run's own origin.
+    """
     live, lineage = state.live, state.live.lineage
     needed = REPAIRED_ANCESTORS if message.descendant else message.level
     if live.level < needed:  # the fork's group was upgraded first

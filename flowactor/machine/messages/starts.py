@@ -1,4 +1,19 @@
-"""The start of a child, and what it does if its workflow id is taken."""
+"""Starts a child run, and decides what happens if its workflow id is taken.
+
+There are three possibilities: *refuse* the start, *replace* the other run if it is closed, or
+*attach* to it, so that the parent gets its outcome. Normally the start's ``if_closed`` decides.
+
+A *fork* needs more care. It copies the history of another run, its *origin*, up to the *fork
+point*, and then continues by itself. So it finds the ids of its children taken by the origin's
+children. Its start carries a ``Rerun``, which says whose work it repeats:
+
+- If the origin started the child before the fork point, the fork attaches to it, provided that the
+  input is the same. A child that has ended without completing is replaced.
+- If the origin started it after the fork point, that work is to be done again, so a closed child is
+  replaced.
+- If the child is still open but is about to end with its origin, the reply is ``Overloaded``. The
+  start then waits in the outbox, and is tried again.
+"""
 
 from typing import Final
 
@@ -22,7 +37,9 @@ from flowactor.machine.state import RunState, RunSummary
 from flowactor.machine.values.input_digests import input_digest
 
 _ANY_ERA: Final = -1
-"""A start does not tell its era, so its wait is never replaced."""
+"""A wait from a later *era* of a run, such as after a continue-as-new, replaces its earlier waits.
+A start has no era, so its wait gets this value, which is never replaced.
+"""
 
 _Run = RunState | RunSummary
 
@@ -71,7 +88,9 @@ def start_child(state: MachineState, parent: Address, send: Send, start: StartCh
 def _instead(
     state: MachineState, parent: Address, send: Send, start: StartChild, other: _Run
 ) -> Reply | None:
-    """The reply, unless the child replaces the run that has its id."""
+    """Return the reply to a start whose id belongs to ``other``, or None if it replaces that
+    run.
+    """
     choice = IfTaken.REFUSE
     if other.workflow_type == start.workflow_type:
         if _continues(state, send, start, other):
@@ -179,7 +198,9 @@ def _attach(state: MachineState, parent: Address, send: Send, run: _Run) -> Done
 
 
 def _origin(state: MachineState, parent: Address) -> NodeId:
-    """An only child stays with the owner of its parent. Several are spread over the nodes."""
+    """The preferred owner for a new child. An only child stays on its parent's node. With several
+    children the result is 0, which spreads them over the nodes.
+    """
     run = state.live.open.get(parent.run_id)
     if run is None or state.live.outbox.relations.of((run.slot, run.run_id)).children > 1:
         return NodeId(0)

@@ -1,9 +1,23 @@
 """Iterates over the rows that are migrated or deleted with a hash slot, in a fixed order.
 
-A *place* identifies a row in this order, so an iteration can stop after any row and resume later,
-even on another node. When rows are copied, the rows that identify a run come first, because the
-receiver must know the run. When rows are deleted, those rows come last, because the iteration
-starts from them.
+A slot may have millions of rows in many tables, so it is processed in pages. A *place* is a cursor:
+a tuple that identifies a row, and that sorts in the order of the iteration. Given the last place of
+one page, any node can produce the next page.
+
+For example, ``(17, _RUN, "order-1", _HISTORY, 40)`` is history row 40 of the run ``order-1`` in
+slot 17. Its elements are:
+
+1. the slot;
+2. the *kind*: current runs, variables, earlier runs of an id, and then each table of ``_BY_SLOT``;
+3. the workflow id, the variable's name, or the run id;
+4. the *part* of the run, such as its inbox or its history;
+5. the ``tail``, which is the number or key of the row within that part.
+
+For the tables of ``_BY_SLOT``, the rest of the row's key follows the kind. Places are stored and
+are exchanged between versions, so existing kinds and parts must keep their numbers.
+
+The *head* of a run is the rows that identify it. It is copied first, because the receiver must know
+the run. It is deleted last, because the iteration finds the other rows through it.
 """
 
 from collections.abc import Iterator, Sequence
@@ -60,7 +74,7 @@ _BY_SLOT: Final = tuple(
 _HEAD_FIRST: Final = 0
 _INBOX, _STEPS, _TIMERS, _VARIABLES, _HISTORY = range(1, 6)
 _RECORD: Final = 5.5
-"""Sorts between two parts. Places are stored, so the parts of older levels keep their numbers."""
+"""The part for ``_other_run_tables``. It was added later, and had to fit between 5 and 6."""
 _HEAD_LAST: Final = 6
 
 _PAGE_ROWS: Final = 200
@@ -112,6 +126,9 @@ def deletions(
 def _walk(
     rows: RowReader, slots: Sequence[Slot], after: Place, head: int
 ) -> Iterator[tuple[Place, str, _Key, _Values]]:
+    """Yield the place, table, key and values of each row after the place ``after``. ``head`` is
+    ``_HEAD_FIRST`` or ``_HEAD_LAST``.
+    """
     for slot in slots:
         if (slot,) < after[:1]:
             continue
@@ -129,6 +146,7 @@ def _walk(
 def _run_after(
     rows: RowReader, name: Place, run_id: RunId, after: Place, head: int
 ) -> Iterator[tuple[Place, str, _Key, _Values]]:
+    """Like ``_walk``, for the run whose places begin with the three elements ``name``."""
     if name >= after[:3]:
         begun = after[3:] if name == after[:3] else ()
         for part, tail, table, key, values in _run(rows, name, run_id, begun, head):
@@ -139,6 +157,7 @@ def _run_after(
 def _others(
     rows: RowReader, slot: Slot, after: Place
 ) -> Iterator[tuple[Place, str, _Key, _Values]]:
+    """Like ``_walk``, for the tables of ``_BY_SLOT``."""
     for kind, table in _BY_SLOT:
         if (slot, kind) >= after[:2]:
             width = len(table.key)
@@ -157,6 +176,7 @@ def _rows_from(rows: RowReader, table: str, slot: Slot, start: Any) -> Iterator[
         start = page[-1][1]
         if page[0][1] == start:  # more than a page of rows have this value
             yield from rows.scan(table, (slot, start))
+            # Continue with the smallest value that is greater than this one.
             start += {int: 1, str: "\0", bytes: b"\0"}[type(start)]
         else:
             yield from (row for row in page if row[1] != start)
@@ -166,8 +186,10 @@ def _rows_from(rows: RowReader, table: str, slot: Slot, start: Any) -> Iterator[
 def _run(
     rows: RowReader, name: Place, run_id: RunId, begun: _Key, head: int
 ) -> Iterator[tuple[float, Any, str, _Key, _Values]]:
-    """The rows of one run as (part, tail, table, key, values). Contains at least all rows from
-    ``begun`` on.
+    """Yield the rows of one run as (part, tail, table, key, values).
+
+    ``begun`` is the (part, tail) at which the previous page ended, or empty. It only saves reads:
+    some earlier rows may still be yielded, and the caller skips them.
     """
     slot, kind, listed_as = name
     listing = WORKFLOWS.name if kind == _RUN else PAST_RUNS.name

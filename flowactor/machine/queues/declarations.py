@@ -1,5 +1,9 @@
 """The queues and schedules that apps declare, and delivery to their actors. Since level 4.
 
+Each queue or schedule is run by a built-in actor, and a queue may have several, its *shards*. A
+*declaration* holds the settings from an ``fa.App``. During a rolling deploy, nodes disagree about
+them, so each declaration carries the app's ``release`` number.
+
 Every group knows all declarations, so it can refuse a start that names an unknown queue and can
 choose the queue's shard. The group that serves an actor forwards the declaration to that actor.
 
@@ -159,6 +163,9 @@ class Declarations:
                 self._tell([(shard, _NO_ARGUMENTS) for shard, _ in _shards(known)], "withdraw")
 
     def _is_revised(self, known: Declaration, wanted: Declaration) -> bool:
+        """True if a schedule should change to ``wanted``, because no serving node still has the
+        known revision, or because it was deleted and is declared again.
+        """
         if not (known.revision or wanted.revision) or known.release == LAST_RELEASE:
             return False
         return known.withdrawn or not any(
@@ -196,7 +203,9 @@ class Declarations:
         self._rows.put(APPS.name, (node,), None if app is None else (records.encode(app),))
 
     def away(self) -> list[tuple[str, bytes]]:
-        """The shards to ``pass_on`` after a migration, during which neither group tells them."""
+        """The shards that this group does not serve. During a migration neither group sends them
+        declarations, so the caller gives this list to ``pass_on`` afterwards.
+        """
         shards = (shard for _, each in sorted(self.known.items()) for shard in _shards(each))
         return [shard for shard in shards if self._slots.elsewhere(shard[0])]
 
@@ -277,6 +286,7 @@ class Declarations:
             message.key,
             message.priority,
         )
+        # A "waits" event is about the run that holds a slot, and has its child in place of a key.
         if message.parent:
             item = (message.what, message.parent[0], RunId(message.parent[1]), 0, message.child, 0)
         self.events.setdefault(actor, []).append(item)
@@ -300,4 +310,5 @@ class Declarations:
 
 
 def _shards(each: Declaration) -> list[tuple[str, bytes]]:
+    """The actor id of each shard of a declaration, with the arguments to send to it."""
     return [(shard_id(each.actor, shard), each.arguments) for shard in range(each.shards)]

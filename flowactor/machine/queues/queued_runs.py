@@ -1,6 +1,7 @@
 """Runs that were started in a queue, and the events that they send to it. Since level 4.
 
-All events of a run travel in one lane, so the queue receives them in order and exactly once.
+A queue is a built-in actor with a limited number of *slots*, and it may be in another group. So a
+run talks to it with messages, which arrive in order and exactly once (``machine.messages``).
 
 A queued start creates the run immediately, and holds it like a delayed run. The run notifies the
 queue when it joins, begins and ends, and the queue answers with ``Admit``. ``close_run`` sends the
@@ -124,7 +125,9 @@ class QueuedRuns:
             self._tell(run, queued, TellQueue("left"))
 
     def holders(self, run: RunState) -> dict[str, SlotHolder]:
-        """By queue: the run itself if it has a slot, or else the ancestor that it was told of."""
+        """For each queue, the nearest known run that holds a slot on this run's behalf: the run
+        itself, or an ancestor that waits for it and that its start has named.
+        """
         found = dict(sorted(self._holders.of(run.run_id).items()))
         if queued := self.of(run):
             name = queued.place.queue

@@ -5,6 +5,9 @@ The parent therefore *announces* each child to the queue, in a single lane, whic
 The queue's group holds back a child's events until the children before it have arrived. A start
 that creates no run sends ``skipped`` instead.
 
+For example, a parent announces A and then B. B joins first, so its event is stored in its ``Turn``.
+When A joins, the queue gets the events of A and then those of B, and both turns are deleted.
+
 A stopped group thus delays the later children of the same parent, but no other run of the queue.
 The alternative, sending each start only after the previous child has joined, would take three round
 trips per child. A single group that handles its messages at once needs none of this.
@@ -64,6 +67,7 @@ def in_turn(
     known = turns.get(queue, name)
     turn = known or Turn()
     if message.what == "announced":
+        # Append the turn to the parent's list. The record under the parent's id points to its end.
         if last := turns.get(queue, parent):
             turns.put(queue, last.next, evolve(turns.require(queue, last.next), next=name))
         turns.put(queue, parent, Turn(next=name))
@@ -74,6 +78,7 @@ def in_turn(
         turn = evolve(turn, has_arrived=True, events=(*turn.events, QueueEvent(sender, message)))
     else:
         return [QueueEvent(sender, message)]  # its turn is over
+    # Release turns from the front of the list, up to the first child that has not arrived.
     events: list[QueueEvent] = []
     while turn.is_first and turn.has_arrived:
         events += turn.events

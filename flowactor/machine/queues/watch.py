@@ -1,4 +1,5 @@
-"""Remembers which schedules and queues deserve a look, so that a status need not read them all.
+"""Tracks which schedules have failed to start a run, and when each queue last admitted one. The
+cluster's status uses this to find problems without reading every schedule and queue.
 
 Nothing here is replicated, and no rule depends on it.
 """
@@ -75,6 +76,9 @@ class BuiltInWatch:
         return sorted(self._suspects.items(), key=lambda item: item[1])
 
     def _stored_schedules(self) -> Iterator[tuple[RunId, str]]:
+        """Yield the run id and name of each schedule. Workflow ids are sorted within each hash
+        slot, so this seeks to the schedules' prefix in every slot that has rows.
+        """
         slot = -1
         while rows := self._rows.page(WORKFLOWS.name, (), slot + 1, 1):
             slot, start = rows[0][0], _SCHEDULE

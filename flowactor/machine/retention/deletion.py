@@ -85,6 +85,7 @@ class Deletion:
         self._retention: Final = live.retention
         self._prepare: Final = prepare
         keys = _searched_tables().items()
+        # Tables by the form of their key: (run_id), (run_id, ...) and (slot, run_id, ...).
         self._single: Final = [name for name, key in keys if key == (RUN_ID,)]
         self._many: Final = {name: key for name, key in keys if key[0] == RUN_ID and key[1:]}
         self._by_slot: Final = {name: len(key) for name, key in keys if key[1:2] == (RUN_ID,)}

@@ -1,4 +1,10 @@
-"""The attributes and retention of a group's runs, indexed by attribute and by expiry time."""
+"""The attributes and retention of a group's runs, indexed by attribute and by expiry time.
+
+A run's search attributes and its retention period are stored together in one record, its
+``Filing``. Two tables are derived from it. ``attributes`` has a row for each attribute, which
+searches use. ``expiries`` gets a row when the run ends, which tells ``deletion`` when to delete the
+run.
+"""
 
 from collections.abc import Iterable
 from typing import Final
@@ -126,6 +132,7 @@ class RetentionIndex:
             [keep.completed_ns for keep in keeps],
             [keep.failed_ns for keep in keeps],
         )
+        # 0 means forever, so it wins over any other period.
         return Keep(min(completed) and max(completed), min(failed) and max(failed))
 
     def set_attributes(self, run: RunState, changes: Attributes) -> None:

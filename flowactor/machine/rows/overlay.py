@@ -1,4 +1,7 @@
-"""The rows of a group after the last apply, including those that the store does not have yet."""
+"""Lets the state machine read rows that it has written, but has not yet handed to the store.
+
+A write whose ``values`` are None is a deletion, and hides the stored row.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial

@@ -62,8 +62,10 @@ def _sorted(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def stored_form(fingerprint: bytes, ring: KeyRing | None) -> bytes:
-    """With encryption it is keyed, or anybody could use it to confirm a guess of the arguments. The
-    first byte says whether it is.
+    """Return the fingerprint as it enters the log.
+
+    If the cluster encrypts, the digest is keyed. Otherwise anybody who reads the log could use it
+    to confirm a guess of the arguments. The first byte is ``k`` for keyed, or ``p`` for plain.
     """
     kind, key = (b"p", b"") if ring is None else (b"k", ring.hmac_key)
     return kind + blake2b(fingerprint, digest_size=_DIGEST_BYTES, key=key).digest()

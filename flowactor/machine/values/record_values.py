@@ -1,5 +1,9 @@
 """Finds and replaces the users' values in any record.
 
+To encrypt an activation, for example, a node must find the arguments and results inside it, and
+leave ids and names alone. It calls ``converted`` with a ``Conversion`` whose functions encrypt. A
+*walk* is the function that does this for one type. It is None if the type holds no values.
+
 The function for each record class is derived from the marks on its fields
 (``codec.payloads.marks``) when it is first needed. A ``Failure`` counts as one value. Parts of a
 record in which nothing changes are not copied, so the result is the same object if nothing changes

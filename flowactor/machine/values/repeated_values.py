@@ -1,4 +1,7 @@
-"""The values that a run tends to repeat, and that it therefore stores only as far as they are new.
+"""Lists the fields in which a run tends to repeat large values, such as the arguments of steps.
+
+Such a value may be stored as a *delta*: its difference from an earlier value, the *base* (see
+``cluster.runs.earlier_values``). The tables below map each record class to the name of that field.
 
 A delta carries its base, including data that the new value no longer has. So a value that outlives
 its history must not be a delta: a run's result, its next input, its variables, and everything that
@@ -31,8 +34,11 @@ _IN_HISTORY: Final[dict[type, str]] = {
     ScheduleStep: "arguments",
     Checkpoint: "value",
 }
+"""Values that are stored only in the history."""
 _COPIED: Final = _IN_HISTORY | {SetVariable: "value"}
-"""A fork or an import stores only the last value of a variable outside the history."""
+"""Values that may be deltas when a fork or an import copies a history. That includes variables,
+because only the last value of each is then stored outside the history.
+"""
 _REPEATED: Final = _COPIED | {ContinueAsNew: "arguments", CompleteRun: "result"}
 
 

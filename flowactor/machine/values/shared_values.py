@@ -1,5 +1,10 @@
 """Activations and checkpoints that refer to bytes in earlier rows of their history.
 
+For example, an encoded record consists of the bytes ``A B C``, and ``B`` is already stored at
+offset 100 of history row 5. The new row then holds only ``rest = A C``, and the reference
+``SharedValue(offset=len(A), row=5, start=100, size=len(B))``. ``pieces_of`` turns that into three
+byte ranges, and ``joined`` concatenates them.
+
 A large value that resembles an earlier one is sealed as a delta, followed by its base
 (``codec.sealing``). The base is in the history already, so the owner of the run leaves it out and
 notes where it is stored (``cluster.runs.earlier_values``). The log and the history contain only
@@ -98,13 +103,17 @@ def pieces_of(data: bytes, row: int) -> list[Piece]:
     if not data.startswith(_HEADS):
         return [(row, 0, len(data))]
     shared: SharedAdvance | SharedRow = records.decode(data)
+    # The field ``rest`` comes last in the record, which gives its offset in the stored bytes.
     rest, done = len(data) - len(shared.rest), 0
     pieces: list[Piece] = []
     for value in shared.values:
         if value.offset > done:
             pieces.append((row, rest + done, value.offset - done))
-        is_own, done = value.row == SAME_ROW, value.offset
-        pieces.append((row if is_own else value.row, value.start + is_own * rest, value.size))
+        done = value.offset
+        if value.row == SAME_ROW:
+            pieces.append((row, rest + value.start, value.size))
+        else:
+            pieces.append((value.row, value.start, value.size))
     return [*pieces, (row, rest + done, len(shared.rest) - done)]
 
 
@@ -120,7 +129,7 @@ def joined(pieces: Iterable[Piece], stored: Stored) -> bytes | None:
 
 
 def part_of(pieces: Iterable[Piece], offset: int, size: int) -> Iterator[Piece]:
-    """The pieces of ``size`` bytes at ``offset`` of the given ones."""
+    """Slice a sequence of pieces: yield those that cover ``size`` bytes from ``offset`` on."""
     for row, start, length in pieces:
         first, stop = max(offset, 0), min(offset + size, length)
         if first < stop:
