@@ -40,7 +40,7 @@ _ID_BYTES: Final = 8
 
 
 @frozen
-class Restored:
+class RestoredCluster:
     """The ids of a restored cluster and of its only node."""
 
     cluster: ClusterId
@@ -56,7 +56,7 @@ def restore_backup(
     entropy: Entropy,
     now_ns: int,
     progress: Progress | None = None,
-) -> Restored:
+) -> RestoredCluster:
     """Write all groups of a backup to an empty directory. Blocks.
 
     After an error the directory is empty again. After a crash it is marked, so that no node starts
@@ -99,7 +99,7 @@ def restore_backup(
         with suppress(StorageError):
             _empty(disk)
         raise
-    return Restored(cluster, node)
+    return RestoredCluster(cluster, node)
 
 
 class _PartReader:

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import IO, Any, Final, Literal, TypeVar, overload
 
 from flowactor.blobs.authors import author_tag
-from flowactor.blobs.encryption import CHUNK_BYTES, Kind
+from flowactor.blobs.encryption import CHUNK_BYTES, ContentKind
 from flowactor.blobs.files import (
     AsyncBlobReader,
     AsyncBlobWriter,
@@ -134,7 +134,7 @@ class Blobs:
 
     def put_file_sync(self, file: str | os.PathLike[str] | IO[bytes]) -> Blob[bytes]:
         """Like ``put_file``, for code without an event loop."""
-        with self._uploading("put_file_sync", Kind.BYTES) as upload, ExitStack() as stack:
+        with self._uploading("put_file_sync", ContentKind.BYTES) as upload, ExitStack() as stack:
             is_path = isinstance(file, str | os.PathLike)
             source: Any = stack.enter_context(Path(file).open("rb")) if is_path else file  # type: ignore[arg-type]
             read = getattr(source, "read", None)
@@ -158,7 +158,7 @@ class Blobs:
 
         Raises like ``put``.
         """
-        upload = self._upload("create", Kind.BYTES)
+        upload = self._upload("create", ContentKind.BYTES)
         try:
             yield (writer := AsyncBlobWriter(upload))
             await writer.finish()
@@ -177,7 +177,7 @@ class Blobs:
                 endings are not changed.
         """
         _check_mode("create_sync", mode, "wb", "w")
-        return self._creating(Kind.BYTES if mode == "wb" else Kind.TEXT)
+        return self._creating(ContentKind.BYTES if mode == "wb" else ContentKind.TEXT)
 
     @asynccontextmanager
     async def open(self, blob: Blob[bytes] | Blob[str]) -> AsyncIterator[AsyncBlobReader]:
@@ -252,14 +252,14 @@ class Blobs:
         simulated = simulated_blobs()
         return self._store if simulated is None else simulated.store(self._store.where)
 
-    def _upload(self, method: str, kind: Kind) -> Upload:
+    def _upload(self, method: str, kind: ContentKind) -> Upload:
         simulated = simulated_blobs()
         store, step = self._current(method), STEP_INFO.get(None)
         author = author_tag(*step.cluster) if step and step.cluster else ""
         return Upload(store, kind, simulated.random_hex if simulated else random_hex, author)
 
     @contextmanager
-    def _uploading(self, method: str, kind: Kind) -> Iterator[Upload]:
+    def _uploading(self, method: str, kind: ContentKind) -> Iterator[Upload]:
         upload = self._upload(method, kind)
         try:
             yield upload
@@ -268,10 +268,10 @@ class Blobs:
             upload.wait_until_discarded(DISCARD_SECONDS)
 
     @contextmanager
-    def _creating(self, kind: Kind) -> Iterator[BlobWriter | TextBlobWriter]:
+    def _creating(self, kind: ContentKind) -> Iterator[BlobWriter | TextBlobWriter]:
         # Closing the file must not store it: wrappers also close it after an error.
         with self._uploading("create_sync", kind) as upload:
-            file = BlobWriter(upload) if kind is Kind.BYTES else TextBlobWriter(upload)
+            file = BlobWriter(upload) if kind is ContentKind.BYTES else TextBlobWriter(upload)
             try:
                 yield file
             except BaseException:
@@ -301,17 +301,17 @@ def store_of(blobs: Blobs | Location) -> Store:
     return blobs._store if isinstance(blobs, Blobs) else open_store(blobs)  # noqa: SLF001
 
 
-def _encoded(value: object) -> tuple[Kind, bytes]:
+def _encoded(value: object) -> tuple[ContentKind, bytes]:
     if type(value) is bytes:
-        return Kind.BYTES, value
+        return ContentKind.BYTES, value
     if type(value) is str:
         try:
-            return Kind.TEXT, value.encode()
+            return ContentKind.TEXT, value.encode()
         except UnicodeEncodeError as error:
             raise UnencodableValue(f"Blobs.put: the string cannot be stored: {error}") from None
     if hasattr(value, "read") and hasattr(value, "close"):
         raise UnencodableValue("Blobs.put takes a value: use put_file to store a file's content")
-    return Kind.VALUE, payloads.encode_unlimited(value, "Blobs.put")
+    return ContentKind.VALUE, payloads.encode_unlimited(value, "Blobs.put")
 
 
 def _whole(download: Download, blob: Blob[Any], hint: Any) -> Any:
@@ -322,10 +322,10 @@ def _whole(download: Download, blob: Blob[Any], hint: Any) -> Any:
     return _decoded(kind, content.getvalue(), hint, f"the blob {blob.id}")
 
 
-def _decoded(kind: Kind, content: bytes, hint: Any, where: str) -> Any:
-    if kind is Kind.VALUE:
+def _decoded(kind: ContentKind, content: bytes, hint: Any, where: str) -> Any:
+    if kind is ContentKind.VALUE:
         return payloads.decode_payload(content, hint, where)
-    value = content if kind is Kind.BYTES else content.decode()
+    value = content if kind is ContentKind.BYTES else content.decode()
     payloads.encode_exact(value[:0], hint, where)  # checks the type
     return value
 
@@ -335,8 +335,8 @@ def _check_mode(method: str, mode: str, binary: str, text: str) -> None:
         raise InvalidInput(f"Blobs.{method}: the mode must be {binary!r} or {text!r}, not {mode!r}")
 
 
-def _check_stream(kind: Kind, blob: Blob[Any]) -> None:
-    if kind is Kind.VALUE:
+def _check_stream(kind: ContentKind, blob: Blob[Any]) -> None:
+    if kind is ContentKind.VALUE:
         raise InvalidInput(
             f"the blob {blob.id} holds neither bytes nor a string, so it cannot be read as a"
             " stream: use get"

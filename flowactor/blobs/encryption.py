@@ -25,7 +25,7 @@ _MAGIC: Final = b"fablob\0\1"
 HEADER_BYTES: Final = len(_MAGIC) + 1
 
 
-class Kind(enum.Enum):
+class ContentKind(enum.Enum):
     """The kind of content in a blob. The value is the last byte of the header."""
 
     BYTES = b"b"
@@ -36,7 +36,7 @@ class Kind(enum.Enum):
 class Cipher:
     """Encrypts or decrypts the chunks of one blob, in order."""
 
-    def __init__(self, blob_id: str, key: str, kind: Kind) -> None:
+    def __init__(self, blob_id: str, key: str, kind: ContentKind) -> None:
         from cryptography.exceptions import InvalidTag
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
@@ -77,7 +77,7 @@ class Decrypter:
         self._left_bytes = blob.size
         self._has_ended = False
         header = self._take(HEADER_BYTES)
-        kinds = [kind for kind in Kind if header == _MAGIC + kind.value]
+        kinds = [kind for kind in ContentKind if header == _MAGIC + kind.value]
         if not kinds:
             raise self._damaged("its header is unknown")
         self.kind: Final = kinds[0]

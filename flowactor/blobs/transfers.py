@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from flowactor.blobs.authors import signed_id
-from flowactor.blobs.encryption import CHUNK_BYTES, Cipher, Decrypter, Kind
+from flowactor.blobs.encryption import CHUNK_BYTES, Cipher, ContentKind, Decrypter
 from flowactor.blobs.reference import Blob
 from flowactor.codec.blob_ids import (
     BLOB_ID_DIGITS,
@@ -49,7 +49,7 @@ class Upload:
     """
 
     def __init__(
-        self, store: Store, kind: Kind, random_hex: Callable[[int], str], author: str = ""
+        self, store: Store, kind: ContentKind, random_hex: Callable[[int], str], author: str = ""
     ) -> None:
         self.store: Final = store
         self.blob: Blob[Any] | None = None
@@ -167,7 +167,7 @@ class Download:
         self._pieces = self._read()
         self._error: BaseException | None = None
 
-    def begin(self) -> Kind:
+    def begin(self) -> ContentKind:
         """Read the header."""
         where = f"{self.store.where}/{self._blob.id}"
         try:

@@ -24,7 +24,7 @@ from typing import Any, Final
 from cbor2 import dumps
 
 from flowactor.codec.cbor import ARRAY, head
-from flowactor.codec.record_layouts import BY_CLASS, BY_TAG, PLAIN, Layout
+from flowactor.codec.record_layouts import BY_CLASS, BY_TAG, PLAIN, RecordLayout
 
 Function = Callable[..., Any]
 MISFITS: Final = (TypeError, ValueError, LookupError)
@@ -54,7 +54,7 @@ class _Functions(dict[Any, Function]):
 class _Source:
     """The source of one function, and the objects that it refers to."""
 
-    def __init__(self, layout: Layout) -> None:
+    def __init__(self, layout: RecordLayout) -> None:
         self._layout: Final = layout
         make = lru_cache(_CACHE_MAX)(layout.cls) if layout.recurs else layout.cls
         self._objects: Final[dict[str, Any]] = {"cls": make, "dumps": dumps, "__name__": __name__}

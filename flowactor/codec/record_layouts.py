@@ -33,12 +33,12 @@ PLAIN: Final = frozenset({int, str, bytes, bool, float, types.NoneType})
 
 _SINCE: Final = "flowactor.since"
 
-BY_TAG: Final[dict[int, "Layout"]] = {}
-BY_CLASS: Final[dict[type, "Layout"]] = {}
+BY_TAG: Final[dict[int, "RecordLayout"]] = {}
+BY_CLASS: Final[dict[type, "RecordLayout"]] = {}
 
 
 @attrs.define
-class Layout:
+class RecordLayout:
     """How a record class maps to an array. Whatever depends on type hints is computed on first use.
 
     Attributes:
@@ -124,7 +124,9 @@ def record(tag: int, *, recurs: bool = False) -> Callable[[type[T]], type[T]]:
                 f"tag {tag} of {cls.__name__} belongs to {BY_TAG[tag].cls.__name__}"
             )
         required = sum(field.default is attrs.NOTHING for field in fields)
-        layout = Layout(tag, cls, names, required, _added_defaults(cls), _getter(names), recurs)
+        layout = RecordLayout(
+            tag, cls, names, required, _added_defaults(cls), _getter(names), recurs
+        )
         BY_TAG[tag] = BY_CLASS[cls] = layout
         return cls
 

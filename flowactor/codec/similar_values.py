@@ -2,8 +2,9 @@
 
 A run often records many versions of one large value, such as a conversation that grows. To store a
 version as a delta, the node has to choose an earlier value as its base without reading them all. So
-it keeps a ``Candidate`` for each, with eight short, evenly spaced *samples* of its bytes. If six of
-the samples occur in the new value, about three quarters of the candidate are assumed to be shared.
+it keeps a ``CandidateValue`` for each, with eight short, evenly spaced *samples* of its bytes. If
+six of the samples occur in the new value, about three quarters of the candidate are assumed to be
+shared.
 
 The results only guide how a value is stored. Whatever they are, it comes back unchanged.
 """
@@ -24,7 +25,7 @@ _PART_SEARCHES_MAX: Final = 16
 """A part is looked for this close to the previous one. Only a few are looked for further on."""
 
 
-class Candidate(NamedTuple):
+class CandidateValue(NamedTuple):
     """An earlier value that could be the base of a delta.
 
     Attributes:
@@ -63,7 +64,7 @@ def samples_of(value: bytes) -> bytes:
     return b"".join(value[at : at + _SAMPLE_BYTES] for at in _sample_offsets(len(value)))
 
 
-def most_similar(value: bytes, candidates: Sequence[Candidate]) -> Candidate | None:
+def most_similar(value: bytes, candidates: Sequence[CandidateValue]) -> CandidateValue | None:
     """Return the candidate that shares the most with ``value``, or None if none shares anything.
 
     The candidates come oldest first. An older one must be clearly better to win. Otherwise the
@@ -80,7 +81,7 @@ def most_similar(value: bytes, candidates: Sequence[Candidate]) -> Candidate | N
     return best
 
 
-def worth_keeping(candidates: list[Candidate]) -> list[Candidate]:
+def worth_keeping(candidates: list[CandidateValue]) -> list[CandidateValue]:
     """The latest candidates, and the largest older one."""
     older = sorted(candidates[:-CANDIDATES_MAX], key=lambda each: each.size)
     return older[-1:] + candidates[-CANDIDATES_MAX:]

@@ -28,7 +28,7 @@ _ATOMS: Final = (str, int, float, bool, bytes, type(None))
 _CODE: Final = (type, FunctionType, MethodType, ModuleType)
 
 
-class Snapshot(NamedTuple):
+class DepsSnapshot(NamedTuple):
     """A copy of a value that later changes do not affect.
 
     Attributes:
@@ -39,23 +39,23 @@ class Snapshot(NamedTuple):
     """
 
     cls: type
-    parts: "dict[Any, Snapshot] | None" = None
+    parts: "dict[Any, DepsSnapshot] | None" = None
     data: object = None
     is_data: bool = True
 
 
-def snapshot(value: Any, outer: tuple[int, ...] = ()) -> Snapshot:
+def snapshot(value: Any, outer: tuple[int, ...] = ()) -> DepsSnapshot:
     """Copy the data in ``value``. ``outer`` has the ids of the objects that contain it."""
     cls = type(value)
     if cls in _ATOMS:
-        return Snapshot(cls, data=value if value == value else "NaN")  # noqa: PLR0124
-    opaque = Snapshot(cls, is_data=False)
+        return DepsSnapshot(cls, data=value if value == value else "NaN")  # noqa: PLR0124
+    opaque = DepsSnapshot(cls, is_data=False)
     if id(value) in outer or len(outer) > _DEPTH_MAX or isinstance(value, _CODE):
         return opaque
     is_declared = isinstance(value, dict | list) or _has_fields(cls)
     if not is_declared:
         with suppress(fa.InvalidInput):
-            return Snapshot(cls, data=encode_value(value, None, "deps"))
+            return DepsSnapshot(cls, data=encode_value(value, None, "deps"))
     if (found := _parts_of(value)) is None:
         return opaque
     parts = {}
@@ -63,7 +63,7 @@ def snapshot(value: Any, outer: tuple[int, ...] = ()) -> Snapshot:
         parts[key] = snapshot(part, (*outer, id(value)))
         if outer and not is_declared and not parts[key].is_data:
             return opaque
-    return Snapshot(cls, parts, is_data=all(each.is_data for each in parts.values()))
+    return DepsSnapshot(cls, parts, is_data=all(each.is_data for each in parts.values()))
 
 
 def _has_fields(cls: type) -> bool:
@@ -83,7 +83,7 @@ def _parts_of(value: Any) -> dict[Any, Any] | None:
 
 
 def changes(
-    before: Snapshot, after: Snapshot, value: Any, path: tuple[Any, ...] = ()
+    before: DepsSnapshot, after: DepsSnapshot, value: Any, path: tuple[Any, ...] = ()
 ) -> Iterator[Change]:
     """The changes between two snapshots of ``value``, which is in the second state."""
     if before == after:
@@ -107,7 +107,7 @@ def changes(
                 yield from _assigned(new[key], parts[key], (*path, key))
 
 
-def _assigned(after: Snapshot, value: Any, path: tuple[Any, ...]) -> Iterator[Change]:
+def _assigned(after: DepsSnapshot, value: Any, path: tuple[Any, ...]) -> Iterator[Change]:
     if after.is_data or after.parts is not None:  # otherwise it is a client, created on demand
         yield _stored("set", path, value)
 

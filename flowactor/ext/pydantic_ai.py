@@ -74,7 +74,7 @@ from pydantic_ai.messages import (
 from pydantic_ai.models import Model
 
 import flowactor as fa
-from flowactor.ext.agent_deps import Snapshot, apply_changes, changes, encode_changes, snapshot
+from flowactor.ext.agent_deps import DepsSnapshot, apply_changes, changes, encode_changes, snapshot
 from flowactor.extending import checkpoint_scope, decode_value, encode_value
 
 __all__ = [
@@ -174,7 +174,7 @@ class _ToolCalls:
         self._call_ids: Final = (
             [call.tool_call_id for call in response.tool_calls] if response else []
         )
-        self._before: Snapshot | None = None
+        self._before: DepsSnapshot | None = None
         self._running: Final[set[str]] = set()
         self._failed: Final[set[str]] = set()
         self._involved: Final[set[str]] = set()

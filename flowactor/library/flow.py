@@ -10,7 +10,7 @@ from flowactor.library.facts import OnNode, Outcome
 from flowactor.library.flow_edges import Edge, Transition
 from flowactor.library.flow_plan import FlowPlan
 from flowactor.library.flow_run import FlowRun
-from flowactor.library.graph_workflow import GraphWorkflow, Place, make_workflow
+from flowactor.library.graph_workflow import GraphWorkflow, SourceLine, make_workflow
 from flowactor.library.pictures import Picture
 from flowactor.workflow import query
 
@@ -75,7 +75,7 @@ def flow(
     made = make_workflow(
         _DeclaredFlow(plan),
         version=version,
-        place=Place.of_caller(),
+        place=SourceLine.of_caller(),
         input_type=plan.start.takes,
         result_type=generic(Outcome, plan.context_type),
         signals=plan.signals,

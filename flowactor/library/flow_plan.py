@@ -24,11 +24,11 @@ from flowactor.library.annotations import (
 from flowactor.library.facts import OnNode
 from flowactor.library.flow_edges import Edge, EdgeKind, emitted_by
 from flowactor.library.flow_nodes import NodeFunction
-from flowactor.library.pictures import Arrow, Form, Line, Picture, Shape
+from flowactor.library.pictures import Arrow, Form, LineStyle, Picture, Shape
 
 
 @frozen
-class Way:
+class PlannedEdge:
     """An edge to one target."""
 
     target: "FlowNode"
@@ -55,7 +55,7 @@ class FlowNode:
 
     name: str
     function: Callable[..., Any]
-    edges: list[Way] = field(factory=list)
+    edges: list[PlannedEdge] = field(factory=list)
     fallback: "FlowNode | None" = None
     joins_reached: tuple[str, ...] = ()
     joins_below: tuple[str, ...] = ()
@@ -160,7 +160,7 @@ class FlowPlan:
         for function in edge.targets:
             target = self._node(function)
             target.after[source.name] = None
-            way = Way(target, edge.kind, edge.when)
+            way = PlannedEdge(target, edge.kind, edge.when)
             if way in source.edges:
                 raise ConfigurationError(
                     f"{self.name} has the same edge from {source.name} to {target.name} twice"
@@ -314,10 +314,10 @@ class FlowPlan:
         for name, node in self.nodes.items():
             for way in node.edges:
                 label = name_of(way.when) if way.when else "all" if way.is_join else ""
-                line = Line.BACK if way.kind == EdgeKind.BACK else Line.PLAIN
+                line = LineStyle.BACK if way.kind == EdgeKind.BACK else LineStyle.PLAIN
                 arrows.append(Arrow(ids[name], ids[way.target.name], label, line))
             if node.fallback is not None:
-                arrows.append(Arrow(ids[name], ids[node.fallback.name], "", Line.FAILURE))
+                arrows.append(Arrow(ids[name], ids[node.fallback.name], "", LineStyle.FAILURE))
         return Picture(f"{prefix}graph", self.name, tuple(shapes), tuple(arrows), tuple(inner))
 
 

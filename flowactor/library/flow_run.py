@@ -34,7 +34,7 @@ from flowactor.library.facts import (
 from flowactor.library.flow_context import Places, Position, SharedContext, partly_copied
 from flowactor.library.flow_edges import Transition
 from flowactor.library.flow_emit import EMIT
-from flowactor.library.flow_plan import FlowNode, FlowPlan, Way
+from flowactor.library.flow_plan import FlowNode, FlowPlan, PlannedEdge
 from flowactor.workflow import ISOLATED_NODES, Nursery, has_level
 
 
@@ -204,7 +204,7 @@ class FlowRun:
                 following.append(self._begin(edge.target, value, place))
         return following
 
-    def _edges(self, node: FlowNode, value: Any) -> Sequence[Way | None]:
+    def _edges(self, node: FlowNode, value: Any) -> Sequence[PlannedEdge | None]:
         """The edges that take a value. None stands for the end of the flow."""
         if not node.edges:
             return [None]

@@ -36,7 +36,7 @@ from flowactor.library.graph_nodes import (
     recover,
 )
 from flowactor.library.graph_run import GraphPlan
-from flowactor.library.graph_workflow import GraphWorkflow, Place, make_workflow, receive
+from flowactor.library.graph_workflow import GraphWorkflow, SourceLine, make_workflow, receive
 from flowactor.library.pictures import Form
 from flowactor.workflow import worded
 
@@ -244,7 +244,7 @@ class Graph(Generic[I]):
         made = make_workflow(
             GraphPlan(self.name, self._nodes, values, self._on_node),
             version=self._version,
-            place=Place.of_caller(),
+            place=SourceLine.of_caller(),
             input_type=self._input_type,
             result_type=result,
             signals=self._signals,

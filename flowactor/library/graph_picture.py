@@ -5,7 +5,7 @@ from typing import Any
 
 from flowactor.library.annotations import graph_called_by, name_of, shown
 from flowactor.library.graph_nodes import Node, node_of, nodes_in
-from flowactor.library.pictures import Arrow, Form, Line, Picture, Shape
+from flowactor.library.pictures import Arrow, Form, LineStyle, Picture, Shape
 
 
 def draw(name: str, nodes: Sequence[Node], results: tuple[Any, ...], prefix: str) -> Picture:
@@ -53,7 +53,7 @@ class _Drawing:
         for count, way in enumerate(node.ways, 1):
             target = f"{id}_{count}"
             self.shapes.append(Shape(target, name_of(way.function)))
-            line = Line.FAILURE if way.on_failure else Line.PLAIN
+            line = LineStyle.FAILURE if way.on_failure else LineStyle.PLAIN
             self.arrows.append(Arrow(entry, target, way.label, line))
             exits.append(target)
         self._exits.append(exits)

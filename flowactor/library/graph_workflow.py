@@ -40,14 +40,14 @@ class Declared(Protocol):
 
 
 @frozen
-class Place:
+class SourceLine:
     """A line of users' code."""
 
     module: str
     line: int
 
     @classmethod
-    def of_caller(cls) -> "Place":
+    def of_caller(cls) -> "SourceLine":
         """The place that calls the function which calls this."""
         frame = sys._getframe(2)  # noqa: SLF001  # as collections.namedtuple does
         return cls(str(frame.f_globals.get("__name__", "__main__")), frame.f_lineno)
@@ -131,7 +131,7 @@ def make_workflow(
     declared: Declared,
     *,
     version: int,
-    place: Place,
+    place: SourceLine,
     input_type: Any,
     result_type: Any,
     signals: Mapping[str, Any],

@@ -27,7 +27,7 @@ class Form(enum.Enum):
     JOIN = ('>"{}"]', "shape=invtrapezium")
 
 
-class Line(enum.Enum):
+class LineStyle(enum.Enum):
     """The style of an arrow."""
 
     PLAIN = ("-->", "")
@@ -47,7 +47,7 @@ class Arrow:
     source: str
     target: str
     label: str = ""
-    line: Line = Line.PLAIN
+    line: LineStyle = LineStyle.PLAIN
 
 
 @frozen
@@ -75,7 +75,7 @@ def to_mermaid(picture: Picture) -> str:
         middle, _ = arrow.line.value
         label = f'|"{_mermaid_text(arrow.label)}"|' if arrow.label else ""
         lines.append(f"    {arrow.source} {middle}{label} {arrow.target}")
-        if arrow.line is Line.FAILURE:
+        if arrow.line is LineStyle.FAILURE:
             failures.append(str(number))
     if failures:
         lines.append(f"    linkStyle {','.join(failures)} stroke:red")

@@ -1,8 +1,8 @@
 """The history of runs: enough to replay a run and to follow its events.
 
-``Journal`` numbers each row within its run, and by (log index, ordinal) within the group. A row
-with several events takes an ordinal for each of them. An activation is such a row: its ``Advance``,
-the events it consumed, then its commands.
+``HistoryJournal`` numbers each row within its run, and by (log index, ordinal) within the group. A
+row with several events takes an ordinal for each of them. An activation is such a row: its
+``Advance``, the events it consumed, then its commands.
 
 An inbox item is recorded when it arrives, and a step's result is recorded by the ``Advance`` that
 consumes it. History rows leave memory immediately, but a chain of digests over them still reveals
@@ -200,7 +200,7 @@ KINDS: dict[type[HistoryRecord], str] = {
 """The value of the column ``kind`` for each type of row."""
 
 
-class Journal:
+class HistoryJournal:
     """Appends history rows and includes them in a chain of digests. Groups with equal chains have
     equal histories, although the rows have left memory.
     """

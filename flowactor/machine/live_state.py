@@ -24,8 +24,8 @@ from flowactor.machine.history import (
     Arrived,
     Checkpoint,
     Closed,
+    HistoryJournal,
     HistoryRecord,
-    Journal,
     Opened,
 )
 from flowactor.machine.interaction.checkpoints import StepCheckpoints
@@ -38,8 +38,8 @@ from flowactor.machine.level import QUEUE_APART, SIGNALS_BEFORE_THE_END, Level
 from flowactor.machine.load import Load
 from flowactor.machine.messages.awaited import Awaited
 from flowactor.machine.messages.lanes import Lanes
-from flowactor.machine.messages.outbox import Outbox
-from flowactor.machine.migration.slots import Slots, SlotState
+from flowactor.machine.messages.outbox import GroupOutbox
+from flowactor.machine.migration.slots import SlotPlacements, SlotState
 from flowactor.machine.nodes import Nodes
 from flowactor.machine.notices import (
     InboxGrew,
@@ -101,8 +101,8 @@ class LiveState:
     def __init__(
         self,
         rows: RowOverlay,
-        slots: Slots,
-        journal: Journal,
+        slots: SlotPlacements,
+        journal: HistoryJournal,
         level: Level,
         clock_ns: int,
         at_once: int,
@@ -124,7 +124,7 @@ class LiveState:
         self._changed_runs: dict[RunId, None] = {}
 
         chained = ChainedRows(rows, journal)
-        self.outbox = Outbox(chained, slots)
+        self.outbox = GroupOutbox(chained, slots)
         self.lanes = Lanes(chained, slots)
         self.due = DueQueue()
         self.records = RunRecords(rows, journal)

@@ -38,12 +38,12 @@ from flowactor.machine.entries import Batch, ClientOperation, OtherOperation
 from flowactor.machine.forks.imports import Imports
 from flowactor.machine.full_disks import FullDisks
 from flowactor.machine.handover import Handovers
-from flowactor.machine.history import Journal
+from flowactor.machine.history import HistoryJournal
 from flowactor.machine.holds import end_backoff, end_delay, keep_result, step_aside_for_backoff
 from flowactor.machine.interaction.heartbeats import ReportProgress
 from flowactor.machine.level import DUE_IN_PORTIONS, Level, RaiseLevel
 from flowactor.machine.live_state import LiveState
-from flowactor.machine.messages.exchange import Exchange
+from flowactor.machine.messages.exchange import MessageExchange
 from flowactor.machine.messages.operations import Deliver, Delivered, Settle
 from flowactor.machine.migration.moves import MigrationPhase, SlotMigration, SlotMigrations
 from flowactor.machine.migration.operations import (
@@ -56,7 +56,7 @@ from flowactor.machine.migration.operations import (
     MoveOperation,
     ReleaseMove,
 )
-from flowactor.machine.migration.slots import ALL_SLOTS, NOBODY, SlotPlacement, Slots
+from flowactor.machine.migration.slots import ALL_SLOTS, NOBODY, SlotPlacement, SlotPlacements
 from flowactor.machine.notices import Applied, Notice, VariableChanged
 from flowactor.machine.operations import (
     Advance,
@@ -131,8 +131,8 @@ class Machine:
         self._level = Level(level, version, known)
         self._clock_ns: int = clock_ns
         overlay = self._overlay = RowOverlay(rows)
-        self._journal = Journal(chain)
-        self._slots = Slots(overlay, slots)
+        self._journal = HistoryJournal(chain)
+        self._slots = SlotPlacements(overlay, slots)
         self._live = LiveState(overlay, self._slots, self._journal, self._level, clock_ns, at_once)
         self._ownership = Ownership(self._live, overlay, voters)
         self._sessions = Sessions(overlay)
@@ -166,7 +166,7 @@ class Machine:
             self.alerts,
             self.dormancy,
         )
-        self._exchange = Exchange(self._state, self._slots, at_once)
+        self._exchange = MessageExchange(self._state, self._slots, at_once)
         self._migrations = SlotMigrations(
             overlay,
             slots=self._slots,

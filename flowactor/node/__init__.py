@@ -43,9 +43,9 @@ from flowactor.cluster.runs.run_actors import RunActors
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import (
-    Call,
     EventLoop,
     LoopPortal,
+    PortalCall,
     current_loop,
     has_mock_clock,
     in_own_thread,
@@ -272,7 +272,7 @@ class Node:
             assert self._portal is not None, "a node that winds down has a portal"
             # CallerError: the node has failed, and the block raises the reason.
             with suppress(CallerError), nullcontext() if error is None else shielded():
-                await self._portal.ask(Call.run, partial(self._wind_down, error))
+                await self._portal.ask(PortalCall.run, partial(self._wind_down, error))
 
     async def open_resources(self, opening: AsyncExitStack) -> None:
         """Enter the app's lifespan here, if steps share this event loop with the program."""

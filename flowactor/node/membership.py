@@ -34,7 +34,7 @@ from flowactor.placement.state import NodeState, Topology
 from flowactor.ports import Disk
 from flowactor.protocol.peer_messages import MARKS_LEVEL, Marked
 from flowactor.protocol.views import ClusterView
-from flowactor.storage import OUTDATED, Mark, remember
+from flowactor.storage import OUTDATED, DirectoryMark, remember
 from flowactor.transport.addresses import shifted
 from flowactor.transport.hello import OLD_COPY, PEER, Hello, facts_of, level_of, with_facts
 
@@ -241,7 +241,7 @@ class Membership:
     def on_removed(self, how: str) -> None:
         """Record in the data directory that this node was removed, and stop the node."""
         if how.startswith(OLD_COPY):
-            if mark := Mark.parse(how.removeprefix(OLD_COPY)):
+            if mark := DirectoryMark.parse(how.removeprefix(OLD_COPY)):
                 self.disk_marks.on_own_mark(mark)
             return
         self.gone = next((state for state in NodeState if state.value == how), NodeState.REMOVED)
@@ -261,7 +261,7 @@ class Membership:
         if not isinstance(error, StorageFull):
             self._failure.fail(error)
 
-    def _on_outdated(self, known: Mark) -> None:
+    def _on_outdated(self, known: DirectoryMark) -> None:
         """Record in the data directory that it is an old copy, and stop the node."""
         with suppress(StorageError):
             remember(self.disk, {OUTDATED: str(known)})

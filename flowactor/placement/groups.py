@@ -11,7 +11,7 @@ from flowactor.limits import NAME_BYTES_MAX, SLOTS, TEXT_BYTES_MAX
 from flowactor.machine.level import MOVES_AFTER_A_SPLIT
 from flowactor.machine.replies import Done, Rejected
 from flowactor.placement import planner
-from flowactor.placement.layout import Layout
+from flowactor.placement.layout import MemberLayout
 from flowactor.placement.operations import (
     AbortMove,
     AddMember,
@@ -163,7 +163,7 @@ def planner_input(topology: Topology) -> planner.PlannerInput:
 
     return planner.PlannerInput(
         {
-            key: planner.Shape(
+            key: planner.GroupShape(
                 group.members, not group.is_active, busy[key], group.kept, group.placed
             )
             for key, group in topology.groups.items()
@@ -176,7 +176,7 @@ def planner_input(topology: Topology) -> planner.PlannerInput:
 
 
 def follow_plan(topology: Topology, *, trim: bool = False) -> None:
-    """Bring the planned members up to date. For ``trim``, see ``Layout.lay_out``."""
+    """Bring the planned members up to date. For ``trim``, see ``MemberLayout.lay_out``."""
     if plans_by_machines(topology):
         _follow_layout(topology, trim=trim)
         return
@@ -191,7 +191,7 @@ def follow_plan(topology: Topology, *, trim: bool = False) -> None:
 
 def _follow_layout(topology: Topology, *, trim: bool) -> None:
     _end_drained(topology)
-    layout = Layout(topology)
+    layout = MemberLayout(topology)
     layout.lay_out(trim=trim)
     for key in layout.drained:
         _drain(topology, topology.groups[key])
@@ -352,7 +352,7 @@ def _on_one_machine(topology: Topology, members: Iterable[NodeId]) -> Rejected |
 
 def _least_busy_nodes(topology: Topology) -> set[NodeId]:
     if plans_by_machines(topology):
-        return set(Layout(topology).new_group())
+        return set(MemberLayout(topology).new_group())
     view = planner_input(topology)
     chosen: set[NodeId] = set()
     while len(chosen) < topology.settings.group_size_target:

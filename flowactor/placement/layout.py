@@ -31,7 +31,7 @@ from flowactor.placement.state import GroupRecord, Liveness, NodeState, Topology
 from flowactor.placement.tolerance import machines_of, replicas_of, zone_limit
 
 
-class Layout:
+class MemberLayout:
     """The planned members of all active groups, while they are being computed.
 
     Attributes:

@@ -90,7 +90,7 @@ def _in_order(nodes: Iterable[NodeId]) -> tuple[NodeId, ...]:
 
 
 @frozen
-class Shape:
+class GroupShape:
     """A group as the planner sees it. ``slots`` includes those that are moving from or to it. For
     ``kept`` and ``placed`` see ``state.GroupRecord``.
     """
@@ -102,7 +102,7 @@ class Shape:
     placed: bool = False
 
 
-def _by_id(groups: Mapping[GroupId, Shape]) -> Mapping[GroupId, Shape]:
+def _by_id(groups: Mapping[GroupId, GroupShape]) -> Mapping[GroupId, GroupShape]:
     return MappingProxyType({key: groups[key] for key in sorted(groups)})
 
 
@@ -117,7 +117,7 @@ class PlannerInput:
         dead: nodes to replace where a substitute exists.
     """
 
-    groups: Mapping[GroupId, Shape] = field(converter=_by_id)
+    groups: Mapping[GroupId, GroupShape] = field(converter=_by_id)
     available: frozenset[NodeId] = frozenset()
     settings: Settings = field(factory=Settings)
     leaving: frozenset[NodeId] = frozenset()
@@ -128,11 +128,11 @@ class PlannerInput:
     def _count(self) -> Mapping[NodeId, int]:
         return Counter(node for _, group in self.active() for node in group.members)
 
-    def active(self) -> Iterator[tuple[GroupId, Shape]]:
+    def active(self) -> Iterator[tuple[GroupId, GroupShape]]:
         """Yield the groups that are not draining, by id."""
         return ((key, group) for key, group in self.groups.items() if not group.draining)
 
-    def open(self) -> Iterator[tuple[GroupId, Shape]]:
+    def open(self) -> Iterator[tuple[GroupId, GroupShape]]:
         """Yield the active groups whose members the planner may choose, by id."""
         return ((key, group) for key, group in self.active() if not group.placed)
 
@@ -168,7 +168,9 @@ def repair(view: PlannerInput) -> tuple[Action, ...]:
     return ()
 
 
-def _repair_one(view: PlannerInput, key: GroupId, group: Shape, node: NodeId) -> tuple[Action, ...]:
+def _repair_one(
+    view: PlannerInput, key: GroupId, group: GroupShape, node: NodeId
+) -> tuple[Action, ...]:
     candidates = view.available if view.settings.shared else view.unassigned()
     substitute = least_busy(view, set(candidates) - set(group.members))
     if substitute is not None:

@@ -33,7 +33,7 @@ from flowactor.script_journal.entries import (
     JobsFinished,
     JournalFile,
 )
-from flowactor.script_journal.matching import EarlierCalls, Match
+from flowactor.script_journal.matching import CallMatch, JournaledCalls
 from flowactor.script_journal.polling import Loop
 from flowactor.script_journal.process import SignalWatch, main_script
 from flowactor.script_journal.retries import VARIABLE, Stack, parse_variable
@@ -97,7 +97,7 @@ class JournaledCall:
     sealer: Sealer
     number: int
     loop: Loop
-    match: Match
+    match: CallMatch
     finished: FinishedCall | None
     foreign_ids: frozenset[str]
     is_handling: bool
@@ -123,7 +123,7 @@ class ScriptJournal:
         self._choice, self._is_strict = parse_variable(os.environ.get(VARIABLE, ""))
         self._question = ""
         self._command: Final = records.encode_plain(self.command)
-        self._earlier = EarlierCalls((), self._command)
+        self._earlier = JournaledCalls((), self._command)
         self._loops: Final[dict[tuple[object, ...], Loop]] = {}
         self._failed: Final[set[RunId]] = set()
         self._taken: Final[list[RunId]] = []
@@ -191,7 +191,7 @@ class ScriptJournal:
         *,
         reuses: bool,
         is_handling: bool,
-    ) -> Match:
+    ) -> CallMatch:
         """A script may catch the error about a doubt, so all its later calls raise it too."""
         if not self._question:
             earlier = self._earlier
@@ -355,7 +355,7 @@ class ScriptJournal:
             self._warn(_BUSY)
             return
         try:
-            self._earlier = EarlierCalls(
+            self._earlier = JournaledCalls(
                 (opened(x, sealer) for x in file.read()),
                 self._command,
                 self._choice,

@@ -43,8 +43,8 @@ from flowactor.script_journal.entries import (
 )
 from flowactor.script_journal.retries import (
     BY_ARGUMENTS,
-    Answer,
-    Progress,
+    CallProgress,
+    RetryAnswer,
     ScriptRetry,
     Stack,
 )
@@ -65,7 +65,7 @@ class _EarlierCall:
         finished: its outcome, even if that must not be reused.
         begun: the execution that has run it, and its number there.
         made: the latest execution that has made or reused it, and its number there.
-        is_repeated, is_chosen, is_rerun: see ``Progress``.
+        is_repeated, is_chosen, is_rerun: see ``CallProgress``.
     """
 
     execution: int
@@ -104,7 +104,7 @@ class _EarlierCall:
 
 
 @frozen(kw_only=True)
-class Match:
+class CallMatch:
     """What the journal knows about a call.
 
     Attributes:
@@ -138,7 +138,7 @@ def differing_names(one: Mapping[str, str], other: Mapping[str, str]) -> tuple[s
     return tuple(sorted({name for name, _ in one.items() ^ other.items()}))
 
 
-class EarlierCalls:
+class JournaledCalls:
     """The calls of all unfinished jobs, as an execution with this command line sees them.
 
     Attributes:
@@ -206,7 +206,7 @@ class EarlierCalls:
             for number, each in enumerate(self._order)
         ]
         progress = [
-            Progress(
+            CallProgress(
                 latest in (0, x.made[0]),
                 x.execution in self._retried,
                 x.is_repeated,
@@ -227,7 +227,7 @@ class EarlierCalls:
         number: int,
         is_handling: bool,
         declared: AfterRepair | None,
-    ) -> Match | None:
+    ) -> CallMatch | None:
         """Like ``take``, for the call with this number. None unless an unfinished job failed."""
         if self._retry is None:
             return None
@@ -250,16 +250,18 @@ class EarlierCalls:
             self._fresh.update(name for x in equal for name in differing_names(x.context, context))
         new = EarlierCall(-1, ((), call.name, 0), call.arguments, is_handling=is_handling)
         offered = self.doubted and self.doubted.number == number and self.doubted.offered
-        answer = Answer(choice, next((at for x, at in numbers.items() if x.begun == offered), None))
+        answer = RetryAnswer(
+            choice, next((at for x, at in numbers.items() if x.begun == offered), None)
+        )
         verdict = self._retry.match(new, sorted(numbers[x] for x in equal), stack, answer, declared)
         if isinstance(verdict, Doubt):
             rival = self._order[verdict.rival.number].begun if verdict.rival else None
-            return Match(
+            return CallMatch(
                 question=self._retry.question(new, signature.names, verdict), earlier=rival
             )
         earlier, likeness = verdict
         if earlier is None:
-            return Match(is_rerun=self._retry.was_rerun)
+            return CallMatch(is_rerun=self._retry.was_rerun)
         found = self._order[earlier.number]
         match = self._taken([found], context)
         if likeness is Likeness.CHANGED:
@@ -281,7 +283,7 @@ class EarlierCalls:
         """Let this execution finish the jobs that it has retried, although calls are left."""
         self.continued.extend({self._jobs[call.execution] for call in self._order})
 
-    def take(self, call: Call, signature: Signature) -> Match:
+    def take(self, call: Call, signature: Signature) -> CallMatch:
         """Find the earlier call that this one repeats. Each is found only once."""
         given, context = without_context(call.arguments), context_of(call.arguments)
         self._stable.update(name for name, _ in self._values.intersection(context.items()))
@@ -294,10 +296,10 @@ class EarlierCalls:
             found = self._first(similar, given, signature)
         if not found:
             done = _with_input([each for each in named if each.outcome], given, signature)
-            return Match(is_done_elsewhere=any(done))
+            return CallMatch(is_done_elsewhere=any(done))
         return self._taken(found, context)
 
-    def _taken(self, found: list[_EarlierCall], context: Mapping[str, str]) -> Match:
+    def _taken(self, found: list[_EarlierCall], context: Mapping[str, str]) -> CallMatch:
         for each in found:
             del self._left[each]
             self._used_jobs.add(self._jobs[each.execution])
@@ -305,8 +307,8 @@ class EarlierCalls:
         self.continued.extend(continued)
         if finished := found[0].outcome:
             names = differing_names(found[0].context, context) if found[0].command else ()
-            return Match(finished=finished, continued=continued, other_values=names)
-        return Match(
+            return CallMatch(finished=finished, continued=continued, other_values=names)
+        return CallMatch(
             workflow_id=next((each.open_id for each in reversed(found) if each.open_id), ""),
             continued=continued,
             is_polling=any(each.is_polling for each in found),

@@ -28,7 +28,7 @@ from flowactor.workflow.engine.call_matching import (
     Doubt,
     Evidence,
     Matching,
-    Place,
+    TaskCursor,
 )
 from flowactor.workflow.engine.call_roles import MadeCall, roles_of
 from flowactor.workflow.engine.item_values import values_of
@@ -53,7 +53,7 @@ Stack = tuple[tuple[str, int], ...]
 
 
 @frozen
-class Progress:
+class CallProgress:
     """How an earlier call came to its place in the order.
 
     Attributes:
@@ -72,7 +72,7 @@ class Progress:
 
 
 @frozen
-class Answer:
+class RetryAnswer:
     """The value of the environment variable, and the number of the call that was offered."""
 
     choice: str = ""
@@ -110,14 +110,14 @@ class ScriptRetry:
     """
 
     def __init__(
-        self, calls: Sequence[EarlierCall], progress: Sequence[Progress], *, is_strict: bool
+        self, calls: Sequence[EarlierCall], progress: Sequence[CallProgress], *, is_strict: bool
     ) -> None:
         calls = _with_roles(calls, progress, is_strict=is_strict)
         self._setting: Final = f"{VARIABLE}={STRICT}," if is_strict else f"{VARIABLE}="
         self._calls: Final = calls
         self._progress: Final = progress
         self._matching: Final = Matching(calls)
-        self._place: Final = Place()
+        self._place: Final = TaskCursor()
         self.is_in_step = True
         self.was_rerun = False
         self._failed_at: Final[set[Stack]] = set()
@@ -133,7 +133,7 @@ class ScriptRetry:
         new: EarlierCall,
         equal: Sequence[int],
         stack: Stack,
-        answer: Answer,
+        answer: RetryAnswer,
         declared: AfterRepair | None,
     ) -> tuple[EarlierCall | None, Likeness] | Doubt:
         """The earlier call that ``new`` repeats, if there is one. A call that a person has decided
@@ -255,7 +255,7 @@ class ScriptRetry:
 
 
 def _with_roles(
-    calls: Sequence[EarlierCall], progress: Sequence[Progress], *, is_strict: bool
+    calls: Sequence[EarlierCall], progress: Sequence[CallProgress], *, is_strict: bool
 ) -> list[EarlierCall]:
     """A call that an earlier execution has repaired still counts as failed, because that execution
     may have ended before it reached the closing calls.

@@ -1,4 +1,4 @@
-"""The ``Place`` of step bodies in a whole process: a node at node depth, or a worker."""
+"""The ``StepHost`` of step bodies in a whole process: a node at node depth, or a worker."""
 
 from collections.abc import Callable
 from random import Random
@@ -27,7 +27,7 @@ class Life(Protocol):
 
 
 class ProcessPlace:
-    """The process in which step bodies run; a ``world.Place``.
+    """The process in which step bodies run; a ``world.StepHost``.
 
     Args:
         life: the process.
@@ -57,19 +57,19 @@ class ProcessPlace:
 
     @property
     def is_alive(self) -> bool:
-        """See ``Place``."""
+        """See ``StepHost``."""
         return self._life.alive
 
     def point(self, run_id: RunId) -> None:
-        """See ``Place``."""
+        """See ``StepHost``."""
         self._point(run_id, self.node)
 
     def now_ns(self) -> int:
-        """See ``Place``."""
+        """See ``StepHost``."""
         return self._event_queue.now_ns
 
     async def pause(self, seconds: float) -> None:
-        """See ``Place``."""
+        """See ``StepHost``."""
         self._point(step_info().run_id, self.node)
         # Slightly longer than asked, so that the process may die during the pause.
         await trio.sleep(max(0.0, seconds) + self._chance.uniform(0, MOMENT_SECONDS_MAX))
@@ -77,7 +77,7 @@ class ProcessPlace:
             raise ProcessDied
 
     def end_process(self, run_id: RunId) -> NoReturn:
-        """See ``Place``."""
+        """See ``StepHost``."""
         if self._life.alive:
             self._exited(run_id)
         raise ProcessDied

@@ -33,7 +33,7 @@ from flowactor.steps.django_connections import close_spare_connections, limit_co
 from flowactor.steps.external import ExternalExecutor
 from flowactor.steps.host_loop import host_loop
 from flowactor.steps.inline import InlineSteps
-from flowactor.steps.jobs import BegunJob, Job, Place, attend
+from flowactor.steps.jobs import BegunJob, BodyRunner, Job, attend
 from flowactor.steps.loop_threads import AsyncioThread, LoopThread, TrioThread
 from flowactor.steps.loops import OneLoop, OwnLoops
 from flowactor.steps.outcomes import Body, Outcome, StepExecutor
@@ -62,12 +62,12 @@ class IsolatedSteps:
         slots: Slots,
         watch: BlockWatch,
         *,
-        loops: Mapping[LoopKind, Callable[[], Place]],
+        loops: Mapping[LoopKind, Callable[[], BodyRunner]],
         own_loops: Callable[[], OwnLoops],
         default_loop: LoopKind,
-        threads: Place,
+        threads: BodyRunner,
         processes: WorkerProcesses,
-        executors: Mapping[str, Place],
+        executors: Mapping[str, BodyRunner],
     ) -> None:
         self.slots = slots
         self._watch: Final = watch
@@ -103,7 +103,7 @@ class IsolatedSteps:
         """True if the body runs on one of the app's executors."""
         return call.on in self._executors and not call.is_replaced
 
-    def _place_for(self, job: Job) -> Place:
+    def _place_for(self, job: Job) -> BodyRunner:
         GIL_WATCH.stir()
         limit_connections(job)
         call = job.call
@@ -164,7 +164,7 @@ def open_steps(
             "trio": cache(partial(own_loops, OwnLoops, TrioThread)),
             "asyncio": cache(partial(own_loops, OneLoop, AsyncioThread)),
         }
-        loops: dict[LoopKind, Callable[[], Place]] = {**own}
+        loops: dict[LoopKind, Callable[[], BodyRunner]] = {**own}
         if host is not None:
             shared, others = host_loop(host, watch), own[host.kind]
             closing.callback(shared.close)

@@ -28,8 +28,8 @@ from flowactor.workflow import Hook, LoopKind, encode_failure
 
 
 class ExternalExecutor:
-    """The ``Place`` for the bodies of one label. The executor is created when it is first needed,
-    and again after it has broken.
+    """The ``BodyRunner`` for the bodies of one label. The executor is created when it is first
+    needed, and again after it has broken.
 
     Args:
         label: the label, for messages.
@@ -59,7 +59,7 @@ class ExternalExecutor:
         """The jobs up to this number waited for an executor that could not be created."""
 
     def begin(self, job: Job) -> None:
-        """See ``Place``."""
+        """See ``BodyRunner``."""
         if self._thread is None:
             name = f"flowactor executor {self._label}"
             thread = threading.Thread(
@@ -73,7 +73,7 @@ class ExternalExecutor:
         self._calls.put(partial(self._submit, job, self._received))
 
     def cancel(self, job: Job, taker: object) -> None:  # noqa: ARG002
-        """See ``Place``. Most executors can only cancel a body that has not started."""
+        """See ``BodyRunner``. Most executors can only cancel a body that has not started."""
         self._calls.put(partial(self._cancel, job))
 
     def close(self) -> None:

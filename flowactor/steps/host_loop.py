@@ -41,14 +41,14 @@ class HostLoop(ABC):
         self._has_jobs = trio.Event()
 
     def begin(self, job: Job) -> None:
-        """See ``Place``."""
+        """See ``BodyRunner``."""
         self._jobs.add(job)
         if not self._has_jobs.is_set():
             self._has_jobs.set()
         self._here.call(self._host, self._begin, job, copy_context())
 
     def cancel(self, job: Job, taker: object) -> None:
-        """See ``Place``."""
+        """See ``BodyRunner``."""
         del taker
         self._here.call(self._host, self._cancel, job)
 

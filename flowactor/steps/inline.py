@@ -89,7 +89,7 @@ class InlineSteps:
 
 
 class _ThisLoop:
-    """The ``Place`` that gives each job a task in the current event loop."""
+    """The ``BodyRunner`` that gives each job a task in the current event loop."""
 
     cancels = True
 

@@ -110,7 +110,7 @@ class Job:
         self.outcome.fail(stop)
 
 
-class Place(Protocol):
+class BodyRunner(Protocol):
     """A place in which bodies run. All methods are called in the node's event loop and never
     block.
     """
@@ -132,7 +132,7 @@ class BegunJob:
 
     __slots__ = ("_job", "_place", "outcome")
 
-    def __init__(self, job: Job, place: Place) -> None:
+    def __init__(self, job: Job, place: BodyRunner) -> None:
         self._job, self._place, self.outcome = job, place, job.outcome
         _begin(job, place)
 
@@ -145,7 +145,7 @@ class BegunJob:
         await _end(self._job, self._place)
 
 
-async def attend(job: Job, place: Place) -> Outcome | None:
+async def attend(job: Job, place: BodyRunner) -> Outcome | None:
     """Run the job at ``place`` and wait for its outcome; see ``StepExecutor.run``.
 
     The time limit counts from the beginning of the body, which may be late on a busy node, and
@@ -165,7 +165,7 @@ async def attend(job: Job, place: Place) -> Outcome | None:
     return await _end(job, place)
 
 
-def _begin(job: Job, place: Place) -> None:
+def _begin(job: Job, place: BodyRunner) -> None:
     try:
         place.begin(job)
     except RuntimeError as error:  # the system has no more threads
@@ -173,7 +173,7 @@ def _begin(job: Job, place: Place) -> None:
         job.settle(encode_failure(error))
 
 
-async def _end(job: Job, place: Place) -> Outcome | None:
+async def _end(job: Job, place: BodyRunner) -> Outcome | None:
     """Cancel the job. Return the outcome that the body has all the same, if it ends in time."""
     if job.outcome.done:
         return job.outcome.result()

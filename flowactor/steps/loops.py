@@ -64,7 +64,7 @@ class OwnLoops:
         await self._first.opened.wait()
 
     def begin(self, job: Job) -> None:
-        """See ``Place``."""
+        """See ``BodyRunner``."""
         if job.info.step[1] in self._blocking and len(self._loops) < STEP_LOOPS_MAX:
             self._begin_alone(job)
             return
@@ -77,7 +77,7 @@ class OwnLoops:
             self._stirred.set()
 
     def cancel(self, job: Job, taker: LoopThread) -> None:
-        """See ``Place``."""
+        """See ``BodyRunner``."""
         taker.inbox.put(taker.cancel, job)
 
     async def watch(self) -> None:

@@ -22,7 +22,7 @@ _HEAD: Final = struct.Struct("!QQBH")
 _CHUNK_BYTES: Final = select.PIPE_BUF - _HEAD.size
 
 
-class Report(IntEnum):
+class ReportKind(IntEnum):
     """The kinds of messages."""
 
     PART = 0
@@ -45,12 +45,12 @@ class ReportWriter:
         self._descriptor: Final = descriptor
         self._numbers: Final = count()
 
-    def write(self, kind: Report, data: bytes = b"") -> None:
+    def write(self, kind: ReportKind, data: bytes = b"") -> None:
         """Send one message."""
         sender = os.getpid(), next(self._numbers)
         for start in range(0, len(data) or 1, _CHUNK_BYTES):
             chunk, is_last = data[start : start + _CHUNK_BYTES], start + _CHUNK_BYTES >= len(data)
-            head = _HEAD.pack(*sender, kind if is_last else Report.PART, len(chunk))
+            head = _HEAD.pack(*sender, kind if is_last else ReportKind.PART, len(chunk))
             os.write(self._descriptor, head + chunk)
 
 
@@ -61,7 +61,7 @@ class ReportReader:
         self._buffer: Final = bytearray()
         self._parts: Final = defaultdict[tuple[int, int], bytearray](bytearray)
 
-    def feed(self, data: bytes | bytearray) -> Iterator[tuple[Report, bytes]]:
+    def feed(self, data: bytes | bytearray) -> Iterator[tuple[ReportKind, bytes]]:
         """Yield the messages that ``data`` completes."""
         self._buffer.extend(data)
         while len(self._buffer) >= _HEAD.size:
@@ -71,8 +71,8 @@ class ReportReader:
                 return
             self._parts[process, number] += self._buffer[_HEAD.size : end]
             del self._buffer[:end]
-            if kind != Report.PART:
-                yield Report(kind), bytes(self._parts.pop((process, number)))
+            if kind != ReportKind.PART:
+                yield ReportKind(kind), bytes(self._parts.pop((process, number)))
 
 
 class PipeReporter:
@@ -99,13 +99,13 @@ class PipeReporter:
 
     def heartbeat(self, details: bytes) -> None:
         """See ``Reporter``."""
-        self._write(Report.HEARTBEAT, details)
+        self._write(ReportKind.HEARTBEAT, details)
 
     def send(self, stream: str, value: bytes) -> None:
         """See ``Reporter``."""
-        self._write(Report.VALUE, pickle.dumps((stream, value)))
+        self._write(ReportKind.VALUE, pickle.dumps((stream, value)))
 
-    def _write(self, kind: Report, data: bytes) -> None:
+    def _write(self, kind: ReportKind, data: bytes) -> None:
         if self.is_over:
             raise Cancelled("the attempt has ended")
         self._writer.write(kind, data)

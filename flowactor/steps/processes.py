@@ -43,7 +43,7 @@ from flowactor.limits import EXIT_SECONDS, STEP_GRACE_SECONDS, WORKER_IDLE_SECON
 from flowactor.steps.interpreter_path import choose_interpreter
 from flowactor.steps.outcomes import Outcome
 from flowactor.steps.process_logs import handle_records
-from flowactor.steps.process_reports import Report, ReportReader
+from flowactor.steps.process_reports import ReportKind, ReportReader
 from flowactor.steps.worker import WorkerJob, preparation
 from flowactor.workflow import Cancelled, Reporter, StepCall, StepInfo, encode_failure
 
@@ -274,7 +274,7 @@ class _Worker:
                 return
             for kind, messages in groupby(reader.feed(data or b""), key=lambda each: each[0]):
                 payloads = [payload for _, payload in messages]
-                if kind is Report.LOG:
+                if kind is ReportKind.LOG:
                     await trio.to_thread.run_sync(
                         handle_records,
                         payloads,
@@ -286,17 +286,17 @@ class _Worker:
                     for payload in payloads:
                         self._take(kind, payload)
 
-    def _take(self, kind: Report, payload: bytes) -> None:
+    def _take(self, kind: ReportKind, payload: bytes) -> None:
         try:
             self._has_imported = True
-            if kind is Report.READY:
+            if kind is ReportKind.READY:
                 self._ready.set()
-            elif kind is Report.SIZE:
+            elif kind is ReportKind.SIZE:
                 self.size_bytes = int(payload)
-            elif kind is Report.OUTCOME:
+            elif kind is ReportKind.OUTCOME:
                 self._answer.set(pickle.loads(payload))  # noqa: S301  # from our own worker
                 self._ready.set()
-            elif self._reporter is not None and kind is Report.HEARTBEAT:
+            elif self._reporter is not None and kind is ReportKind.HEARTBEAT:
                 self._reporter.heartbeat(payload)
             elif self._reporter is not None:
                 self._reporter.send(*pickle.loads(payload))  # noqa: S301

@@ -34,14 +34,14 @@ class WorkerThreads:
             self._engine.close()
 
     def begin(self, job: Job) -> None:
-        """See ``Place``."""
+        """See ``BodyRunner``."""
         self._engine = self._engine or EngineLoop()
         launch = partial(self._launch, job, copy_context())
         refuse, add_wait = partial(self._refuse, job), partial(self._add_wait, job)
         PACER.start(PacedBody(launch, refuse, job.set_waiting, add_wait))
 
     def cancel(self, job: Job, taker: object) -> None:
-        """See ``Place``. Nothing can end a thread."""
+        """See ``BodyRunner``. Nothing can end a thread."""
 
     def _launch(self, job: Job, context: Context, paced: PacedBody) -> None:
         body, name = partial(context.run, self._live, job, paced), f"flowactor step {job.info.name}"

@@ -25,7 +25,7 @@ from flowactor.steps.django_connections import invoke_like_a_request
 from flowactor.steps.forked_bodies import exit_if_forked
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.steps.process_logs import LogForwarder, LogLevels, current_levels
-from flowactor.steps.process_reports import PipeReporter, Report, ReportWriter
+from flowactor.steps.process_reports import PipeReporter, ReportKind, ReportWriter
 from flowactor.workflow import (
     Hook,
     LoopKind,
@@ -131,7 +131,7 @@ def serve(
     # As in a spawned process, shared memory and semaphores are cleaned up when the node ends.
     resource_tracker._resource_tracker._fd = tracker_descriptor  # type: ignore[attr-defined]  # noqa: SLF001
     reports = ReportWriter(reports_descriptor)
-    logs = LogForwarder(partial(reports.write, Report.LOG))
+    logs = LogForwarder(partial(reports.write, ReportKind.LOG))
     with open(jobs_descriptor, "rb") as jobs, suppress(EOFError, BrokenPipeError):
         receive = partial(pickle.load, jobs)
         descendants = _Descendants(tell_guard)
@@ -144,8 +144,8 @@ def serve(
             for stream in (sys.stdout, sys.stderr):
                 with suppress(OSError, ValueError, AttributeError):  # closed by the body
                     stream.flush()
-            reports.write(Report.SIZE, b"%d" % _resident_bytes())
-            reports.write(Report.OUTCOME, pickle.dumps(outcome))
+            reports.write(ReportKind.SIZE, b"%d" % _resident_bytes())
+            reports.write(ReportKind.OUTCOME, pickle.dumps(outcome))
 
 
 def _resident_bytes() -> int:
@@ -232,7 +232,7 @@ def _perform(
     except BaseException as error:  # noqa: BLE001  # users' modules may raise anything
         return encode_failure(error, level=job.info.level)
     logs.adopt(job.levels)
-    reports.write(Report.READY)
+    reports.write(ReportKind.READY)
     reporter = PipeReporter(reports, job.last_details or b"")
     info = job.info if job.last_details is None else evolve(job.info, reporter=reporter)
     try:

@@ -59,7 +59,7 @@ if TYPE_CHECKING:
         remember,
     )
     from flowactor.storage.log_store import LogSize, LogStore
-    from flowactor.storage.marks_file import MARKS_FILE, Mark, Marks, MarksFile
+    from flowactor.storage.marks_file import MARKS_FILE, DirectoryMark, Marks, MarksFile
     from flowactor.storage.snapshot_import import IncomingSnapshot
     from flowactor.storage.snapshots import Chunk, Image, SnapshotFile
     from flowactor.storage.state_files import StateFiles
@@ -76,6 +76,7 @@ __all__ = [
     "RESTORING",
     "Chunk",
     "DirectoryDisk",
+    "DirectoryMark",
     "Identity",
     "Image",
     "IncomingSnapshot",
@@ -84,7 +85,6 @@ __all__ = [
     "LogStatistics",
     "LogStore",
     "LogWriter",
-    "Mark",
     "Marks",
     "MarksFile",
     "Select",

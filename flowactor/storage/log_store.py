@@ -67,7 +67,7 @@ from flowactor.storage.log_rows import (
     insert,
 )
 from flowactor.storage.open_database import execute_with_rows, open_database, transaction
-from flowactor.storage.rowid_tables import Conversion, leftovers
+from flowactor.storage.rowid_tables import TableConversion, leftovers
 from flowactor.storage.wal_check import lost_commit
 
 CHECKPOINT_PAGES: Final = 1000
@@ -382,7 +382,7 @@ class LogStore:
         versions cannot open the log once this has begun. Raises like ``persist``.
         """
         dependents = ("entry_configuration", "log_entry")
-        return Conversion(
+        return TableConversion(
             self._connection,
             "entry",
             key=("grp", "idx"),

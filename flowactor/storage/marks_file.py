@@ -30,7 +30,7 @@ _END: Final = b"\n"
 
 
 @frozen
-class Mark:
+class DirectoryMark:
     """A version of a data directory."""
 
     count: int
@@ -53,8 +53,8 @@ class Marks:
     others: the latest known mark of each other node.
     """
 
-    own: Mark | None = None
-    others: Mapping[NodeId, Mark] = Factory(dict)
+    own: DirectoryMark | None = None
+    others: Mapping[NodeId, DirectoryMark] = Factory(dict)
 
 
 class MarksFile:
@@ -123,6 +123,8 @@ def _decoded(place: bytes) -> tuple[int, Marks] | None:
     if line[:_CHECKSUM_DIGITS] != b"%08x" % crc32(data):
         return None
     content: dict[str, Any] = json.loads(data)
-    others = {NodeId(int(node)): Mark.parse(mark) for node, mark in content["others"].items()}
+    others = {
+        NodeId(int(node)): DirectoryMark.parse(mark) for node, mark in content["others"].items()
+    }
     known = {node: mark for node, mark in others.items() if mark is not None}
-    return int(content["number"]), Marks(Mark.parse(content["own"]), known)
+    return int(content["number"]), Marks(DirectoryMark.parse(content["own"]), known)

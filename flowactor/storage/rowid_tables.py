@@ -45,7 +45,7 @@ def has_rowid(connection: apsw.Connection, table: str) -> bool:
 
 
 @frozen
-class Conversion:
+class TableConversion:
     """The conversion of one table. Its rows must be inserted, replaced or deleted, never updated.
 
     Attributes:

@@ -8,7 +8,7 @@ import apsw
 
 from flowactor.errors import StorageRefused
 from flowactor.ports import DerivedTable, Table
-from flowactor.storage.rowid_tables import Conversion
+from flowactor.storage.rowid_tables import TableConversion
 
 # ruff: noqa: S608  # only names that the machine declares are put into SQL, and they are quoted
 
@@ -110,7 +110,7 @@ def _check_columns(connection: apsw.Connection, table: Table, where: str) -> Non
 
 def conversion(
     connection: apsw.Connection, table: Table, guard: Callable[[], AbstractContextManager[object]]
-) -> Conversion:
+) -> TableConversion:
     """The conversion that gives a rowid to a table with large rows that an older version has
     created.
     """
@@ -127,7 +127,7 @@ def conversion(
             _create_index(connection, index + _CONVERTED, name, columns)
 
     key = [_name(name) for name, _ in table.key]
-    return Conversion(connection, table.name, key, _name(table.large), create_new, guard)
+    return TableConversion(connection, table.name, key, _name(table.large), create_new, guard)
 
 
 def _create_table(connection: apsw.Connection, table: Table, name: str) -> None:

@@ -32,7 +32,7 @@ _Done = Callable[[], None]
 _Loaded = tuple[int, tuple[Entry, ...]]
 
 
-class Turn(AbstractContextManager[None], Protocol):
+class LoopTurn(AbstractContextManager[None], Protocol):
     """A stretch of work of the event loop; see ``concurrency.turn``."""
 
     def then(self, work: Callable[[], None]) -> None:
@@ -106,7 +106,7 @@ class LogWriter:
         worker: Worker,
         clock: Clock,
         on_failure: Callable[[StorageError], None],
-        turn: Turn | None = None,
+        turn: LoopTurn | None = None,
     ) -> None:
         self._turn: Final = turn or _NoTurn()
         self._store: Final = store

@@ -10,7 +10,7 @@ The path of a message from one node to another::
 - ``MemoryTransport``: the same within one process; passes the same conformance suite.
 - ``greet``, ``dial_and_greet``: both sides identify themselves, and both learn of a rejection.
 - ``message_batches``: many encoded messages in one frame.
-- ``Outbox``, ``pump``, ``keep_connected``: the outbound side of a link to a peer.
+- ``SendQueue``, ``pump``, ``keep_connected``: the outbound side of a link to a peer.
 
 Invariants:
 

@@ -3,8 +3,8 @@
 Independent of consensus and actors. Queued messages survive a broken connection. Messages in a
 frame that was being sent are lost; senders that need an answer send them again.
 
-At the end of a turn, ``Outbox.flush`` writes directly to the socket if it is free, and leaves the
-rest to the pump.
+At the end of a turn, ``SendQueue.flush`` writes directly to the socket if it is free, and leaves
+the rest to the pump.
 """
 
 from collections import deque
@@ -53,7 +53,7 @@ class OutboxStatistics:
     dropped: int
 
 
-class Outbox:
+class SendQueue:
     """A queue of encoded messages for one peer, bounded by ``bytes_max``. When it is full, the
     oldest messages are dropped: a peer that was away for so long needs recent messages, not old
     ones.
@@ -191,7 +191,7 @@ async def dial_and_greet(
 
 async def pump(
     connection: Connection,
-    outbox: Outbox,
+    outbox: SendQueue,
     on_sent: Callable[[list[bytes]], None] = lambda _: None,
 ) -> NoReturn:
     """Send queued messages forever. Each frame contains everything queued since the last one.

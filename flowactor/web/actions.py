@@ -42,7 +42,7 @@ OPEN: Final = tuple(status for status in RunStatus if status.is_open)
 
 
 @frozen
-class Field:
+class ActionField:
     """A form field. With more than one line, it is shown as a textarea. With ``checked``, it is a
     checkbox that sends this value.
     """
@@ -80,7 +80,7 @@ class Action:
     done: str
     otherwise: str = "nothing to change"
     fits: Callable[[RunView], bool] = lambda run: run.status.is_open
-    fields: tuple[Field, ...] = ()
+    fields: tuple[ActionField, ...] = ()
     is_harsh: bool = False
     needs: Role = Role.OPERATOR
     statuses: tuple[RunStatus, ...] = OPEN
@@ -101,8 +101,8 @@ SIGNAL: Final = Action(
     _signal,
     "signal recorded",
     fields=(
-        Field("signal", "Name", is_required=True),
-        Field("arguments", "Arguments", "JSON: an array, or a single argument", lines=3),
+        ActionField("signal", "Name", is_required=True),
+        ActionField("arguments", "Arguments", "JSON: an array, or a single argument", lines=3),
     ),
 )
 
@@ -128,7 +128,7 @@ UPDATE: Final = Action(
     _update,
     "update completed; its result is in the history",
     "the update has no answer yet",
-    fields=(Field("update", "Name", is_required=True), SIGNAL.fields[1]),
+    fields=(ActionField("update", "Name", is_required=True), SIGNAL.fields[1]),
 )
 
 
@@ -158,9 +158,11 @@ FORK: Final = Action(
     "already forked or replaced",
     lambda run: not run.status.is_open and not run.repair.replaced_by,
     (
-        Field("before", "Before step", "optional, to start earlier and reuse nothing after it"),
-        Field("repair", "Repair step", "optional, to repeat all its failed calls"),
-        Field(
+        ActionField(
+            "before", "Before step", "optional, to start earlier and reuse nothing after it"
+        ),
+        ActionField("repair", "Repair step", "optional, to repeat all its failed calls"),
+        ActionField(
             "option",
             "Match finished calls by arguments alone",
             "never asks, but can mix up items",
@@ -206,10 +208,10 @@ _REACHES: Final[Mapping[type, tuple[RunStatus, ...]]] = {
     DeleteRun: tuple(status for status in RunStatus if not status.is_open),
 }
 _HARSH: Final = frozenset({CancelRun, DeleteRun, TerminateRun, SkipMessage, DiscardMessages})
-_REASON: Final = Field("reason", "Reason", "for the history of the run")
+_REASON: Final = ActionField("reason", "Reason", "for the history of the run")
 _DECISION: Final = (
-    Field("call", "Call", "its key or its step; empty for any doubtful call"),
-    Field("option", "Also for the later calls of this step", checked="remaining"),
+    ActionField("call", "Call", "its key or its step; empty for any doubtful call"),
+    ActionField("option", "Also for the later calls of this step", checked="remaining"),
 )
 
 

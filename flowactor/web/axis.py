@@ -21,7 +21,7 @@ _SECOND: Final = 1_000_000_000
 
 
 @frozen
-class Tick:
+class AxisTick:
     """A mark on the axis: its position in percent, and the time since the run began or, if it
     ``is_relative``, since the last break.
     """
@@ -40,7 +40,7 @@ class Break:
     length_ns: int
 
 
-class Axis:
+class PercentAxis:
     """Maps times to percent of the width.
 
     Args:
@@ -95,10 +95,10 @@ class Axis:
         start_ns, end_ns = self._times[after - 1], self._times[after]
         return start_ns + round(share * (end_ns - start_ns))
 
-    def ticks(self) -> list[Tick]:
+    def ticks(self) -> list[AxisTick]:
         """Round times that are not too close to each other, and none within a break."""
         step = _round_step(self._length / _TICKS_MAX)
-        ticks: list[Tick] = []
+        ticks: list[AxisTick] = []
         zero = self._start
         for first, last in pairwise(self._times):
             if last > first and first in self._squeezed:
@@ -110,7 +110,7 @@ class Axis:
                 is_free = min(labels, default=100.0) >= _TICK_DISTANCE
                 is_far = not ticks or left - ticks[-1].left >= _TICK_DISTANCE
                 if is_free and is_far:
-                    ticks.append(Tick(left, offset, zero != self._start))
+                    ticks.append(AxisTick(left, offset, zero != self._start))
         return ticks
 
 

@@ -31,8 +31,8 @@ from flowactor.errors import (
     UpdateFailed,
 )
 from flowactor.protocol.call_types import CallType
-from flowactor.web.calls import Arguments, FormCall, PromiseCall, Result, StartCall
-from flowactor.web.typed_forms.fields import EDIT, Field, build_fields, focus_of
+from flowactor.web.calls import Arguments, CallResult, FormCall, PromiseCall, StartCall
+from flowactor.web.typed_forms.fields import EDIT, FormField, build_fields, focus_of
 from flowactor.web.visit import Visit
 
 _FIELDS: Final = "fields"
@@ -57,20 +57,20 @@ class CallForm:
 
     visit: Visit
     call: FormCall
-    options: Field
+    options: FormField
     once: str
     mode: str
     text: str
     found: CallType | None = None
     unknown: str = ""
-    arguments: Field | None = None
+    arguments: FormField | None = None
     text_errors: list[str] = Factory(list)
     failure: str = ""
     is_pending: bool = False
-    result: Result | None = None
+    result: CallResult | None = None
 
     @property
-    def groups(self) -> list[Field]:
+    def groups(self) -> list[FormField]:
         return [self.options, *filter(None, [self.arguments])]
 
     @property

@@ -23,7 +23,7 @@ Arguments = bytes | str
 
 
 @frozen
-class Result:
+class CallResult:
     """The result of an update or a query, as a payload."""
 
     payload: bytes
@@ -37,7 +37,7 @@ class FormCall(Protocol):
 
     async def send(
         self, visit: Visit, arguments: Arguments, options: Mapping[str, Any], key: str, /
-    ) -> Response | Result:
+    ) -> Response | CallResult:
         """Make the call. Calls with the same ``key`` take effect once."""
 
 
@@ -88,7 +88,7 @@ class HandlerCall:
 
     async def send(
         self, visit: Visit, arguments: Arguments, options: Mapping[str, Any], key: str, /
-    ) -> Response | Result:
+    ) -> Response | CallResult:
         run, name = self.run, options.get("name", self.name)
         if "key" in options:
             run = (visit.client.get_actor(self.workflow_type, options["key"]).id, "")
@@ -99,14 +99,14 @@ class HandlerCall:
         if isinstance(arguments, bytes):
             calls, arguments = EncodedCalls(visit.client), attach_context(arguments)
             if self.kind is HandlerKind.QUERY:
-                return Result(await calls.query(run, name, arguments))
-            return Result(await calls.update(run, name, arguments, key, UPDATE_SECONDS))
+                return CallResult(await calls.query(run, name, arguments))
+            return CallResult(await calls.update(run, name, arguments, key, UPDATE_SECONDS))
         handle = visit.client.get_handle(*run)
         if self.kind is HandlerKind.QUERY:
             value = await handle.query_json(name, arguments)
         else:
             value = await handle.update_json(name, arguments, id=key, timeout=UPDATE_SECONDS)
-        return Result(payloads.encode_exact(value, Any, f"result of {name}"))
+        return CallResult(payloads.encode_exact(value, Any, f"result of {name}"))
 
 
 async def _signal(

@@ -47,7 +47,7 @@ PERIODS: Final = {
 
 
 @frozen
-class Bar:
+class ColumnSegment:
     """The part of a column that shows one series."""
 
     series: str
@@ -61,7 +61,7 @@ class Column:
 
     x: float
     summary: str
-    bars: tuple[Bar, ...]
+    bars: tuple[ColumnSegment, ...]
 
 
 @frozen
@@ -112,13 +112,13 @@ def chart_of(period: Period, start: datetime, series: Mapping[str, Sequence[int]
     return Chart(columns, round(step * _BAR_SHARE, 2), levels, _times(period, start), description)
 
 
-def _stacked(counts: Mapping[str, int], top: int) -> tuple[Bar, ...]:
+def _stacked(counts: Mapping[str, int], top: int) -> tuple[ColumnSegment, ...]:
     bars, y = [], 100.0
     for name, count in counts.items():
         if count:
             height = max(_HEIGHT_MIN, 100 * count / top)
             y -= height
-            bars.append(Bar(name, round(y, 2), round(height, 2)))
+            bars.append(ColumnSegment(name, round(y, 2), round(height, 2)))
     return tuple(bars)
 
 

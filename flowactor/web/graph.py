@@ -23,7 +23,7 @@ _BEND: Final = 8
 
 
 @define
-class Shape:
+class PlacedShape:
     """A node: ``x`` and ``y`` are its upper left corner."""
 
     name: str
@@ -34,7 +34,7 @@ class Shape:
 
 
 @frozen
-class Edge:
+class DrawnEdge:
     """A line between two nodes, as the path of an SVG."""
 
     path: str
@@ -47,8 +47,8 @@ class Drawing:
 
     width: float
     height: float
-    shapes: Sequence[Shape]
-    edges: Sequence[Edge]
+    shapes: Sequence[PlacedShape]
+    edges: Sequence[DrawnEdge]
     shape_width: int = _WIDTH
     shape_height: int = _HEIGHT
 
@@ -107,19 +107,21 @@ def draw_graph(nodes: Sequence[Mapping[str, Any]]) -> Drawing:
     for node in nodes:
         before = [columns[name] for name in node["after"] if name in columns]
         columns[node["name"]] = 1 + max(before, default=-1)
-    shapes: dict[str, Shape] = {}
+    shapes: dict[str, PlacedShape] = {}
     used: dict[int, list[float]] = {}
     for node in nodes:
         column = columns[node["name"]]
         sources = [shapes[name].y for name in node["after"] if name in shapes]
         row = _free_row(used.setdefault(column, []), sum(sources) / len(sources) if sources else 0)
         x = _MARGIN + column * _COLUMN
-        shapes[node["name"]] = Shape(node["name"], node["state"], node["note"], x, row)
+        shapes[node["name"]] = PlacedShape(node["name"], node["state"], node["note"], x, row)
     top = min(shape.y for shape in shapes.values()) - _MARGIN
     for shape in shapes.values():
         shape.y -= top
     edges = [
-        Edge(_path(shapes[name], shapes[node["name"]], shapes.values()), _is_done(shapes[name]))
+        DrawnEdge(
+            _path(shapes[name], shapes[node["name"]], shapes.values()), _is_done(shapes[name])
+        )
         for node in nodes
         for name in node["after"]
         if name in shapes
@@ -132,7 +134,7 @@ def draw_graph(nodes: Sequence[Mapping[str, Any]]) -> Drawing:
     )
 
 
-def _is_done(shape: Shape) -> bool:
+def _is_done(shape: PlacedShape) -> bool:
     return shape.state == "done"
 
 
@@ -145,7 +147,7 @@ def _free_row(used: list[float], wanted: float) -> float:
     return chosen
 
 
-def _path(source: Shape, target: Shape, shapes: Iterable[Shape]) -> str:
+def _path(source: PlacedShape, target: PlacedShape, shapes: Iterable[PlacedShape]) -> str:
     """A curve from the right side of a shape to the left side of another, below what is between."""
     x0, y0 = source.x + _WIDTH, source.y + _HEIGHT / 2
     x1, y1 = target.x, target.y + _HEIGHT / 2

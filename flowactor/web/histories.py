@@ -21,7 +21,7 @@ from flowactor.ports import Clock
 from flowactor.protocol.requests import EventPage, EventView, GetHistory
 from flowactor.protocol.run_views import RunView
 from flowactor.security import Account, Role
-from flowactor.web.history_rows import HistoryRows
+from flowactor.web.history_rows import DisplayRows
 
 _READ_SECONDS_MAX: Final = 3
 """How long one request reads. The page then shows what it has, and the next request continues."""
@@ -42,7 +42,7 @@ class _Reading:
     """
 
     def __init__(self) -> None:
-        self.rows: Final = HistoryRows()
+        self.rows: Final = DisplayRows()
         self.place = (0, 0)
         self.places: Final = {0: self.place}
         self.has_placeholders = False
@@ -56,7 +56,7 @@ class Histories:
 
     async def read(
         self, account: Account, handle: WorkflowHandle[Any], run: RunView, clock: Clock
-    ) -> tuple[HistoryRows, bool]:
+    ) -> tuple[DisplayRows, bool]:
         """Return the rows of a run, and whether they cover its whole history."""
         key = _key(account, run)
         reading = self._readings.get(key) or _Reading()

@@ -116,7 +116,7 @@ def split_key(key: str) -> tuple[str, str]:
     return found[1] or "", found[2]
 
 
-class HistoryRows:
+class DisplayRows:
     """The rows of a history so far. More events can be added at any time.
 
     Attributes:

@@ -24,8 +24,8 @@ from flowactor.protocol.run_views import RunView, StepView
 from flowactor.security import Role
 from flowactor.web.graph import graph_of
 from flowactor.web.groups import GROUP_SIZE_MIN, PAGE_PREFIX, Group, Slice, grouped, slice_of
-from flowactor.web.history_rows import HistoryRows, Row, split_key
-from flowactor.web.timeline import Timeline
+from flowactor.web.history_rows import DisplayRows, Row, split_key
+from flowactor.web.timeline import RunTimeline
 from flowactor.web.visit import Visit
 from flowactor.workflow.scopes import from_ns
 
@@ -42,7 +42,7 @@ _LINES_SHOWN: Final = 15
 
 
 @frozen(eq=False)
-class RunPage:
+class RunPageData:
     """The data for the page of a run.
 
     Attributes:
@@ -59,10 +59,10 @@ class RunPage:
     handle: WorkflowHandle[Any]
     run: RunView
     ended: Ended | None
-    history: HistoryRows
+    history: DisplayRows
     is_whole: bool
     types: EventTypes
-    timeline: Timeline
+    timeline: RunTimeline
     handlers: Sequence[tuple[str, str]] | None
     may_read_values: bool
 
@@ -81,13 +81,13 @@ class RunPage:
 
 async def read_run_page(
     visit: Visit, run: RunView, handlers: Sequence[tuple[str, str]] | None, *, may_read_values: bool
-) -> RunPage:
+) -> RunPageData:
     """Read what the panels of a run have in common."""
     handle, site = visit.client.get_handle(run.workflow_id, run.run_id), visit.site
     ended = None if run.status.is_open else await handle.wait(0)
     history, is_whole = await site.histories.read(visit.user, handle, run, site.clock)
-    timeline, types = Timeline(history, site.clock.now_ns()), types_of(run)
-    return RunPage(
+    timeline, types = RunTimeline(history, site.clock.now_ns()), types_of(run)
+    return RunPageData(
         visit, handle, run, ended, history, is_whole, types, timeline, handlers, may_read_values
     )
 
@@ -118,7 +118,7 @@ class Panel:
 
     name: str
     title: str
-    load: Callable[[RunPage], Awaitable[Values | None]] = field()
+    load: Callable[[RunPageData], Awaitable[Values | None]] = field()
 
 
 @frozen
@@ -133,7 +133,7 @@ class _Wait:
     step: StepView | None = None
 
 
-async def _waits(page: RunPage) -> Values | None:
+async def _waits(page: RunPageData) -> Values | None:
     run = page.run
     if not run.status.is_open:
         return None
@@ -159,7 +159,7 @@ async def _waits(page: RunPage) -> Values | None:
     }
 
 
-async def _family(page: RunPage) -> Values | None:
+async def _family(page: RunPageData) -> Values | None:
     run, client = page.run, page.visit.client
     children = (row for row in page.history.rows if row.kind == "child")
     repaired = await _repaired_children(page)
@@ -190,7 +190,7 @@ async def _family(page: RunPage) -> Values | None:
     return {"rows": rows, "groups": groups, "runs": runs, "status": status, "repaired": repaired}
 
 
-async def _repaired_children(page: RunPage) -> dict[str, RunView]:
+async def _repaired_children(page: RunPageData) -> dict[str, RunView]:
     """The children whose retry has completed, by workflow id. A fork also inherits the children of
     its origins. Children of other runs with the same workflow id started at other times.
     """
@@ -212,15 +212,15 @@ async def _repaired_children(page: RunPage) -> dict[str, RunView]:
     return found
 
 
-async def _awaited(page: RunPage) -> Values | None:
+async def _awaited(page: RunPageData) -> Values | None:
     return {"awaited": page.run.family.awaited} if page.run.family.awaited else None
 
 
-async def _messages(page: RunPage) -> Values | None:
+async def _messages(page: RunPageData) -> Values | None:
     return {"messages": page.run.family.messages} if page.run.family.messages else None
 
 
-async def _promises(page: RunPage) -> Values | None:
+async def _promises(page: RunPageData) -> Values | None:
     may_answer = page.visit.user.may(Role.OPERATOR, page.run.workflow_type)
     promises = page.slice(page.run.calls.promises, f"{PAGE_PREFIX}promises", _PROMISES_SHOWN)
     total = sum(row.kind == "promise" and not row.outcome for row in page.history.rows)
@@ -228,11 +228,11 @@ async def _promises(page: RunPage) -> Values | None:
     return values if promises.total else None
 
 
-async def _updates(page: RunPage) -> Values | None:
+async def _updates(page: RunPageData) -> Values | None:
     return {} if page.run.calls.updates else None
 
 
-async def _streams(page: RunPage) -> Values | None:
+async def _streams(page: RunPageData) -> Values | None:
     newest: dict[str, str] = {}
     for stream in page.run.calls.streams[:_STREAMS_SHOWN] if page.may_read_values else ():
         after = max(stream.dropped, stream.last - _VALUES_SHOWN)
@@ -243,12 +243,12 @@ async def _streams(page: RunPage) -> Values | None:
     return {"newest": newest} if page.run.calls.streams else None
 
 
-async def _failure(page: RunPage) -> Values | None:
+async def _failure(page: RunPageData) -> Values | None:
     failure = None if page.ended is None else page.ended.failure
     return None if failure is None else {"failure": failure}
 
 
-async def _failed(page: RunPage) -> Values | None:
+async def _failed(page: RunPageData) -> Values | None:
     if not page.run.failed_messages:
         return None
     after, actor = page.visit.number("failed_after"), ActorHandle[Any](page.handle)
@@ -261,18 +261,18 @@ async def _failed(page: RunPage) -> Values | None:
     }
 
 
-async def _timeline(page: RunPage) -> Values | None:
+async def _timeline(page: RunPageData) -> Values | None:
     rows = page.slice(page.timeline.rows, _TIMELINE, _ROWS_SHOWN)
     return {"timeline": page.timeline, "rows": rows} if rows.total else None
 
 
-async def _data(page: RunPage) -> Values | None:
+async def _data(page: RunPageData) -> Values | None:
     if page.run.version == ACTOR_VERSION:
         return None
     return {"input": page.history.input, "result": page.ended and page.ended.result}
 
 
-async def _variables(page: RunPage) -> Values | None:
+async def _variables(page: RunPageData) -> Values | None:
     run = page.run
     values = list(run.variables if run.status.is_open else page.history.variables.items())
     if not (values or run.large):
@@ -280,7 +280,7 @@ async def _variables(page: RunPage) -> Values | None:
     return {"variables": page.slice(values, f"{PAGE_PREFIX}variables"), "large": run.large}
 
 
-async def _graph(page: RunPage) -> Values | None:
+async def _graph(page: RunPageData) -> Values | None:
     if page.handlers is not None and ("query", "progress") not in page.handlers:
         return None  # a query would replay the whole history of a closed run
     graph = await graph_of(page.visit.site, page.handle, page.run)
@@ -294,7 +294,7 @@ async def _graph(page: RunPage) -> Values | None:
     return {"graph": graph, "links": links}
 
 
-async def _logs(page: RunPage) -> Values | None:
+async def _logs(page: RunPageData) -> Values | None:
     if not page.may_read_values:
         return {"logs": None}
     try:
@@ -305,7 +305,7 @@ async def _logs(page: RunPage) -> Values | None:
     return {"logs": logs, "earlier": logs.lines[:-_LINES_SHOWN] if is_long else ()}
 
 
-async def _history(page: RunPage) -> Values | None:
+async def _history(page: RunPageData) -> Values | None:
     events = await page.handle.history(
         _EVENTS_SHOWN if page.history.count > _EVENTS_MAX else _EVENTS_MAX
     )

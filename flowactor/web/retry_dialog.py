@@ -8,7 +8,7 @@ from attrs import frozen
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.attended import preview
 from flowactor.errors import FlowactorError
-from flowactor.web.panels import RunPage
+from flowactor.web.panels import RunPageData
 from flowactor.web.visit import Visit
 from flowactor.workflow.engine.retry_questions import shown_call
 
@@ -46,7 +46,7 @@ class RetryDialog:
     problem: str = ""
 
 
-async def retry_dialog(visit: Visit, page: RunPage) -> RetryDialog:
+async def retry_dialog(visit: Visit, page: RunPageData) -> RetryDialog:
     """Read the history of a closed run, and plan its retry without starting it."""
     if page.history.count > _EVENTS_MAX and not visit.asked("retry"):
         return RetryDialog(is_deferred=True)

@@ -12,7 +12,7 @@ from flowactor.protocol.statistics import OpenTasks, TaskStatistics
 
 
 @frozen
-class Durations:
+class RecentDurations:
     """How long the last ``runs`` completed runs of a type or a task took, in nanoseconds."""
 
     runs: int
@@ -21,13 +21,13 @@ class Durations:
     longest: int
 
 
-def durations_of(lengths_ns: Iterable[int]) -> Durations | None:
+def durations_of(lengths_ns: Iterable[int]) -> RecentDurations | None:
     """Percentiles are taken by nearest rank, so each is the duration of a real run."""
     lengths = sorted(lengths_ns)
     if not lengths:
         return None
     median, p95 = (lengths[math.ceil(len(lengths) * percent / 100) - 1] for percent in (50, 95))
-    return Durations(len(lengths), median, p95, lengths[-1])
+    return RecentDurations(len(lengths), median, p95, lengths[-1])
 
 
 @define
@@ -38,7 +38,7 @@ class TaskRow:
     open: Counter[str] = Factory(Counter)
     completed: int = 0
     failed: int = 0
-    took: Durations | None = None
+    took: RecentDurations | None = None
 
 
 def task_rows(now_open: Iterable[OpenTasks], ended: Iterable[TaskStatistics] = ()) -> list[TaskRow]:

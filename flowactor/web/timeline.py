@@ -8,9 +8,9 @@ from typing import Final
 
 from attrs import evolve
 
-from flowactor.web.axis import Axis
+from flowactor.web.axis import PercentAxis
 from flowactor.web.groups import GROUP_SIZE_MIN, Group, grouped
-from flowactor.web.history_rows import Bar, HistoryRows, Row
+from flowactor.web.history_rows import Bar, DisplayRows, Row
 
 _WIDTH_MIN: Final = 0.25
 """In percent: a shorter step would be invisible."""
@@ -38,7 +38,7 @@ _CALLS: Final = frozenset({"signal", "update"})
 """These rows have no names of their own, so two are already a group."""
 
 
-class Timeline:
+class RunTimeline:
     """The rows of a run up to now, or up to its end if it has ended.
 
     Attributes:
@@ -46,7 +46,7 @@ class Timeline:
         legend: the kinds of bars that occur, with their meaning.
     """
 
-    def __init__(self, history: HistoryRows, now_ns: int) -> None:
+    def __init__(self, history: DisplayRows, now_ns: int) -> None:
         self.status: Final = history.status
         self._end_ns: Final = history.closed_ns or max(now_ns, history.last_ns)
         self.rows: Final = grouped(
@@ -60,7 +60,7 @@ class Timeline:
         self._spans_of: Final = {row: self._spans(row) for row in history.rows}
         spans = [span for each in self._spans_of.values() for span in each]
         work = [(start, end) for kind, start, end in spans if kind not in _IDLE]
-        self._axis: Final = Axis(history.start_ns, self._end_ns, work)
+        self._axis: Final = PercentAxis(history.start_ns, self._end_ns, work)
         self.ticks: Final = self._axis.ticks()
         self.breaks: Final = self._axis.breaks
         kinds = {kind for kind, _, _ in spans}

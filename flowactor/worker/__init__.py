@@ -41,9 +41,9 @@ from flowactor.client.in_steps import inline_client
 from flowactor.cluster.system_clock import SystemClock
 from flowactor.concurrency import single_error
 from flowactor.concurrency.bridge import (
-    Call,
     EventLoop,
     LoopPortal,
+    PortalCall,
     current_loop,
     has_mock_clock,
     in_own_thread,
@@ -216,7 +216,7 @@ class Worker:
         if self._portal is not None and not isinstance(error, GeneratorExit):
             # CallerError: the worker has failed, and the block raises the reason.
             with suppress(CallerError), nullcontext() if error is None else shielded():
-                await self._portal.ask(Call.run, self.drain)
+                await self._portal.ask(PortalCall.run, self.drain)
 
     async def __aexit__(
         self,

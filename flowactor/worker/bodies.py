@@ -58,7 +58,7 @@ class Claimant(Protocol):
         confirmed_at: when the worker sent the last beat that the node has answered.
     """
 
-    claims: "dict[int, Body]"
+    claims: "dict[int, WorkerBody]"
     confirmed_at: float
 
     @property
@@ -69,7 +69,7 @@ class Claimant(Protocol):
         """Queue a message."""
 
 
-class Body:
+class WorkerBody:
     """One execution of a step, and afterwards its result.
 
     Attributes:
@@ -80,7 +80,7 @@ class Body:
         is_awaited: owners want the outcome even after they have cancelled the body.
     """
 
-    def __init__(self, key: str, reports: "Callable[[Body], BodyReports]") -> None:
+    def __init__(self, key: str, reports: "Callable[[WorkerBody], BodyReports]") -> None:
         self.key: Final = key
         self.claims: Final[dict[tuple[Claimant, int], int]] = {}
         self.scope: Final = trio.CancelScope()
@@ -105,7 +105,7 @@ class Body:
         return self.outcome is not None and not isinstance(self.outcome, bytes)
 
 
-def may_hold(body: Body) -> bool:
+def may_hold(body: WorkerBody) -> bool:
     """True if another attempt may adopt the body or its result.
 
     The stream values of a body may have died with its owner. An attempt that adopted it would then
@@ -124,16 +124,16 @@ def lease_end(claimant: Claimant, lease: float) -> float:
 class BodyProbe:
     """Lets the simulator's checkers watch the bodies of a worker. These methods do nothing."""
 
-    def began(self, body: Body, begin: Begin, taken: TakenSlots) -> None:
+    def began(self, body: WorkerBody, begin: Begin, taken: TakenSlots) -> None:
         """An attempt starts a body in these slots."""
 
     def assigned(self, begin: Begin) -> None:
         """A node has sent an attempt."""
 
-    def adopted(self, body: Body, begin: Begin) -> None:
+    def adopted(self, body: WorkerBody, begin: Begin) -> None:
         """An attempt takes over a body or its result."""
 
-    def finished(self, body: Body, begin: Begin) -> None:
+    def finished(self, body: WorkerBody, begin: Begin) -> None:
         """A body has its outcome. ``begin`` is the attempt that started it."""
 
 
@@ -171,12 +171,12 @@ class Bodies:
         self._lease: Final = lease
         self._client: Final = client
         self._observer: Final = observer
-        self._bodies: Final[dict[str, Body]] = {}  # the newest running body of each key
-        self._running: Final[dict[Body, None]] = {}
-        self._results: Final[OrderedDict[str, tuple[Body, float]]] = OrderedDict()
+        self._bodies: Final[dict[str, WorkerBody]] = {}  # the newest running body of each key
+        self._running: Final[dict[WorkerBody, None]] = {}
+        self._results: Final[OrderedDict[str, tuple[WorkerBody, float]]] = OrderedDict()
         self._result_bytes = 0
 
-    def running(self, key: str) -> Body | None:
+    def running(self, key: str) -> WorkerBody | None:
         """The newest running body of a step. For any thread."""
         return self._bodies.get(key)
 
@@ -219,7 +219,7 @@ class Bodies:
             claimant.send(Unknown(begin.number))
         else:
             self._drop(begin.key)
-            body = self._bodies[begin.key] = Body(begin.key, partial(self._reports, begin))
+            body = self._bodies[begin.key] = WorkerBody(begin.key, partial(self._reports, begin))
             self._running[body] = None
             self.probe.began(body, begin, taken)
             self._claim(body, claimant, begin)
@@ -242,7 +242,7 @@ class Bodies:
         elif not body.claims:
             body.scope.cancel()
 
-    def _claim(self, body: Body, claimant: Claimant, begin: Begin) -> None:
+    def _claim(self, body: WorkerBody, claimant: Claimant, begin: Begin) -> None:
         if body.outcome is not None:
             body.is_delivered = True
             claimant.send(Ended(begin.number, body.outcome))
@@ -255,13 +255,13 @@ class Bodies:
 
     # -- running ----------------------------------------------------------------------------------
 
-    def _reports(self, begin: Begin, body: Body) -> BodyReports:
+    def _reports(self, begin: Begin, body: WorkerBody) -> BodyReports:
         def unsent_bytes() -> int:
             return max((claimant.unsent_bytes for claimant, _ in list(body.claims)), default=0)
 
         return BodyReports(begin, self._tasks, partial(self._report, body), unsent_bytes)
 
-    def _report(self, body: Body) -> None:
+    def _report(self, body: WorkerBody) -> None:
         if body.claims:
             newest = max(body.claims.values())  # other owners could not record anything
             for message in body.reports.take():
@@ -271,7 +271,7 @@ class Bodies:
         elif not may_hold(body):
             body.scope.cancel()
 
-    async def _run(self, body: Body, begin: Begin, taken: TakenSlots) -> None:
+    async def _run(self, body: WorkerBody, begin: Begin, taken: TakenSlots) -> None:
         run_id, reports = RunId(begin.run_id), body.reports
         outcome: bytes | Failure | OutOfTime | None = None
         call = self._calls[begin.step](begin)
@@ -325,7 +325,7 @@ class Bodies:
             checkpoints=None if call.is_plain else Checkpoints(call.run_level),
         )
 
-    def _finish(self, body: Body, outcome: bytes | Failure | OutOfTime) -> None:
+    def _finish(self, body: WorkerBody, outcome: bytes | Failure | OutOfTime) -> None:
         self._report(body)
         body.outcome, body.is_delivered = outcome, bool(body.claims)
         for claimant, number in body.claims:
@@ -341,7 +341,7 @@ class Bodies:
 
     # -- results ----------------------------------------------------------------------------------
 
-    def _keep(self, body: Body) -> None:
+    def _keep(self, body: WorkerBody) -> None:
         """Keep a result for a lease, because its owner may die before the result is recorded."""
         self._drop(body.key)
         self._results[body.key] = body, trio.current_time() + self._lease
@@ -374,6 +374,6 @@ _NAMES: Final[dict[type, str]] = {
 }
 
 
-def _weight(body: Body) -> int:
+def _weight(body: WorkerBody) -> int:
     size = len(body.outcome) if isinstance(body.outcome, bytes) else 0
     return size + _KEY_WEIGHT * len(body.key)

@@ -50,8 +50,8 @@ from flowactor.steps import TakenSlots
 from flowactor.transport import message_batches as frames
 from flowactor.transport.backoff import Backoff
 from flowactor.transport.hello import Hello, level_of
-from flowactor.transport.link import Outbox, pump
-from flowactor.worker.bodies import Bodies, Body
+from flowactor.transport.link import SendQueue, pump
+from flowactor.worker.bodies import Bodies, WorkerBody
 
 Dial = Callable[[str], Awaitable[tuple[Connection, Hello]]]
 """Connects to an address as a worker, and returns the connection with the node's hello."""
@@ -76,14 +76,14 @@ class Link:
     def __init__(self, hello: Hello, join: Join, bodies: Bodies) -> None:
         self.cluster: Final = hello.cluster
         self._level: Final = level_of(hello)
-        self.claims: dict[int, Body] = {}
+        self.claims: dict[int, WorkerBody] = {}
         self.confirmed_at = trio.current_time()
         self.nodes: tuple[tuple[int, str], ...] = ()
         self.is_draining = False
         self._join: Final = join
         self._lease: Final = join.lease_ms / 1000
         self._bodies: Final = bodies
-        self._outbox: Final = Outbox(sys.maxsize)  # nothing may be dropped; slots bound its size
+        self._outbox: Final = SendQueue(sys.maxsize)  # nothing may be dropped; slots bound its size
         self._scope: Final = trio.CancelScope(deadline=self.confirmed_at + self._lease)
         self._pause = trio.CancelScope()
         self._beats: Final[deque[tuple[int, float]]] = deque()  # not answered yet

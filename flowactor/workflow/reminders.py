@@ -14,7 +14,7 @@ from flowactor.machine.events import Reminder
 from flowactor.machine.rows.tables import INTEGER_MAX
 from flowactor.workflow.contexts import attach_context
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
-from flowactor.workflow.engine.causes import Cause
+from flowactor.workflow.engine.causes import HandlerCause
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.guards.awaits import refuse_await
 from flowactor.workflow.names import checked_name
@@ -94,7 +94,7 @@ def serve(occasion: str) -> None:
     """
     task = current("serve").acting_task("serve")
     if task.cause is not None:
-        task.cause = Cause(("occasion", occasion), task.cause.depth)
+        task.cause = HandlerCause(("occasion", occasion), task.cause.depth)
 
 
 def _handling(what: str) -> Handling:

@@ -20,7 +20,7 @@ from flowactor.machine.replies import Rejected
 from flowactor.machine.state import RunState
 from flowactor.node.membership import Membership
 from flowactor.placement import nodes, quorum_safety, tolerance, voter_selection
-from flowactor.placement.layout import Layout
+from flowactor.placement.layout import MemberLayout
 from flowactor.placement.operations import AdmitNode
 from flowactor.placement.quorum_safety import QuorumAtRisk
 from flowactor.placement.replies import Admitted
@@ -343,9 +343,9 @@ def frozen_during_a_step(original: Original, migrations: SlotMigrations, slots: 
 # -- machines and zones ---------------------------------------------------------------------------
 
 
-@mutant(Layout._fits, rule="tolerance_is_kept", workload=MACHINES_AND_ZONES)
+@mutant(MemberLayout._fits, rule="tolerance_is_kept", workload=MACHINES_AND_ZONES)
 def processes_count_as_machines(
-    original: Original, layout: Layout, members: Collection[NodeId], node: NodeId, **_: bool
+    original: Original, layout: MemberLayout, members: Collection[NodeId], node: NodeId, **_: bool
 ) -> bool:
     """A group may have two voters on one machine."""
     return node not in members

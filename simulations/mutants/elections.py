@@ -13,7 +13,7 @@ from flowactor.raft.log import RaftLog
 from flowactor.raft.messages import Append, Message, Vote, VoteReply
 from flowactor.raft.roles import Follower, Leader
 from flowactor.raft.state import RaftState
-from flowactor.storage import Mark
+from flowactor.storage import DirectoryMark
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import scripted
 from simulations.scenarios import an_old_copy, half_heard_leader, hanging_disk
@@ -36,7 +36,9 @@ def vote_before_sync(original: Original, state: RaftState, peer: NodeId, message
 @mutant(
     disk_marks.is_behind, rule="vote_is_durable_before_reply", workload=scripted(an_old_copy.STORY)
 )
-def old_copy_let_in(original: Original, mark: Mark | None, known: Mark | None) -> bool:
+def old_copy_let_in(
+    original: Original, mark: DirectoryMark | None, known: DirectoryMark | None
+) -> bool:
     """A node with an old copy of its data directory is accepted, and votes again."""
     return False
 

@@ -6,11 +6,11 @@ from attrs import evolve
 
 from flowactor.cluster.runs.message_delivery import Courier
 from flowactor.machine.commands import Send
-from flowactor.machine.messages.exchange import Exchange
+from flowactor.machine.messages.exchange import MessageExchange
 from flowactor.machine.messages.kinds import SendTerminate
 from flowactor.machine.messages.lanes import Lanes
 from flowactor.machine.messages.operations import Delivery
-from flowactor.machine.messages.outbox import Outbox
+from flowactor.machine.messages.outbox import GroupOutbox
 from flowactor.machine.messages.relations import Relations
 from flowactor.machine.migration import rows as slot_rows
 from flowactor.simulation.scenario import Depth
@@ -32,8 +32,8 @@ def target_forgets_its_lanes(original: Original, lanes: Lanes, lane: Any) -> Non
     """A delivery that is repeated is handled again."""
 
 
-@mutant(Outbox.is_waiting, rule="message_once_and_in_order", workload=ONE_GROUP)
-def message_overtakes_its_lane(original: Original, outbox: Outbox, lane: Any) -> bool:
+@mutant(GroupOutbox.is_waiting, rule="message_once_and_in_order", workload=ONE_GROUP)
+def message_overtakes_its_lane(original: Original, outbox: GroupOutbox, lane: Any) -> bool:
     """A message within the group is handled at once, although an earlier one waits."""
     return False
 
@@ -43,8 +43,10 @@ def courier_never_tries_again(original: Original, courier: Courier) -> None:
     """What a lost leader did not deliver stays in the outbox."""
 
 
-@mutant(Outbox.serve, rule="message_once_and_in_order", workload=MOVES)
-def moved_outbox_is_not_read(original: Original, outbox: Outbox, slots: Any, clock_ns: int) -> None:
+@mutant(GroupOutbox.serve, rule="message_once_and_in_order", workload=MOVES)
+def moved_outbox_is_not_read(
+    original: Original, outbox: GroupOutbox, slots: Any, clock_ns: int
+) -> None:
     """Messages that have moved with the slot of their sender are never delivered."""
 
 
@@ -54,24 +56,24 @@ def lanes_stay_behind(original: Original, rows: Any, slots: Any, after: Any) -> 
     return ((place, row) for place, row in original(rows, slots, after) if row.table != "lanes")
 
 
-@mutant(Outbox.freeze, rule="message_once_and_in_order", test=WALK)
-def frozen_outbox_goes_on(original: Original, outbox: Outbox, slots: Any) -> None:
+@mutant(GroupOutbox.freeze, rule="message_once_and_in_order", test=WALK)
+def frozen_outbox_goes_on(original: Original, outbox: GroupOutbox, slots: Any) -> None:
     """A group settles messages whose rows were copied to another group."""
 
 
-@mutant(Exchange._deliver, rule="message_once_and_in_order", test=WALK)
-def old_stamp_is_accepted(original: Original, exchange: Exchange, delivery: Delivery) -> Any:
+@mutant(MessageExchange._deliver, rule="message_once_and_in_order", test=WALK)
+def old_stamp_is_accepted(original: Original, exchange: MessageExchange, delivery: Delivery) -> Any:
     """A delayed delivery begins a lane again that was cleaned up."""
     return original(exchange, evolve(delivery, time_ns=exchange._live.clock_ns))
 
 
-@mutant(Outbox._end_children, rule="children_end_by_policy", workload=ONE_GROUP)
-def children_are_forgotten(original: Original, outbox: Outbox, run: Any) -> None:
+@mutant(GroupOutbox._end_children, rule="children_end_by_policy", workload=ONE_GROUP)
+def children_are_forgotten(original: Original, outbox: GroupOutbox, run: Any) -> None:
     """The end of a run leaves its children running."""
 
 
-@mutant(Outbox.send, rule="children_end_by_policy", workload=ONE_GROUP)
-def policy_hits_a_stranger(original: Original, outbox: Outbox, run: Any, send: Send) -> None:
+@mutant(GroupOutbox.send, rule="children_end_by_policy", workload=ONE_GROUP)
+def policy_hits_a_stranger(original: Original, outbox: GroupOutbox, run: Any, send: Send) -> None:
     """A parent terminates whichever run has the workflow id that it wanted for its child."""
     original(
         outbox, run, evolve(send, run_id="") if isinstance(send.message, SendTerminate) else send

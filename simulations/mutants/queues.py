@@ -8,7 +8,7 @@ from attrs import evolve
 
 from flowactor.library import QueueActor, ScheduleActor, flow_context
 from flowactor.machine import holds
-from flowactor.machine.messages.exchange import Exchange
+from flowactor.machine.messages.exchange import MessageExchange
 from flowactor.machine.queues.declarations import Declarations
 from flowactor.machine.queues.queued_runs import QueuedRuns
 from flowactor.machine.replies import RunStatus
@@ -113,17 +113,17 @@ def newest_of_a_key_is_first(original: Original, queue: QueueActor, key: str, ad
     return first and max(place for place in queue.lines if place[:2] == first[:2])
 
 
-@mutant(Exchange._with_turn, rule="queue_keeps_its_order", workload=QUEUED)
+@mutant(MessageExchange._with_turn, rule="queue_keeps_its_order", workload=QUEUED)
 def children_overtake(
-    original: Original, exchange: Exchange, lane: Any, number: int, send: Any, start: Any
+    original: Original, exchange: MessageExchange, lane: Any, number: int, send: Any, start: Any
 ) -> Any:
     """A queue takes the children of a run in the order in which their messages happen to arrive."""
     return send
 
 
-@mutant(Exchange._skip_unused, rule="queue_keeps_its_order", workload=QUEUED)
+@mutant(MessageExchange._skip_unused, rule="queue_keeps_its_order", workload=QUEUED)
 def refused_child_keeps_its_turn(
-    original: Original, exchange: Exchange, send: Any, turn: Any
+    original: Original, exchange: MessageExchange, send: Any, turn: Any
 ) -> None:
     """The later children of a run wait forever for one whose start was refused."""
 
@@ -233,12 +233,12 @@ def skipped_date_starts_runs(original: Original, schedule: Schedule, moment: dt.
 
 
 @mutant(
-    Exchange._with_holders,
+    MessageExchange._with_holders,
     rule="slot_until_the_end",
     workload=scripted(children_in_other_groups.STORY),
 )
 def child_forgets_who_holds_a_slot(
-    original: Original, exchange: Exchange, lane: Any, send: Any, start: Any
+    original: Original, exchange: MessageExchange, lane: Any, send: Any, start: Any
 ) -> Any:
     """A queue misses a deadlock if a run in another group stands between the two that wait."""
     return send

@@ -12,7 +12,7 @@ from flowactor.simulation.faults import Crash, WorkerPartition
 from flowactor.simulation.scenario import Depth, Scenario, Start
 from flowactor.steps import TakenSlots
 from flowactor.worker import bodies
-from flowactor.worker.bodies import Body
+from flowactor.worker.bodies import WorkerBody
 from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
 from simulations.mutants.workload import Workload
@@ -46,13 +46,13 @@ CROWDED: Final = Workload(lambda seed: _one_film(seed, nodes=1, seconds=1.0, wor
 
 
 @mutant(bodies.may_hold, rule="adopts_only_whole_bodies", workload=FILMS)
-def worker_adopts_a_cancelled_body(original: Original, body: Body) -> bool:
+def worker_adopts_a_cancelled_body(original: Original, body: WorkerBody) -> bool:
     """The next attempt takes over a body that has timed out and is still cleaning up."""
     return not (body.has_failed or body.has_streamed)
 
 
 @mutant(bodies.may_hold, rule="adopts_only_whole_bodies", workload=Workload(_owner_crashes))
-def worker_adopts_a_body_that_streamed(original: Original, body: Body) -> bool:
+def worker_adopts_a_body_that_streamed(original: Original, body: WorkerBody) -> bool:
     """A new owner takes over a body whose stream values may have died with the old owner."""
     return not (body.has_failed or body.is_cancelled)
 

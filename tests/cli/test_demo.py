@@ -14,7 +14,7 @@ from flowactor.cli import main
 from flowactor.cli.demo.app import STEPS
 from flowactor.cli.demo.board import Board, OrderState
 from flowactor.cli.demo.cluster import plan_nodes
-from flowactor.cli.demo.command import PATIENCE_SECONDS, Demo, DemoFailed, Summary
+from flowactor.cli.demo.command import PATIENCE_SECONDS, Demo, DemoFailed, DemoSummary
 from flowactor.cli.exit_codes import Exit, exit_of
 from flowactor.cli.output import Output
 from flowactor.errors import Unavailable
@@ -84,7 +84,7 @@ def test_interrupted_demo_leaves_no_process(tmp_path, number):
     assert not any(map(is_listening, addresses))
 
 
-def summary(**changes) -> Summary:
+def summary(**changes) -> DemoSummary:
     counts = {
         "orders": 2,
         "orders_finished": 2,
@@ -99,7 +99,7 @@ def summary(**changes) -> Summary:
         "applied_index": 9,
         "seconds": 9.0,
     }
-    return Summary(**{**counts, **changes})
+    return DemoSummary(**{**counts, **changes})
 
 
 @pytest.mark.parametrize(

@@ -343,7 +343,7 @@ def test_the_writer_of_a_blob_gets_the_error(fail_once):
     """It does not wait for room in the queue of chunks."""
     store = SlowStore()
     fail_once(store, "put")
-    upload = transfers.Upload(store, transfers.Kind.BYTES, lambda size: "ab" * size)
+    upload = transfers.Upload(store, transfers.ContentKind.BYTES, lambda size: "ab" * size)
     with pytest.raises(Bug):
         upload.write(memoryview(bytes(transfers.CHUNK_BYTES * (transfers.QUEUED_CHUNKS_MAX + 2))))
 
@@ -421,7 +421,7 @@ Supervised(dict(supervisor=1, index=0, count=1, listen="", link=link, table=0, c
 def test_the_output_of_the_supervisor_continues(fail_once):
     """Only the lines that were being written are lost."""
     reading, writing = os.pipe()
-    has_failed, output = fail_once(os, "write"), supervisor.Output(writing, as_json=False)
+    has_failed, output = fail_once(os, "write"), supervisor.LineWriter(writing, as_json=False)
     output.write(b"lost\n")
     assert has_failed.wait(PATIENCE)
     output.write(b"kept\n")

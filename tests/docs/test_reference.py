@@ -14,7 +14,7 @@ import flowactor as fa
 from flowactor import errors
 from flowactor.cli import main
 from flowactor.cli.commands import node as node_command
-from flowactor.cli.demo.command import Summary
+from flowactor.cli.demo.command import DemoSummary
 from flowactor.cli.output import Output
 from flowactor.client.views import cluster as cluster_views
 from flowactor.client.views import runs as run_views
@@ -134,7 +134,9 @@ def test_the_shapes_can_differ():
 def test_summary_of_the_demo_is_documented():
     """Each field of the demo's summary is named in the reference."""
     section = OUTPUT.partition("## `demo`")[2].partition("## `node`")[0]
-    missing = [field.name for field in attrs.fields(Summary) if f"`{field.name}`" not in section]
+    missing = [
+        field.name for field in attrs.fields(DemoSummary) if f"`{field.name}`" not in section
+    ]
     assert missing == []
 
 

@@ -8,9 +8,9 @@ from flowactor.placement.planner import (
     AddReplica,
     CreateReplicas,
     DrainSlots,
+    GroupShape,
     PlannerInput,
     RemoveReplica,
-    Shape,
     plan,
 )
 from flowactor.placement.settings import Settings
@@ -41,7 +41,7 @@ def some_settings(draw):
 @st.composite
 def planner_inputs(draw):
     shapes = {
-        key: Shape(
+        key: GroupShape(
             draw(st.lists(st.sampled_from(NODES), unique=True, max_size=8)),
             draining=draw(st.integers(0, 5)) == 0,
             slots=draw(st.sampled_from([0, 7])),
@@ -67,7 +67,7 @@ def perform(view, actions):
     for action in actions:
         if isinstance(action, CreateReplicas):
             last += 1
-            shapes[last] = Shape(action.members)
+            shapes[last] = GroupShape(action.members)
             continue
         shape = shapes.pop(action.group)
         members = set(shape.members)
@@ -78,13 +78,15 @@ def perform(view, actions):
             assert members.issuperset(action.nodes)
             members.difference_update(action.nodes)
         elif isinstance(action, DrainSlots):
-            shapes[action.group] = Shape(shape.members, True, 0, shape.kept, shape.placed)
+            shapes[action.group] = GroupShape(shape.members, True, 0, shape.kept, shape.placed)
             continue
         else:
             assert shape.draining
             assert not shape.slots
             continue
-        shapes[action.group] = Shape(members, shape.draining, shape.slots, shape.kept, shape.placed)
+        shapes[action.group] = GroupShape(
+            members, shape.draining, shape.slots, shape.kept, shape.placed
+        )
     return PlannerInput(shapes, view.available, view.settings, view.leaving, view.dead)
 
 
@@ -146,7 +148,7 @@ def test_the_order_of_the_input_does_not_matter(view, random):
         shape = view.groups[key]
         members = list(shape.members)
         random.shuffle(members)
-        shapes[key] = Shape(members, shape.draining, shape.slots, shape.kept, shape.placed)
+        shapes[key] = GroupShape(members, shape.draining, shape.slots, shape.kept, shape.placed)
     shuffled = PlannerInput(shapes, view.available, view.settings, view.leaving, view.dead)
     assert plan(shuffled) == plan(view)
 

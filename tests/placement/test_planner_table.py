@@ -7,9 +7,9 @@ from flowactor.placement.planner import (
     CreateReplicas,
     DestroyGroup,
     DrainSlots,
+    GroupShape,
     PlannerInput,
     RemoveReplica,
-    Shape,
     consolidate,
     place,
     plan,
@@ -23,7 +23,9 @@ ALONE = Settings(shared=False)
 
 
 def groups(*members, draining=()):
-    return {key: Shape(nodes, draining=key in draining) for key, nodes in enumerate(members, 1)}
+    return {
+        key: GroupShape(nodes, draining=key in draining) for key, nodes in enumerate(members, 1)
+    }
 
 
 SIX = [1, 2, 3, 4, 5, 6]
@@ -81,7 +83,11 @@ def test_a_step_does_as_the_table_says(step, shapes, expected):
 
 @pytest.mark.parametrize(
     ("shapes", "expected"),
-    [(shapes, expected) for _, shapes, expected in STEPS if not shapes.get(1, Shape(())).draining],
+    [
+        (shapes, expected)
+        for _, shapes, expected in STEPS
+        if not shapes.get(1, GroupShape(())).draining
+    ],
 )
 def test_the_plan_begins_as_the_table_says(shapes, expected):
     """Where each node serves in one group, the plan starts with the step in the table."""

@@ -34,7 +34,7 @@ from flowactor.raft import (
     WritePersisted,
 )
 from flowactor.raft.log import size_bytes
-from flowactor.simulation.checks.consensus.durable_log import DurableLog
+from flowactor.simulation.checks.consensus.durable_log import SyncedLog
 from flowactor.simulation.checks.consensus.safety import ConsensusChecker
 from flowactor.simulation.coverage import Coverage
 
@@ -71,7 +71,7 @@ class Member:
     """
 
     config: RaftConfig
-    disk: DurableLog
+    disk: SyncedLog
     queue: list[LogWrite] = Factory(list)
     raft: Raft | None = None
     applied: int = 0
@@ -105,7 +105,7 @@ class Cluster:
         self.tokens = 0
         disks = disks or {}
         self.members = {
-            node: Member(config(node, **settings), disks.get(node) or DurableLog())
+            node: Member(config(node, **settings), disks.get(node) or SyncedLog())
             for node in voters
         }
         self.marks = Coverage()
@@ -140,9 +140,9 @@ class Cluster:
     def join(self, node: int) -> None:
         """Start a node that is in no group yet."""
         settings = self.members[min(self.members)].config
-        disk = DurableLog(configuration=Configuration())
+        disk = SyncedLog(configuration=Configuration())
         self.members[node] = Member(evolve(settings, node=node), disk)
-        self.checker.disks[node] = DurableLog(configuration=Configuration())
+        self.checker.disks[node] = SyncedLog(configuration=Configuration())
         self.start(node)
 
     def crash(self, node: int, applied: int | None = None) -> None:
@@ -164,7 +164,7 @@ class Cluster:
         promised = member.disk.hard_state
         self.crash(node, applied=0)
         self.checker.lost(node)
-        member.disk = DurableLog(evolve(promised, commit=0), configuration=Configuration())
+        member.disk = SyncedLog(evolve(promised, commit=0), configuration=Configuration())
         self.start(node)
 
     def restart(self, node: int) -> None:
@@ -411,10 +411,10 @@ class Cluster:
         """Called after each step. Transcripts record it."""
 
 
-def restored_disk(terms: list[int], term: int, commit: int = 0) -> DurableLog:
+def restored_disk(terms: list[int], term: int, commit: int = 0) -> SyncedLog:
     """A disk with a log of entries in these terms."""
     entries = [
         Entry(t, index, EntryKind.PAYLOAD, f"{t}.{index}".encode())
         for index, t in enumerate(terms, 1)
     ]
-    return DurableLog(HardState(term, 0, commit), entries)
+    return SyncedLog(HardState(term, 0, commit), entries)

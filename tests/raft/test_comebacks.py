@@ -14,7 +14,7 @@ from flowactor.raft import (
     RefusalReason,
     Role,
 )
-from flowactor.simulation.checks.consensus.durable_log import DurableLog
+from flowactor.simulation.checks.consensus.durable_log import SyncedLog
 from tests.raft.cluster import Cluster
 
 
@@ -64,7 +64,7 @@ def test_returning_member_remembers_its_vote(keeps):
     promised = HardState(1, cluster.state(3).vote)
     cluster.crash(3, applied=0)
     cluster.checker.lost(3)
-    cluster.members[3].disk = DurableLog(configuration=Configuration())
+    cluster.members[3].disk = SyncedLog(configuration=Configuration())
     if keeps:
         cluster.members[3].disk.hard_state = promised
     cluster.start(3)

@@ -12,7 +12,7 @@ import pytest
 import flowactor as fa
 from flowactor.concurrency.cpu_limit import usable_cpus
 from flowactor.observability.events import StepAbandoned
-from flowactor.steps.process_reports import Report, ReportReader, ReportWriter
+from flowactor.steps.process_reports import ReportKind, ReportReader, ReportWriter
 from tests.steps import computing, with_helper
 from tests.steps.computing import Computes, Fails, ProcessId, app
 
@@ -189,14 +189,14 @@ def test_reports_of_several_writers_stay_whole():
     """A writer that is killed in the middle of a message does not damage the next message."""
     reading, writing = os.pipe()
     writer = ReportWriter(writing)
-    writer.write(Report.LOG, b"a" * 3 * select.PIPE_BUF)
+    writer.write(ReportKind.LOG, b"a" * 3 * select.PIPE_BUF)
     unfinished = os.read(reading, 1 << 16)[: select.PIPE_BUF]
-    writer.write(Report.OUTCOME, b"b" * 2 * select.PIPE_BUF)
+    writer.write(ReportKind.OUTCOME, b"b" * 2 * select.PIPE_BUF)
     data, reader = unfinished + os.read(reading, 1 << 16), ReportReader()
     os.close(reading)
     os.close(writing)
     found = [each for at in range(0, len(data), 99) for each in reader.feed(data[at : at + 99])]
-    assert found == [(Report.OUTCOME, b"b" * 2 * select.PIPE_BUF)]
+    assert found == [(ReportKind.OUTCOME, b"b" * 2 * select.PIPE_BUF)]
 
 
 V1 = "37 36 0:33 {} /sys/fs/cgroup/cpu,cpuacct rw shared:1 - cgroup cgroup rw,cpu,cpuacct\n"

@@ -4,13 +4,15 @@ import pytest
 
 from flowactor.errors import StorageCorrupt, StorageFull
 from flowactor.identity import NodeId
-from flowactor.storage import Mark, Marks, MarksFile
+from flowactor.storage import DirectoryMark, Marks, MarksFile
 
 PLACES = (0, 1 << 15)
 
 
 def marked(count, *others):
-    return Marks(Mark(count, "ab"), {NodeId(node): Mark(node, "cd") for node in others})
+    return Marks(
+        DirectoryMark(count, "ab"), {NodeId(node): DirectoryMark(node, "cd") for node in others}
+    )
 
 
 def reopened(disk):

@@ -20,7 +20,7 @@ from flowactor.limits import FRAME_BYTES_MAX, FRAME_BYTES_TARGET, FRAME_MESSAGES
 from flowactor.transport import message_batches as frames
 from flowactor.transport.backoff import Backoff
 from flowactor.transport.hello import Hello, HelloReply, greet
-from flowactor.transport.link import Outbox, dial_and_greet, keep_connected, pump
+from flowactor.transport.link import SendQueue, dial_and_greet, keep_connected, pump
 from flowactor.transport.memory import MemoryNetwork, MemoryTransport
 
 
@@ -47,7 +47,7 @@ async def test_an_outbox_gives_everything_that_fits_a_frame() -> None:
     """Below the target size all messages are taken at once; above it as many as fit, or one large
     message alone.
     """
-    outbox = Outbox()
+    outbox = SendQueue()
     for number in range(10):
         outbox.put(bytes([number]))
     assert await outbox.take() == [bytes([number]) for number in range(10)]
@@ -62,7 +62,7 @@ async def test_an_outbox_gives_everything_that_fits_a_frame() -> None:
 
 async def test_a_batch_never_has_more_messages_than_a_frame_may() -> None:
     """Very many small messages are taken in several batches."""
-    outbox = Outbox()
+    outbox = SendQueue()
     for _ in range(FRAME_MESSAGES_MAX + 5):
         outbox.put(b"")
     assert len(await outbox.take()) == FRAME_MESSAGES_MAX
@@ -71,7 +71,7 @@ async def test_a_batch_never_has_more_messages_than_a_frame_may() -> None:
 
 async def test_an_outbox_rejects_messages_above_the_frame_limit() -> None:
     """The caller gets an error; queued and later messages are not affected."""
-    outbox = Outbox()
+    outbox = SendQueue()
     outbox.put(b"x")
     with pytest.raises(InvalidInput, match=str(FRAME_BYTES_MAX)):
         outbox.put(bytes(FRAME_BYTES_MAX))
@@ -81,7 +81,7 @@ async def test_an_outbox_rejects_messages_above_the_frame_limit() -> None:
 
 async def test_a_pump_reports_sent_messages() -> None:
     """Each message is reported once, in order, and only after it was sent."""
-    outbox, left, taking = Outbox(), [], trio.Event()
+    outbox, left, taking = SendQueue(), [], trio.Event()
 
     class Slow:
         async def send(self, frame: bytes) -> None:
@@ -103,7 +103,7 @@ async def test_an_outbox_drops_the_oldest_beyond_its_limit() -> None:
     """The newest messages are kept, drops are counted, and the newest message is kept even if it
     exceeds the limit.
     """
-    outbox = Outbox(bytes_max=10)
+    outbox = SendQueue(bytes_max=10)
     for number in range(8):
         outbox.put(bytes([number]) * 3)
     assert outbox.statistics().dropped == 5
@@ -115,7 +115,7 @@ async def test_an_outbox_drops_the_oldest_beyond_its_limit() -> None:
 
 async def test_a_waiting_taker_survives_clearing_and_cancelling() -> None:
     """A task whose messages were cleared keeps waiting; a cancelled one removed none."""
-    outbox = Outbox()
+    outbox = SendQueue()
     taken: list[list[bytes]] = []
 
     async def take() -> None:
@@ -151,7 +151,7 @@ async def test_the_pump_sends_what_queued_meanwhile_as_one_frame(world) -> None:
 
     async with trio.open_nursery() as nursery:
         connection = await world.transport().dial(await world.serve(nursery, collect))
-        outbox = Outbox()
+        outbox = SendQueue()
         outbox.put(records.encode(HelloReply("first")))
         nursery.start_soon(pump, connection, outbox)
         for number in range(1000):

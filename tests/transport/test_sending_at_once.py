@@ -8,7 +8,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from flowactor.codec import records
 from flowactor.errors import Unavailable
-from flowactor.transport.link import Outbox, pump
+from flowactor.transport.link import SendQueue, pump
 from flowactor.transport.websocket import WebSocketConnection
 
 
@@ -16,7 +16,7 @@ async def linked(nursery):
     near, far = trio.socket.socketpair()
     near.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
     sender = WebSocketConnection(trio.SocketStream(near), b"", "far", is_client=True)
-    outbox = Outbox()
+    outbox = SendQueue()
     nursery.start_soon(pump, sender, outbox)
     await wait_all_tasks_blocked()
     return outbox, near, far

@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 
 from flowactor.identity import GroupId, NodeId, RunId
 from flowactor.protocol.requests import EventView
-from flowactor.web.axis import Axis
+from flowactor.web.axis import PercentAxis
 from flowactor.web.graph import draw_graph, without_repetitions
-from flowactor.web.history_rows import HistoryRows
-from flowactor.web.timeline import Timeline
+from flowactor.web.history_rows import DisplayRows
+from flowactor.web.timeline import RunTimeline
 
 SECOND = 1_000_000_000
 
@@ -27,10 +27,10 @@ def events(*told):
 
 
 def build_timeline(told, now_ns):
-    rows = HistoryRows()
+    rows = DisplayRows()
     for event in told:
         rows.read(event)
-    return Timeline(rows, now_ns)
+    return RunTimeline(rows, now_ns)
 
 
 def test_attempts_are_bars_with_pauses_between_them():
@@ -87,7 +87,7 @@ def test_idle_time_is_squeezed():
 @example(work=[(0, 2)], times=[0, 2])
 def test_the_axis_keeps_the_order_of_times(work, times):
     """Later times are further to the right, between 0 and 100, and ticks do not collide."""
-    axis = Axis(0, 10**18, work)
+    axis = PercentAxis(0, 10**18, work)
     places = [axis.position(time) for time in sorted(times)]
     assert places == sorted(places)
     assert 0 <= places[0] <= places[-1] <= 100

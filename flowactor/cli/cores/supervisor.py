@@ -55,7 +55,7 @@ _OUTPUT_BYTES_MAX: Final = 16 * 1024 * 1024
 _LINE_BYTES_MAX: Final = 4 * 1024 * 1024
 
 
-class Output:
+class LineWriter:
     """Writes whole lines to a file descriptor in a thread, so that the caller never blocks."""
 
     def __init__(self, descriptor: int, *, as_json: bool) -> None:
@@ -155,10 +155,12 @@ class Supervisor:
         self._last_ends: Final[dict[int, str]] = {}
         self._table_file.truncate(8 * ROW_LENGTH * (1 + max(plan["joined"] + plan["new"])))
         self._table: Final = memoryview(mmap.mmap(self._table_file.fileno(), 0)).cast("q")
-        errors = Output(2, as_json=plan["as_json"])
-        printed = errors if os.path.sameopenfile(1, 2) else Output(1, as_json=plan["as_json"])
+        errors = LineWriter(2, as_json=plan["as_json"])
+        printed = errors if os.path.sameopenfile(1, 2) else LineWriter(1, as_json=plan["as_json"])
         self._outputs: Final = {1: printed, 2: errors}
-        self._pipes: Final[dict[int, tuple[Output, bytes]]] = {}  # each with its unfinished line
+        self._pipes: Final[
+            dict[int, tuple[LineWriter, bytes]]
+        ] = {}  # each with its unfinished line
         self._seconds = 0  # counted, so that a suspension of the whole machine is not a hang
         self._start_by = self._stop_by = float("inf")
         self._ready_lines: list[str] | None = None

@@ -58,7 +58,7 @@ class DemoFailed(FlowactorError):
 
 
 @frozen
-class Summary:
+class DemoSummary:
     """The final counts. ``steps_recorded`` counts events in the histories, ``steps_executed``
     counts the lines that step bodies wrote to a file, and ``executed_again`` counts the steps that
     ran twice because of the kill.
@@ -109,7 +109,7 @@ class Demo:
     waiting_for: str = "the nodes to start"
     progress_at: float = field(factory=trio.current_time)
 
-    async def run(self) -> Summary:
+    async def run(self) -> DemoSummary:
         """Run the demo. All processes are stopped, however it ends.
 
         Raises:
@@ -151,7 +151,7 @@ class Demo:
                 noticed_at = now
                 self.say(f"still waiting for {self.waiting_for} ({describe_load()})")
 
-    async def _play(self, nodes: list[DemoNode], effects: Path) -> Summary:
+    async def _play(self, nodes: list[DemoNode], effects: Path) -> DemoSummary:
         self.say(f"starting {NODES} node processes")
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(running(nodes))
@@ -171,7 +171,7 @@ class Demo:
                 Counter(await recorded_steps(client.get_handle(name))) for name in self.board.orders
             ]
         executed = Counter((await trio.Path(effects).read_text(encoding="utf-8")).split())
-        return Summary(
+        return DemoSummary(
             orders=self.orders,
             orders_finished=self.board.finished,
             runs_moved=self.board.moved,
@@ -360,7 +360,7 @@ async def end_on_sigterm() -> None:
             raise KeyboardInterrupt
 
 
-def show(summary: Summary, output: Output) -> None:
+def show(summary: DemoSummary, output: Output) -> None:
     """Print the counts."""
     if output.as_json:
         output.document(asdict(summary))

@@ -51,7 +51,7 @@ SLOW_START_SECONDS: Final = 15.0
 
 
 @define(eq=False)
-class Supervisor:
+class DevSupervisor:
     """Runs one node process after another on the same data directory and addresses.
 
     Attributes:
@@ -355,7 +355,7 @@ def dev(
         source = parsed.file or Path(f"{parsed.module}.py")
         directory = data or default_directory("dev", source)
         dashboard = web or (DEFAULT_WEB_ADDRESS if is_free(DEFAULT_WEB_ADDRESS) else "127.0.0.1:0")
-        supervisor = Supervisor(
+        supervisor = DevSupervisor(
             target,
             directory,
             listen,

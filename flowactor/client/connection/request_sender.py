@@ -40,7 +40,7 @@ from flowactor.client.connection.channel import Channel
 from flowactor.client.connection.session import ClientSession
 from flowactor.client.connection.system import SystemEntropy
 from flowactor.codec.escaping import escaped
-from flowactor.concurrency.bridge import Call, LoopPortal
+from flowactor.concurrency.bridge import LoopPortal, PortalCall
 from flowactor.concurrency.window import Window
 from flowactor.errors import (
     DeadlineExceeded,
@@ -291,7 +291,7 @@ class RequestSender:
         with request_span(body, self.entropy) as trace:
             return await self.run(RequestSender.send_change, body, trace)
 
-    def _change_directly(self, call: Call, body: Mutation) -> None:
+    def _change_directly(self, call: PortalCall, body: Mutation) -> None:
         session, now = self._session, trio.current_time()
         if session is None or session.is_full or now - session.used_at > SESSION_IDLE_SECONDS_MAX:
             call.run(partial(self.send_change, body, ""))
@@ -588,7 +588,7 @@ class DirectChange:
 
     def __init__(
         self,
-        call: Call,
+        call: PortalCall,
         session: ClientSession,
         request: Request,
         resume: "Callable[[DirectChange], Awaitable[Answer]]",

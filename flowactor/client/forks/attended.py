@@ -7,7 +7,7 @@ from attrs import frozen
 
 from flowactor.client.bulk import BulkOperation
 from flowactor.client.exports import ExportedHistory
-from flowactor.client.forks.finished_work import Work
+from flowactor.client.forks.finished_work import RunWork
 from flowactor.client.forks.planning import (
     Matching,
     later_calls,
@@ -74,7 +74,7 @@ def preview(origin: ExportedHistory, repair: str = "") -> RetryPreview:
     """Describe the retry of a closed run. Raises like ``fork_request``."""
     origin = with_cause(origin, repair)
     history = origin.activations()
-    work = Work(origin)
+    work = RunWork(origin)
     point = retry_point(history, origin.status, work)
     finished = [call for call in later_calls(history, work, point, {}, "checked") if call.outcome]
     settled = work.settled_before(point) - set(point.redo) | {call.key for call in finished}

@@ -20,7 +20,10 @@ from flowactor.workflow import Activated
 
 
 def inherited_checkpoints(
-    origin: Sequence[HistoryRecord], history: Sequence[Activated], point: ForkPoint, plan: ForkPlan
+    origin: Sequence[HistoryRecord],
+    history: Sequence[Activated],
+    point: ForkPoint,
+    plan: ForkPlan,
 ) -> tuple[Checkpoint, ...]:
     """The checkpoints of the steps that the origin did not complete and the fork resumes.
 
@@ -46,7 +49,10 @@ def inherited_checkpoints(
 
 
 def with_resumed_steps(
-    origin: Sequence[HistoryRecord], history: Sequence[Activated], point: ForkPoint, plan: ForkPlan
+    origin: Sequence[HistoryRecord],
+    history: Sequence[Activated],
+    point: ForkPoint,
+    plan: ForkPlan,
 ) -> ForkPlan:
     """Fill in ``Forked.resumed``. If the origin is itself a fork, its own entries are passed on."""
     first, origin_id = plan.events[0], plan.origin.run_id
@@ -71,7 +77,10 @@ def with_resumed_steps(
 
 
 def _not_resumed(
-    origin: Sequence[HistoryRecord], history: Sequence[Activated], point: ForkPoint, plan: ForkPlan
+    origin: Sequence[HistoryRecord],
+    history: Sequence[Activated],
+    point: ForkPoint,
+    plan: ForkPlan,
 ) -> set[StepKey]:
     """The steps that the fork does not run, or runs from scratch."""
     arrived = (row.event for row in origin if isinstance(row, Arrived))

@@ -11,7 +11,7 @@ from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from flowactor.client.forks.effects import Effect, ForkPoint, effects_in, issued_in
+from flowactor.client.forks.effects import ForkPoint, RecordedEffect, effects_in, issued_in
 from flowactor.errors import InvalidInput
 from flowactor.identity import StepKey, describe_key
 from flowactor.machine.commands import (
@@ -47,7 +47,7 @@ class _Saga(NamedTuple):
         """True if the key belongs to the saga's task, or to a branch that began in its block."""
         return _is_within(key, self.mark.scope, self.mark.spawned)
 
-    def covers(self, effect: Effect) -> bool:
+    def covers(self, effect: RecordedEffect) -> bool:
         """True if the saga may have compensated this call."""
         if not self.mark.covered:
             is_in_block = self.contains(effect.key) and effect.number >= self.mark.first
@@ -119,8 +119,8 @@ class Compensations:
         for saga in undone:
             self._check_explained(saga)
         last = max(failed, *(saga.finished for saga in undone))
-        own: list[Effect] = []
-        others: list[Effect] = []
+        own: list[RecordedEffect] = []
+        others: list[RecordedEffect] = []
         for effect in self._effects:
             if first <= effect.position <= last:
                 if self._is_own(effect, undone):
@@ -173,12 +173,12 @@ class Compensations:
             if saga.contains(effect.key) and effect.number >= saga.mark.first
         }
 
-    def _between(self, start: int, stop: int) -> list[Effect]:
+    def _between(self, start: int, stop: int) -> list[RecordedEffect]:
         at = partial(bisect_left, self._effects, key=lambda effect: effect.position)
         return self._effects[at(start) : at(stop)]
 
     @staticmethod
-    def _is_own(effect: Effect, sagas: Sequence[_Saga]) -> bool:
+    def _is_own(effect: RecordedEffect, sagas: Sequence[_Saga]) -> bool:
         """True if the effect is inside or after a saga, False if it is in a parallel branch."""
         path = effect.key[0]
         return effect.is_in_handler or any(
@@ -269,7 +269,7 @@ class OldCompensations:
         likely = self._in_blocks(self._earlier) or self._earlier
         return next((each.key for each in likely if point.keeps(each)), None)
 
-    def _in_blocks(self, calls: Iterable[Effect]) -> list[Effect]:
+    def _in_blocks(self, calls: Iterable[RecordedEffect]) -> list[RecordedEffect]:
         """The calls below a suspect's line. For a compensation, that is the ``async with`` line."""
         starts = {_parse_site((), each.command.site) for each in self._suspects}
         return [each for each in calls if any(at.is_above(_site_of(each)) for at in starts)]
@@ -310,11 +310,11 @@ def _parse_site(path: tuple[int, ...], site: str) -> _CallSite:
     return _CallSite(path, function, int(line) if line.isdecimal() else 0)
 
 
-def _site_of(effect: Effect) -> _CallSite:
+def _site_of(effect: RecordedEffect) -> _CallSite:
     return _parse_site(effect.key[0], effect.command.site)
 
 
-def _names(calls: Sequence[Effect]) -> str:
+def _names(calls: Sequence[RecordedEffect]) -> str:
     """List the first few calls as ``before=`` accepts them. A bare name means the last call."""
     names = (
         describe_key(each.key) + ("#0" if each.is_step and not each.key[2] else "")

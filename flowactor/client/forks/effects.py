@@ -22,7 +22,7 @@ from flowactor.machine.operations import Advance
 from flowactor.workflow import Activated
 
 
-class Effect(NamedTuple):
+class RecordedEffect(NamedTuple):
     """A step or a message, with its index among all commands and the position of its activation."""
 
     number: int
@@ -55,7 +55,7 @@ class ForkPoint(NamedTuple):
     repeats: bool = False
     redo: tuple[StepKey, ...] = ()
 
-    def keeps(self, effect: Effect) -> bool:
+    def keeps(self, effect: RecordedEffect) -> bool:
         """True if the fork relies on the origin's call instead of repeating it."""
         return effect.position < self.position and effect.key not in self.redo
 
@@ -74,10 +74,10 @@ def issued_in(history: Sequence[Activated]) -> list[tuple[int, Command]]:
     ]
 
 
-def effects_in(issued: Sequence[tuple[int, Command]]) -> list[Effect]:
+def effects_in(issued: Sequence[tuple[int, Command]]) -> list[RecordedEffect]:
     """The steps and messages among the result of ``issued_in``."""
     return [
-        Effect(number, position, each.key if isinstance(each, Send) else each.step, each)
+        RecordedEffect(number, position, each.key if isinstance(each, Send) else each.step, each)
         for number, (position, each) in enumerate(issued)
         if isinstance(each, Send | ScheduleStep)
     ]

@@ -20,7 +20,7 @@ from attrs import evolve
 
 from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.compensations import Compensations
-from flowactor.client.forks.effects import Effect, ForkPoint, effects_in, issued_in
+from flowactor.client.forks.effects import ForkPoint, RecordedEffect, effects_in, issued_in
 from flowactor.codec.payloads.compact_form import comparable
 from flowactor.codec.record_layouts import without_later_fields
 from flowactor.identity import RunId, StepKey, describe_key
@@ -67,7 +67,7 @@ _NAMES_MAX: Final = 5
 _GENERATED_ID: Final = re.compile(r".*-[0-9a-f]{20}")
 
 
-class Work:
+class RunWork:
     """The calls of one run. Compensations and the calls that they have undone are left out.
 
     Attributes:
@@ -109,7 +109,7 @@ class Work:
         self.unclaimed: Final = [c for c in given if c.number not in claimed and not c.is_kept]
 
     def _outcomes(
-        self, effects: Sequence[Effect], events: Sequence[RunEvent]
+        self, effects: Sequence[RecordedEffect], events: Sequence[RunEvent]
     ) -> Iterator[tuple[StepKey, Outcome]]:
         for event in events:
             if isinstance(event, StepCompleted):
@@ -127,12 +127,12 @@ class Work:
     def _is_refused(self, send: Send) -> bool:
         return isinstance(self._answers.get(send.key), Rejected)
 
-    def calls(self) -> list[Effect]:
+    def calls(self) -> list[RecordedEffect]:
         """The calls that a retry may make again, including those that a saga has undone."""
         own = {each.key for each in self.effects} | self._undone
         return [each for each in self._every if each.key in own and _is_matched(each)]
 
-    def described(self, effect: Effect) -> EarlierCall:
+    def described(self, effect: RecordedEffect) -> EarlierCall:
         """A call with its arguments and its context, for display."""
         return self._checked(effect, {}, ())
 
@@ -274,7 +274,7 @@ class Work:
         return {number: evolve(calls[number], role=role) for number, role in roles}
 
     def _checked(
-        self, effect: Effect, joins: Mapping[str, RunId], restarted: Collection[str]
+        self, effect: RecordedEffect, joins: Mapping[str, RunId], restarted: Collection[str]
     ) -> EarlierCall:
         call = self.as_earlier(effect, joins)
         note = effect.command.note or CallNote()
@@ -318,7 +318,7 @@ class Work:
         completed = {target for key, target in starts if key in self.outcomes}
         return {target for _, target in starts} - joins.keys() - completed
 
-    def as_earlier(self, effect: Effect, joins: Mapping[str, RunId]) -> EarlierCall:
+    def as_earlier(self, effect: RecordedEffect, joins: Mapping[str, RunId]) -> EarlierCall:
         """Describe a call for a fork."""
         call = effect.command
         outcome = self.outcomes.get(effect.key)
@@ -356,7 +356,7 @@ def _cleanup(end: Command | None, events: Sequence[RunEvent]) -> set[StepKey]:
     return calls
 
 
-def _is_matched(effect: Effect) -> bool:
+def _is_matched(effect: RecordedEffect) -> bool:
     """False for the messages that a retry sends without looking for an earlier one."""
     send = effect.command
     return not isinstance(send, Send) or not (
@@ -374,7 +374,7 @@ def _sameness(call: EarlierCall) -> tuple[object, ...]:
     return call.kind, target, comparable(call.arguments), *sorted(context_in(call).items())
 
 
-def _is_child(effect: Effect) -> bool:
+def _is_child(effect: RecordedEffect) -> bool:
     return isinstance(effect.command, Send) and isinstance(effect.command.message, StartChild)
 
 

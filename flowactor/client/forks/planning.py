@@ -43,7 +43,7 @@ from flowactor.client.exports import ExportedHistory
 from flowactor.client.forks.checkpoints import inherited_checkpoints, with_resumed_steps
 from flowactor.client.forks.compensations import Compensations, OldCompensations
 from flowactor.client.forks.effects import ForkPoint, check_repeats
-from flowactor.client.forks.finished_work import Work, names_of
+from flowactor.client.forks.finished_work import RunWork, names_of
 from flowactor.codec.records import encode
 from flowactor.codec.sealing import Sealer
 from flowactor.errors import AlreadyExists, InvalidInput, NotFound
@@ -264,7 +264,7 @@ def restarted_children(origin: ExportedHistory) -> list[Send]:
     """The starts that a retry may send again, although their child has neither completed nor been
     compensated. Raises like ``fork_request``.
     """
-    if not (children := Work(origin).unfinished_children()):
+    if not (children := RunWork(origin).unfinished_children()):
         return []
     history = origin.activations()
     point = fork_point(history, origin.status, "")
@@ -278,7 +278,7 @@ def resumable_children(origin: ExportedHistory) -> set[StepKey]:
     """The starts of the children that a retry may retry too: those before its fork point. There
     are none if the run has finished a later call, because that may have undone their work.
     """
-    work = Work(origin)
+    work = RunWork(origin)
     position = fork_point(origin.activations(), origin.status, "").position
     if any(each.key in work.outcomes for each in work.effects if each.position >= position):
         return set()
@@ -492,7 +492,7 @@ def _plan(
     matching: str,
 ) -> ForkPlan:
     history = list(activations(origin.rows))
-    work = Work(origin)
+    work = RunWork(origin)
     if before:
         point = fork_point(history, origin.status, before)
         earlier = later_calls(history, work, point, joins, "")
@@ -534,7 +534,7 @@ def _plan(
     return evolve(plan, checkpoints=inherited_checkpoints(origin.rows, history, point, plan))
 
 
-def retry_point(history: Sequence[Activated], status: str, work: Work) -> ForkPoint:
+def retry_point(history: Sequence[Activated], status: str, work: RunWork) -> ForkPoint:
     """The fork point of a retry, which does not execute a finished call again."""
     point = fork_point(history, status, "")
     if not _records_compensations(history):
@@ -544,7 +544,7 @@ def retry_point(history: Sequence[Activated], status: str, work: Work) -> ForkPo
 
 def later_calls(
     history: Sequence[Activated],
-    work: Work,
+    work: RunWork,
     point: ForkPoint,
     joins: Mapping[str, RunId],
     matching: str,
@@ -603,7 +603,7 @@ def _check_unexplained(
 
 
 def _report(
-    workflow_id: str, work: Work, point: ForkPoint, earlier: Sequence[events.EarlierCall]
+    workflow_id: str, work: RunWork, point: ForkPoint, earlier: Sequence[events.EarlierCall]
 ) -> None:
     """Tell the caller of a retry what becomes of the calls that finished after its fork point."""
     if reused := [call.key for call in earlier if call.outcome is not None]:

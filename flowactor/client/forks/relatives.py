@@ -10,7 +10,7 @@ from typing import Final
 from flowactor.client.calls.histories import read_history
 from flowactor.client.connection.request_sender import RequestSender, expect
 from flowactor.client.exports import ExportedHistory
-from flowactor.client.forks.finished_work import Work, names_of
+from flowactor.client.forks.finished_work import RunWork, names_of
 from flowactor.client.forks.planning import era_of, restarted_children, resumable_children
 from flowactor.errors import InvalidInput, NotFound
 from flowactor.identity import RunId, StepKey
@@ -104,7 +104,7 @@ class Relatives:
         """
         joins: dict[str, RunId] = {}
         failed: dict[str, RunView] = {}
-        work = Work(origin)
+        work = RunWork(origin)
         for send in restarted_children(origin):
             assert isinstance(send.message, StartChild), "only a start has a child"
             child = await self.find(send.target)
@@ -127,7 +127,7 @@ class Relatives:
                 )
         return joins, list(failed.values())
 
-    async def _finished_in(self, start: Send, parent: Work, seen: set[RunId]) -> str:
+    async def _finished_in(self, start: Send, parent: RunWork, seen: set[RunId]) -> str:
         """Describe the work that a child or its forks have finished. Empty if there is none."""
         assert isinstance(start.message, StartChild), "only a start has a child"
         child = await self.find(start.target)
@@ -148,7 +148,7 @@ class Relatives:
         if run.status is RunStatus.COMPLETED:
             return f"all of {run.workflow_id!r}, which has completed"
         history = await read_history(self._sender, run.workflow_id, run.run_id, opened=True)
-        work = Work(history)
+        work = RunWork(history)
         if finished := work.finished(only_own=only_own):
             return f"{names_of(finished)} in {run.workflow_id!r}"
         if era_of(history) and not (only_own and work.fork_position):

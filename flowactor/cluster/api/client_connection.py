@@ -34,7 +34,7 @@ from flowactor.protocol.run_views import RunView, StepView
 from flowactor.protocol.validation import Serve, respond
 from flowactor.security import Role
 from flowactor.transport import message_batches as frames
-from flowactor.transport.link import Outbox, pump
+from flowactor.transport.link import SendQueue, pump
 from flowactor.workflow import without_traceback
 
 _REQUESTS_AT_ONCE: Final = 1024
@@ -126,7 +126,7 @@ class ClientConnection:
         self.unanswered: Final = unanswered
         self._queued: Final[deque[int]] = deque()  # the numbers of the answers in the outbox
         # The limit is checked before an answer is added, so the last answer may exceed it.
-        self.outbox: Final = Outbox(CLIENT_ANSWER_BYTES_MAX + FRAME_BYTES_MAX)
+        self.outbox: Final = SendQueue(CLIENT_ANSWER_BYTES_MAX + FRAME_BYTES_MAX)
         self.capacity: Final = trio.Semaphore(CLIENT_REQUESTS_MAX)
         self._serve: Final = serve if level >= OVERLOAD_RETRIES else _RetriesOfOldClient(serve)
         self._observer: Final = observer

@@ -36,7 +36,7 @@ _IDLE_POLLS: Final = 6
 
 
 @define(eq=False)
-class Trial:
+class IsolationTrial:
     """The turn of one run.
 
     Attributes:
@@ -77,8 +77,8 @@ class Trials:
         self._polling: Final = trio.Lock()
         self._wait_ends_at = inf
         self._one_needs_a_trial = False
-        self._current: Trial | None = None
-        self._trials: Final[dict[RunId, Trial]] = {}
+        self._current: IsolationTrial | None = None
+        self._trials: Final[dict[RunId, IsolationTrial]] = {}
         self._retrial = 0
         self._next_turn_at = inf
         self._changed = trio.Event()
@@ -111,7 +111,7 @@ class Trials:
     @asynccontextmanager
     async def of(
         self, run: RunState, retrial: int, seconds_max: float = inf
-    ) -> AsyncIterator[Trial | None]:
+    ) -> AsyncIterator[IsolationTrial | None]:
         """Wait for the run's turn, and hold it until the block is left. The steps of a run share
         its turn. Yields None if the turn has not come after ``seconds_max``.
         """
@@ -119,7 +119,7 @@ class Trials:
             self._retrial, self._next_turn_at = 0, trio.current_time() + GATHERING_SECONDS
         self._retrial = max(self._retrial, min(retrial, RETRIALS_MAX))
         rank = (retrial, run.started_ns, run.run_id)
-        trial = self._trials.setdefault(run.run_id, Trial(run.run_id, rank))
+        trial = self._trials.setdefault(run.run_id, IsolationTrial(run.run_id, rank))
         trial.bodies += 1
         try:
             with trio.move_on_after(seconds_max):
@@ -132,7 +132,7 @@ class Trials:
                 if trial is self._current:
                     self._begin_next()
 
-    async def _wait_for_turn(self, trial: Trial) -> None:
+    async def _wait_for_turn(self, trial: IsolationTrial) -> None:
         await trio.lowlevel.checkpoint()
         while not trial.has_begun:
             changed = self._changed
@@ -143,7 +143,7 @@ class Trials:
 
     def _begin_next(self) -> None:
         if self._current is not None:  # even after its end, an abandoned thread may be running
-            self._current.state = Trial.PASSED
+            self._current.state = IsolationTrial.PASSED
             self._passed(self._current.entries)
         waiting = (trial for trial in self._trials.values() if not trial.has_begun)
         self._current = max(waiting, key=lambda trial: trial.rank, default=None)

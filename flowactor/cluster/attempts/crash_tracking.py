@@ -12,7 +12,7 @@ from functools import partial, update_wrapper
 from types import CoroutineType, coroutine
 from typing import Any, Final, TypeVar, TypeVarTuple, cast
 
-from flowactor.cluster.attempts.crash_isolation import Trial
+from flowactor.cluster.attempts.crash_isolation import IsolationTrial
 from flowactor.cluster.attempts.flight_recorder import FlightRecorder, Work, pack
 from flowactor.cluster.runs.trio_isolation import without_trio
 from flowactor.identity import GroupId, RunId
@@ -58,7 +58,7 @@ class TrackedCalls:
         return cast("CallUserCode", partial(_call_recorded, self._recorder, packed))
 
     def begin_step(
-        self, call: StepCall, run_id: RunId, trial: Trial | None
+        self, call: StepCall, run_id: RunId, trial: IsolationTrial | None
     ) -> tuple[StepCall, Callable[[], None]]:
         """Record that a step body starts. Return the call to make instead, and a function to call
         when the body has ended.
@@ -68,7 +68,7 @@ class TrackedCalls:
         # to blame for the crashes that are aimed at it.
         may_kill = call.is_plain and not call.in_process and REAL_STEPS.get() is None
         work = Work.BLOCKING if may_kill else Work.WAITING
-        state, retrial = (Trial.NONE, 0) if trial is None else (trial.state, trial.retrial)
+        state, retrial = (IsolationTrial.NONE, 0) if trial is None else (trial.state, trial.retrial)
         entry = recorder.begin(pack(self._group, run_id, call.name, work, state, retrial))
         if trial is not None:
             trial.entries.add(entry)
@@ -79,7 +79,7 @@ class TrackedCalls:
             call = call.calling(tracked)
         return call, partial(self._end_step, entry, trial)
 
-    def _end_step(self, entry: int, trial: Trial | None) -> None:
+    def _end_step(self, entry: int, trial: IsolationTrial | None) -> None:
         if trial is not None:
             trial.entries.discard(entry)
         self._recorder.end(entry)

@@ -41,7 +41,7 @@ from typing import Final
 
 from attrs import frozen
 
-from flowactor.cluster.attempts.crash_isolation import Trial, Trials
+from flowactor.cluster.attempts.crash_isolation import IsolationTrial, Trials
 from flowactor.errors import StorageError
 from flowactor.identity import GroupId, RunId
 from flowactor.limits import SUSPICION_MAX
@@ -89,19 +89,24 @@ class Note:
     Attributes:
         step: the name of the step, or empty for workflow code.
         work: see ``Work``.
-        trial, retrial: see ``Trial``.
+        trial, retrial: see ``IsolationTrial``.
     """
 
     group: GroupId
     run_id: RunId
     step: str
     work: int
-    trial: int = Trial.NONE
+    trial: int = IsolationTrial.NONE
     retrial: int = 0
 
 
 def pack(
-    group: GroupId, run_id: RunId, step: str, work: int, trial: int = Trial.NONE, retrial: int = 0
+    group: GroupId,
+    run_id: RunId,
+    step: str,
+    work: int,
+    trial: int = IsolationTrial.NONE,
+    retrial: int = 0,
 ) -> bytes:
     """The entry of a note; see ``Note``."""
     return _ENTRY.pack(work, trial, retrial, 0, group, run_id.encode(), step.encode())
@@ -121,8 +126,8 @@ def blame(notes: Sequence[Note]) -> list[int]:
     works = {note.work for note in notes}
     trials = {note.trial for note in notes if note.work == Work.BLOCKING}
     if Work.RUNNING in works:
-        running = PERHAPS if Trial.IN_PROGRESS in trials else PROBABLY
-        others = {(Work.BLOCKING, Trial.NONE): HARDLY}
+        running = PERHAPS if IsolationTrial.IN_PROGRESS in trials else PROBABLY
+        others = {(Work.BLOCKING, IsolationTrial.NONE): HARDLY}
         return [
             running if note.work == Work.RUNNING else others.get((note.work, note.trial), NOT)
             for note in notes
@@ -130,9 +135,9 @@ def blame(notes: Sequence[Note]) -> list[int]:
     if Work.BLOCKING not in works:
         return [HARDLY for _ in notes]
     weights = {
-        Trial.NONE: PROBABLY,
-        Trial.IN_PROGRESS: PERHAPS if Trial.NONE in trials else PROBABLY,
-        Trial.PASSED: NOT if Trial.IN_PROGRESS in trials else PERHAPS,
+        IsolationTrial.NONE: PROBABLY,
+        IsolationTrial.IN_PROGRESS: PERHAPS if IsolationTrial.NONE in trials else PROBABLY,
+        IsolationTrial.PASSED: NOT if IsolationTrial.IN_PROGRESS in trials else PERHAPS,
     }
     return [weights[note.trial] if note.work == Work.BLOCKING else NOT for note in notes]
 
@@ -145,11 +150,11 @@ def suspects_among(notes: Sequence[Note]) -> list[Suspect]:
     """
     active = [note for note in notes if note.work != Work.WAITING] or notes
     executing = {note.run_id for note in active}
-    on_trial = {note.run_id for note in active if note.trial != Trial.NONE}
+    on_trial = {note.run_id for note in active if note.trial != IsolationTrial.NONE}
     retrial = 1 + max((note.retrial for note in active), default=0)
     suspects = []
     for note, weight in zip(notes, blame(notes), strict=True):
-        rivals = executing if note.trial == Trial.NONE else on_trial
+        rivals = executing if note.trial == IsolationTrial.NONE else on_trial
         is_shared = bool(note.step) and len(rivals) > 1
         if is_shared and note.run_id in on_trial and _joined_last(note, active):
             suspects.append(Suspect(note.run_id, note.step, weight or HARDLY, is_shared, retrial))
@@ -162,7 +167,9 @@ def _joined_last(note: Note, active: Sequence[Note]) -> bool:
     """True if this step may be the last one whose trial began. If no trial is in progress, their
     order is unknown, so that is true for all of them.
     """
-    return note.trial == Trial.IN_PROGRESS or all(x.trial != Trial.IN_PROGRESS for x in active)
+    return note.trial == IsolationTrial.IN_PROGRESS or all(
+        x.trial != IsolationTrial.IN_PROGRESS for x in active
+    )
 
 
 class FlightRecorder:
@@ -227,7 +234,7 @@ class FlightRecorder:
 
     def _passed(self, entries: Iterable[int]) -> None:
         for entry in entries:
-            self.memory[entry + 1] = Trial.PASSED
+            self.memory[entry + 1] = IsolationTrial.PASSED
 
     def _read(self) -> None:
         """Turn the entries that the previous process has left into suspects, and free the others.
@@ -258,7 +265,7 @@ class FlightRecorder:
         """None if the entry was not written completely, or by another version."""
         work, trial, retrial, _, group, run_id, step = _ENTRY.unpack_from(self.memory, entry)
         known = work <= Work.RUNNING or work - _SUSPECT in (HARDLY, PERHAPS, PROBABLY)
-        if not known or trial > Trial.PASSED:
+        if not known or trial > IsolationTrial.PASSED:
             return None
         try:
             run = RunId(run_id.rstrip(b"\0").decode("ascii"))

@@ -29,7 +29,7 @@ from attrs import evolve
 from flowactor._support.fast_frozen import fast_frozen
 from flowactor.cluster.attempts.at_most_once import StartRecords, final_failure
 from flowactor.cluster.attempts.builtin_steps import run_in_engine
-from flowactor.cluster.attempts.crash_isolation import Trial
+from flowactor.cluster.attempts.crash_isolation import IsolationTrial
 from flowactor.cluster.attempts.crash_tracking import TrackedCalls
 from flowactor.cluster.attempts.flight_recorder import HARDLY
 from flowactor.cluster.attempts.recorded_checkpoints import RecordedCheckpoints
@@ -293,7 +293,7 @@ class StepRunner:
         run: RunState,
         pending: PendingStep,
         taken: TakenSlots | RemoteAttempt,
-        trial: Trial | None,
+        trial: IsolationTrial | None,
         reports: AttemptReports,
     ) -> Attempt:
         """Build the ``StepInfo``, report the start, and note a local body in the flight
@@ -349,7 +349,7 @@ class StepRunner:
         run: RunState,
         pending: PendingStep,
         taken: TakenSlots | RemoteAttempt,
-        trial: Trial | None,
+        trial: IsolationTrial | None,
         reports: AttemptReports,
     ) -> bytes | Failure | None:
         """Like ``_execute``, unless the body may have started before."""
@@ -376,7 +376,7 @@ class StepRunner:
         run: RunState,
         pending: PendingStep,
         taken: TakenSlots | RemoteAttempt,
-        trial: Trial | None,
+        trial: IsolationTrial | None,
         reports: AttemptReports,
     ) -> bytes | Failure:
         """Run an attempt that has its slots, and enforce its timeouts."""

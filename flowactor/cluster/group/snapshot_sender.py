@@ -34,7 +34,7 @@ from typing import Final
 
 from attrs import Factory, define, frozen
 
-from flowactor.cluster.group.storage_ports import AppliedStates, Copy, Defer, DurableLog
+from flowactor.cluster.group.storage_ports import AppliedStates, Defer, DurableLog, StateCopy
 from flowactor.errors import StorageError, StorageFull, WorldError
 from flowactor.identity import GroupId, NodeId
 from flowactor.limits import (
@@ -86,7 +86,7 @@ class TransferRate:
 class _PreparedCopy:
     """A copy of the state, and the Raft snapshot that describes it."""
 
-    copy: Copy
+    copy: StateCopy
     snapshot: Snapshot
 
 
@@ -285,7 +285,7 @@ class SnapshotSender:
             if attempt == self._attempts:
                 self._states.copy(lambda copy: self._defer(partial(copied, copy)))
 
-        def copied(copy: Copy | WorldError) -> None:
+        def copied(copy: StateCopy | WorldError) -> None:
             if attempt != self._attempts:
                 return
             if isinstance(copy, WorldError):
@@ -297,7 +297,7 @@ class SnapshotSender:
                 lambda snapshot: self._defer(partial(described, copy, snapshot)),
             )
 
-        def described(copy: Copy, snapshot: Snapshot | StorageError | None) -> None:
+        def described(copy: StateCopy, snapshot: Snapshot | StorageError | None) -> None:
             if attempt != self._attempts:
                 return
             if isinstance(snapshot, StorageError):

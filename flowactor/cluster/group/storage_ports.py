@@ -65,7 +65,7 @@ class AppliedState(RowReader, Protocol):
         """Make the stored rows durable in the background, which advances ``durable_index``."""
 
 
-class Copy(Protocol):
+class StateCopy(Protocol):
     """A complete copy of a state, ready to be sent."""
 
     @property
@@ -100,7 +100,7 @@ class AppliedStates(Protocol):
     def current(self) -> AppliedState:
         """The state in use."""
 
-    def copy(self, done: Callable[[Copy | WorldError], None]) -> None:
+    def copy(self, done: Callable[[StateCopy | WorldError], None]) -> None:
         """Copy the stored state, then call ``done`` on the event loop. One copy at a time."""
 
     def drop_copy(self) -> None:

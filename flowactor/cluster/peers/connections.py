@@ -63,7 +63,7 @@ from flowactor.transport.hello import (
     level_of,
     outdated_hello,
 )
-from flowactor.transport.link import Outbox, dial_and_greet, keep_connected, pump
+from flowactor.transport.link import SendQueue, dial_and_greet, keep_connected, pump
 
 _REQUESTING: Final = encode(Heartbeat(asks=True))
 _ANSWERING: Final = encode(Heartbeat(asks=False))
@@ -92,7 +92,7 @@ class PeerConnection:
     def __init__(self, peer: NodeId, address: str) -> None:
         self.peer: Final = peer
         self.address: Final = address
-        self.outbox: Final = Outbox()
+        self.outbox: Final = SendQueue()
         self.connection: Connection | None = None
         self.scope = trio.CancelScope()
         self.dialling: Final = trio.CancelScope()

@@ -43,7 +43,7 @@ from flowactor.errors import StorageError, StorageFull
 from flowactor.identity import NodeId
 from flowactor.ports import Clock, Disk
 from flowactor.protocol.peer_messages import Marked
-from flowactor.storage import Mark, Marks, MarksFile
+from flowactor.storage import DirectoryMark, Marks, MarksFile
 from flowactor.storage.background_jobs import ask
 from flowactor.transport.hello import Hello, facts_of, outdated_hello
 
@@ -51,7 +51,7 @@ MARK_DIGITS: Final = 6
 """Length of the random word, which distinguishes two processes started from the same directory."""
 
 
-def is_behind(mark: Mark | None, known: Mark | None) -> bool:
+def is_behind(mark: DirectoryMark | None, known: DirectoryMark | None) -> bool:
     """True if a directory with ``mark`` is an old copy, given that its node has once had
     ``known``.
     """
@@ -64,7 +64,7 @@ def latest(marks: Marks, heard: Marked, own: NodeId) -> Marks:
     """``marks`` updated with a peer's marks."""
     others = dict(marks.others)
     for node, text in heard.marks:
-        mark, known = Mark.parse(text), others.get(node)
+        mark, known = DirectoryMark.parse(text), others.get(node)
         if mark is not None and node != own and (known is None or mark.count > known.count):
             others[node] = mark
     return evolve(marks, others=others)
@@ -92,7 +92,7 @@ class DiskMarks:
         disk: Disk,
         word: str,
         send: Callable[[Marked], None],
-        on_outdated: Callable[[Mark], None],
+        on_outdated: Callable[[DirectoryMark], None],
         on_failure: Callable[[StorageError], None],
     ) -> None:
         self._node: Final = node
@@ -104,7 +104,7 @@ class DiskMarks:
         self._on_failure: Final = on_failure
         self._marks = self._file.marks
         """All known marks. For this node, the durable one."""
-        self._next: Mark | None = Mark(self._file.next_count, word)
+        self._next: DirectoryMark | None = DirectoryMark(self._file.next_count, word)
         self._is_writing = False
         try:
             self._file.write(evolve(self._marks, own=self._next))
@@ -131,14 +131,14 @@ class DiskMarks:
             await clock.sleep(seconds)
             now = synced()
             if now != before and self._next is None:
-                self._next = Mark(self._file.next_count, self._word)
+                self._next = DirectoryMark(self._file.next_count, self._word)
             before = now
             if self._next is not None:
                 self._write()
 
     # -- others -----------------------------------------------------------------------------------
 
-    def expected(self, theirs: Hello) -> Mark | None:
+    def expected(self, theirs: Hello) -> DirectoryMark | None:
         """The latest known mark of the sender, if its hello has an older one, else None."""
         known = self._marks.others.get(NodeId(theirs.node))
         return known if is_behind(_mark_of(theirs), known) else None
@@ -157,7 +157,7 @@ class DiskMarks:
     def on_marks(self, heard: Marked) -> None:
         """Handle marks that a peer has sent."""
         for node, text in heard.marks:
-            mark = Mark.parse(text)
+            mark = DirectoryMark.parse(text)
             if node == self._node and mark is not None:
                 self.on_own_mark(mark)
         marks = latest(self._marks, heard, self._node)
@@ -165,7 +165,7 @@ class DiskMarks:
             self._marks = marks
             self._write()
 
-    def on_own_mark(self, known: Mark) -> None:
+    def on_own_mark(self, known: DirectoryMark) -> None:
         """Check this node's directory against a mark that another node knows of it."""
         if is_behind(self._marks.own, known):
             self._on_outdated(known)
@@ -198,5 +198,5 @@ class DiskMarks:
             self._write()
 
 
-def _mark_of(hello: Hello) -> Mark | None:
-    return Mark.parse(facts_of(hello).get("mark", ""))
+def _mark_of(hello: Hello) -> DirectoryMark | None:
+    return DirectoryMark.parse(facts_of(hello).get("mark", ""))

@@ -3,8 +3,9 @@
 Suppose that a run passes a growing conversation to each of its steps. Storing every version whole
 would make its history grow quadratically. So before the owner proposes a new history row:
 
-1. It scans the newest rows for large values, and keeps a few samples of each (a ``Candidate``).
-   Since these come from the history, a new owner continues where the previous one stopped.
+1. It scans the newest rows for large values, and keeps a few samples of each (a
+   ``CandidateValue``). Since these come from the history, a new owner continues where the previous
+   one stopped.
 2. ``_seal`` picks the candidate that resembles the new value most, and *seals* the value (see
    ``codec.sealing``) as a small delta followed by the bytes of that earlier value, its *base*.
 3. ``_sealed_from`` describes the result as *pieces*, each ``(row, offset, length)``. The delta is a
@@ -35,7 +36,7 @@ from flowactor.codec import records
 from flowactor.codec.sealing import HEAD, is_delta, key_id_of, plain_size
 from flowactor.codec.similar_values import (
     CANDIDATES_MAX,
-    Candidate,
+    CandidateValue,
     most_similar,
     samples_of,
     worth_keeping,
@@ -97,7 +98,7 @@ class _Sealed(NamedTuple):
     stored: bytes
     own: bytes
     pieces: tuple[Piece, ...]
-    candidate: Candidate | None
+    candidate: CandidateValue | None
 
 
 class EarlierValues:
@@ -120,7 +121,7 @@ class EarlierValues:
         self._run_by_size: Final = run_by_size
         self._in_engine: Final = in_engine
         self._scanned = 1  # the newest row that was searched for candidates
-        self._candidates: Sequence[Candidate] = ()
+        self._candidates: Sequence[CandidateValue] = ()
         self._sampled: dict[object, bytes] = {}  # of the latest values, to spare opening them
 
     def pack_advance(self, advance: Advance, done: Callable[[Advance, bytes], None]) -> None:
@@ -192,7 +193,7 @@ class EarlierValues:
         """Sample the newest large values in ``rows``, and forget candidates before the row
         ``first``.
         """
-        found, room = list[Candidate](), _SCAN_BYTES_MAX
+        found, room = list[CandidateValue](), _SCAN_BYTES_MAX
         places = [(*row, value) for row in rows for value in _large_values(row[1])]
         for number, whole, value in reversed(places[-CANDIDATES_MAX:]):
             size = plain_size(value)
@@ -202,7 +203,7 @@ class EarlierValues:
             except UnsealError:
                 continue
             at = locate(value, whole)
-            found.append(Candidate(number, at, len(value), size, samples, is_delta(value)))
+            found.append(CandidateValue(number, at, len(value), size, samples, is_delta(value)))
             if (room := room - size) < 0:
                 break
         known = [each for each in self._candidates if each.row >= first] + found[::-1]
@@ -321,7 +322,9 @@ class EarlierValues:
         new = _sealed_from(parts, similar, pieces, own_row, may_copy=outlives)
         samples = self._sampled[_hint(new.stored)] = samples_of(value)
         place = (own_row, 0, len(new.stored))
-        return new._replace(candidate=Candidate(*place, len(value), samples, is_delta(new.stored)))
+        return new._replace(
+            candidate=CandidateValue(*place, len(value), samples, is_delta(new.stored))
+        )
 
 
 def _sealed_from(

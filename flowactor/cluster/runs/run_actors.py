@@ -45,7 +45,7 @@ from flowactor.cluster.runs.code_session import QueryRequest
 from flowactor.cluster.runs.deploy_sample import DeploySample
 from flowactor.cluster.runs.residency import IdleRuns, YoungRuns
 from flowactor.cluster.runs.run_actor import Recheck, RunActor, RunActorMessage
-from flowactor.cluster.runs.run_scheduler import Scheduler
+from flowactor.cluster.runs.run_scheduler import ActorScheduler
 from flowactor.cluster.runs.unloading import Unloader
 from flowactor.cluster.runs.variable_actors import VariableActors
 from flowactor.codec.records import encode
@@ -92,7 +92,7 @@ class RunActors:
     def __init__(
         self,
         tasks: Tasks,
-        turns: Scheduler,
+        turns: ActorScheduler,
         *,
         node: NodeId,
         group: ExecutionGroup,

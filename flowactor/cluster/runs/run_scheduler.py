@@ -24,7 +24,7 @@ OnEnd = Callable[[RunActor, Exception | None], None]
 """Called when an actor and all of its tasks have ended, with the error if it has crashed."""
 
 
-class Scheduler(Protocol):
+class ActorScheduler(Protocol):
     """Drives run actors."""
 
     def add(self, actor: RunActor, on_end: OnEnd) -> None:
@@ -32,7 +32,7 @@ class Scheduler(Protocol):
 
 
 class RunScheduler:
-    """The ``Scheduler`` for Trio. Actors get turns for as long as ``run`` is running."""
+    """The ``ActorScheduler`` for Trio. Actors get turns for as long as ``run`` is running."""
 
     _tasks: trio.Nursery
 
@@ -43,7 +43,7 @@ class RunScheduler:
         self._actors: Final[dict[_ScheduledActor, None]] = {}
 
     def add(self, actor: RunActor, on_end: OnEnd) -> None:
-        """See ``Scheduler``."""
+        """See ``ActorScheduler``."""
         scheduled = _ScheduledActor(actor, on_end)
         self._actors[scheduled] = None
         actor.on_mail = partial(self._due.put_always, scheduled)

@@ -62,8 +62,8 @@ def event_views(
     """Yield the events in one history row of a group. Their payloads are in the stored form.
 
     Their ordinals start at the row's ordinal. An activation is followed by the events it consumed
-    and then by its commands (``machine.history.Journal``). It can have thousands of them, so only
-    those in ``part`` are converted.
+    and then by its commands (``machine.history.HistoryJournal``). It can have thousands of them, so
+    only those in ``part`` are converted.
     """
     if not row.data:
         return

@@ -47,8 +47,8 @@ from flowactor.cluster.user_code.watchdog import (
     CodeLimits,
     CodeWatch,
     Interrupted,
-    Task,
     Watched,
+    WatchedTask,
 )
 from flowactor.concurrency import Promise
 from flowactor.concurrency.bridge import Crossing, has_mock_clock
@@ -74,7 +74,7 @@ _REPLAYS_KEPT: Final = 16
 """How many replays are remembered for callers that will ask again. Each may hold a large answer."""
 
 
-class _Work(Task, Protocol):
+class _Work(WatchedTask, Protocol):
     """Something to do for a worker."""
 
     def work(self, worker: "_Worker") -> None: ...
@@ -287,7 +287,7 @@ class _ThreadRun:
 
     @property
     def progress(self) -> int:
-        """See ``Task``."""
+        """See ``WatchedTask``."""
         return self._run.progress
 
     # -- called by the engine ---------------------------------------------------------------------
@@ -304,11 +304,11 @@ class _ThreadRun:
         self._side.submit(self)
 
     def answers_request(self, item: tuple[Ticket, Request] | None) -> bool:
-        """See ``Task``."""
+        """See ``WatchedTask``."""
         return item is not None and isinstance(item[1], Query)
 
     def give_up(self, item: tuple[Ticket, Request] | None, reason: str) -> None:
-        """See ``Task``. Also answers all queries that wait."""
+        """See ``WatchedTask``. Also answers all queries that wait."""
         self._is_given_up = True
         if item is None:
             return
@@ -321,7 +321,7 @@ class _ThreadRun:
     def postpone(
         self, item: tuple[Ticket, Request] | None, reason: str
     ) -> Callable[[], None] | None:
-        """See ``Task``. Until the retry, the run looks as if its code were still at work."""
+        """See ``WatchedTask``. Until the retry, the run looks as if its code were still at work."""
         if item is None or self.answers_request(item):
             self.give_up(item, reason)
             return None
@@ -391,15 +391,15 @@ class _Call:
             yield row
 
     def answers_request(self, item: None) -> bool:  # noqa: ARG002
-        """See ``Task``."""
+        """See ``WatchedTask``."""
         return True
 
     def give_up(self, item: None, reason: str) -> None:  # noqa: ARG002
-        """See ``Task``."""
+        """See ``WatchedTask``."""
         self.outcome.fail(QueryFailed(reason))
 
     def postpone(self, item: None, reason: str) -> None:
-        """See ``Task``."""
+        """See ``WatchedTask``."""
         self.give_up(item, reason)
 
     def work(self, worker: _Worker) -> None:

@@ -76,7 +76,7 @@ class Interrupted(SystemExit):
     """Raised in code that was given up. Its thread ends; Python reports no ``SystemExit`` then."""
 
 
-class Task(Protocol):
+class WatchedTask(Protocol):
     """The current work of a thread.
 
     Attributes:
@@ -158,11 +158,11 @@ class Watched:
 
     def __init__(self) -> None:
         self.turn = 0
-        self.work: tuple[Task, Any] | None = None
+        self.work: tuple[WatchedTask, Any] | None = None
         self.stall: _Stall | None = None
-        self.given_up: Task | None = None
+        self.given_up: WatchedTask | None = None
 
-    def begin(self, task: Task, item: Any) -> None:
+    def begin(self, task: WatchedTask, item: Any) -> None:
         """The thread begins to work."""
         self.turn += 1
         self.work = task, item
@@ -198,7 +198,7 @@ class CodeWatch:
         self._places: Final[set[str]] = set()
         self._stirred: trio.Event | None = None
         self._has_work = False  # since the last look
-        self._postponed: Final[deque[tuple[Task, Callable[[], None]]]] = deque()
+        self._postponed: Final[deque[tuple[WatchedTask, Callable[[], None]]]] = deque()
         self._looked_ns = 0
         self._retried_ns = 0
 
@@ -279,7 +279,7 @@ class CodeWatch:
             self._retry_next(now_ns)
         return displaced
 
-    def _postpone(self, thread: Watched, stall: _Stall, task: Task, item: Any) -> bool:
+    def _postpone(self, thread: Watched, stall: _Stall, task: WatchedTask, item: Any) -> bool:
         """Interrupt the code if it is blocked, or at a line where other code was. Return True if
         so. Without the second rule, each run of a faulty workflow would delay all others.
         """
@@ -303,7 +303,7 @@ class CodeWatch:
                 retry()
                 return
 
-    def _abandon(self, thread: Watched, stall: _Stall, task: Task) -> bool:
+    def _abandon(self, thread: Watched, stall: _Stall, task: WatchedTask) -> bool:
         """Prepare to interrupt a thread. Return False if it has just ended this work: it may be at
         the code of another run.
         """
@@ -313,7 +313,7 @@ class CodeWatch:
         thread.given_up, stall.used_ns = task, 0
         return True
 
-    def _judge(self, thread: Watched, stall: _Stall, task: Task, item: Any) -> None:
+    def _judge(self, thread: Watched, stall: _Stall, task: WatchedTask, item: Any) -> None:
         """Report a blocked thread, and end its code after a while."""
         if thread.given_up is task:
             if stall.is_running and stall.used_ns >= _CLEAN_UP_NS:

@@ -99,7 +99,7 @@ from flowactor.protocol.workers import (
 )
 from flowactor.security import EVERYTHING, Account
 from flowactor.transport import message_batches as frames
-from flowactor.transport.link import Outbox, pump
+from flowactor.transport.link import SendQueue, pump
 from flowactor.workflow import StepCall, StepInfo
 from flowactor.workflow.names import has_label, is_label
 
@@ -123,7 +123,7 @@ class _Link:
 
     def __init__(self, connection: Connection, join: Join, account: Account) -> None:
         self.remote: Final = connection.remote
-        self.outbox: Final = Outbox(sys.maxsize)  # nothing may be dropped; offers bound its size
+        self.outbox: Final = SendQueue(sys.maxsize)  # nothing may be dropped; offers bound its size
         self.taker: Taker[RemoteAttempt] = Taker(join, account, self.send)
         self.attempts: dict[int, RemoteAttempt] = {}
         self.held: set[str] = set()

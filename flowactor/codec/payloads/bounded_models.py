@@ -16,7 +16,7 @@ from attrs import frozen
 
 from flowactor.codec.payloads.context import CALL
 from flowactor.codec.payloads.guard import may_vary, schema_nodes
-from flowactor.codec.payloads.input_work import FAILED_ATTEMPT, MODEL_FIELDS, Work, size_of
+from flowactor.codec.payloads.input_work import FAILED_ATTEMPT, MODEL_FIELDS, InputWork, size_of
 
 _LARGE_ITEMS: Final = 10_000
 """Smaller input gets all of its errors, which a form shows next to its fields."""
@@ -30,7 +30,7 @@ _NOT_SCHEMAS: Final = frozenset(
 )
 
 
-def validate(cls: Any, value: Any, work: Work | None) -> Any:
+def validate(cls: Any, value: Any, work: InputWork | None) -> Any:
     """Like ``cls.model_validate``. ``work`` is None for a recorded value, which has no limits."""
     if CALL.differences is not None and _traits_of(cls).has_factories:
         CALL.differences.may_have_filled = True
@@ -136,7 +136,7 @@ def _counted(node: dict[str, Any], kind: str) -> dict[str, Any]:
     """Wrap one node of a schema in the validator that charges its cost to ``CALL.work``."""
     if kind in _SETS | _MAPS:
         keys = "items_schema" if kind in _SETS else "keys_schema"
-        node[keys] = _calling("after", Work.count_key, node.get(keys, {"type": "any"}))
+        node[keys] = _calling("after", InputWork.count_key, node.get(keys, {"type": "any"}))
     if kind in _COLLECTIONS:
         return _calling("before", _count_items, node)
     if kind == "union":
@@ -148,13 +148,13 @@ def _counted(node: dict[str, Any], kind: str) -> dict[str, Any]:
     return node
 
 
-def _count_items(work: Work, value: Any) -> None:
+def _count_items(work: InputWork, value: Any) -> None:
     if isinstance(value, list | tuple | dict):
         work.spend(len(value) // 4)
 
 
 def _calling(
-    when: str, count: Callable[[Work, Any], object], schema: dict[str, Any]
+    when: str, count: Callable[[InputWork, Any], object], schema: dict[str, Any]
 ) -> dict[str, Any]:
     """A schema that calls ``count`` before or after ``schema``, and takes over its reference."""
 

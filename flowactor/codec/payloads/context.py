@@ -89,7 +89,7 @@ class _Call(threading.local):
         refusal: why that value must be refused, even if the error was caught on the way, as a union
             does when it tries its next member.
         elements: how many elements the ranges and networks in that value stand for.
-        work: the ``input_work.Work`` of a value that has limits, else None.
+        work: the ``input_work.InputWork`` of a value that has limits, else None.
         named: the classes whose names the encoder has written, because no hint names them.
             It also has the class and name of each member of a large enum that was written.
         doubts: see ``changes.classes.collecting_doubts``.

@@ -54,7 +54,7 @@ import attrs
 from flowactor.codec.payloads.context import CALL
 from flowactor.codec.payloads.declared_classes import classes_in, is_declared, was_sent
 from flowactor.codec.payloads.fields import layout_of
-from flowactor.codec.payloads.input_work import Work, WorkExceeded
+from flowactor.codec.payloads.input_work import InputWork, WorkExceeded
 from flowactor.codec.payloads.key_methods import only_reads_fields
 from flowactor.codec.payloads.types import BUILTIN, TypeMismatch, is_fielded, is_model, type_name
 from flowactor.limits import EXPANDED_ELEMENTS_MAX, EXPONENT_MAX, NUMBER_BITS_MAX
@@ -124,7 +124,7 @@ def with_work_limit(decode: Callable[[*Ts], T], /, *args: *Ts) -> T:
     call = CALL
     if call.work:
         return decode(*args)
-    call.work = Work(args)
+    call.work = InputWork(args)
     try:
         return decode(*args)
     except WorkExceeded as error:

@@ -38,7 +38,7 @@ class WorkExceeded(BaseException):
     """Ends the reading at once. A union or a validator would continue after an ``Exception``."""
 
 
-class Work:
+class InputWork:
     """The work that reading ``given`` has cost so far. Its methods raise ``WorkExceeded`` beyond a
     limit.
     """

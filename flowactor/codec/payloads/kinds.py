@@ -49,7 +49,7 @@ from flowactor.limits import PATTERN_CHARACTERS_MAX
 
 
 @frozen
-class Kind:
+class WireKind:
     """A type with a wire form of its own. ``write`` returns builtins; ``read`` gets them back, and
     raises ``ValueError`` or ``TypeError`` if they are something else.
     """
@@ -120,16 +120,18 @@ def _zone_key(zone: zoneinfo.ZoneInfo) -> str:
 
 
 _POSIX, _WINDOWS = pathlib.PurePosixPath, pathlib.PureWindowsPath
-KINDS: Final[dict[type, Kind]] = {
-    fractions.Fraction: Kind(str, _fraction),
-    complex: Kind(lambda value: [value.real, value.imag], _complex),
-    range: Kind(lambda value: [value.start, value.stop, value.step], lambda plain: range(*plain)),
-    bytearray: Kind(bytes, _bytearray),
-    re.Pattern: Kind(lambda x: [x.pattern, x.flags], _pattern),
-    dt.timezone: Kind(_timezone_parts, _timezone),
-    zoneinfo.ZoneInfo: Kind(_zone_key, _zone),
+KINDS: Final[dict[type, WireKind]] = {
+    fractions.Fraction: WireKind(str, _fraction),
+    complex: WireKind(lambda value: [value.real, value.imag], _complex),
+    range: WireKind(
+        lambda value: [value.start, value.stop, value.step], lambda plain: range(*plain)
+    ),
+    bytearray: WireKind(bytes, _bytearray),
+    re.Pattern: WireKind(lambda x: [x.pattern, x.flags], _pattern),
+    dt.timezone: WireKind(_timezone_parts, _timezone),
+    zoneinfo.ZoneInfo: WireKind(_zone_key, _zone),
     **{
-        cls: Kind(str, cls)
+        cls: WireKind(str, cls)
         for cls in (
             ipaddress.IPv4Address,
             ipaddress.IPv6Address,

@@ -68,7 +68,7 @@ class Unusual(Exception):
     """The reference must process the whole value."""
 
 
-class Shape(enum.Enum):
+class HintShape(enum.Enum):
     """The kinds of type hint that have generated code. Each value is the name of a method of the
     two generators.
     """
@@ -87,24 +87,24 @@ class Shape(enum.Enum):
     MODEL = "model"
 
 
-def shape_of(hint: Any) -> Shape | None:
+def shape_of(hint: Any) -> HintShape | None:
     """The shape of a bare hint, or None if only the reference handles the type."""
     origin = origin_of(hint)
     if has_converter(hint):
         return None
-    tests: tuple[tuple[Shape, Callable[[], bool]], ...] = (
-        (Shape.ANY, lambda: is_any(hint)),
-        (Shape.ATOM, lambda: hint in ATOMS),
-        (Shape.TEXT, lambda: hint in TEXTS),
-        (Shape.LITERAL, lambda: origin is typing.Literal and _are_keys(typing.get_args(hint))),
-        (Shape.UNION, lambda: is_union(hint)),
-        (Shape.LIST, lambda: origin in SEQUENCES),
-        (Shape.TUPLE, lambda: is_tuple(hint)),
-        (Shape.DICT, lambda: origin in MAPPINGS and bool(key_types(hint))),
-        (Shape.TYPED_DICT, lambda: is_typed_dict(hint)),
-        (Shape.ENUM, lambda: is_enum(hint) and _is_simple_enum(hint)),
-        (Shape.MODEL, lambda: is_model(hint) and _is_simple_model(hint)),
-        (Shape.OBJECT, lambda: is_fielded(hint) and object_hints(hint) is not None),
+    tests: tuple[tuple[HintShape, Callable[[], bool]], ...] = (
+        (HintShape.ANY, lambda: is_any(hint)),
+        (HintShape.ATOM, lambda: hint in ATOMS),
+        (HintShape.TEXT, lambda: hint in TEXTS),
+        (HintShape.LITERAL, lambda: origin is typing.Literal and _are_keys(typing.get_args(hint))),
+        (HintShape.UNION, lambda: is_union(hint)),
+        (HintShape.LIST, lambda: origin in SEQUENCES),
+        (HintShape.TUPLE, lambda: is_tuple(hint)),
+        (HintShape.DICT, lambda: origin in MAPPINGS and bool(key_types(hint))),
+        (HintShape.TYPED_DICT, lambda: is_typed_dict(hint)),
+        (HintShape.ENUM, lambda: is_enum(hint) and _is_simple_enum(hint)),
+        (HintShape.MODEL, lambda: is_model(hint) and _is_simple_model(hint)),
+        (HintShape.OBJECT, lambda: is_fielded(hint) and object_hints(hint) is not None),
     )
     return next((shape for shape, test in tests if test()), None)
 

@@ -31,7 +31,7 @@ from flowactor.codec.payloads.value_classes import announce
 from flowactor.codec.shortcuts.common import (
     ATOMS,
     Functions,
-    Shape,
+    HintShape,
     Unusual,
     model_hints,
     referents,
@@ -48,7 +48,7 @@ _LONG: Final = 16
 Test = Callable[[], bool]
 
 
-class Snapshot(Protocol):
+class ValueSnapshot(Protocol):
     """The state of a value at one moment, from which a reader can get a private copy."""
 
     is_reusable: bool
@@ -68,7 +68,7 @@ class Snapshot(Protocol):
         """
 
 
-def snapshot_of(value: Any, tree: list[Any] | None, *, for_reader: bool) -> Snapshot | None:
+def snapshot_of(value: Any, tree: list[Any] | None, *, for_reader: bool) -> ValueSnapshot | None:
     """Take a snapshot, or return None if a copy might differ from the decoded value.
 
     Args:
@@ -315,10 +315,10 @@ def _copier(cls: Any) -> Callable[[Any, _Parts], Any]:
     if isinstance(cls, enum.EnumType):
         announce(cls)  # as decoding would
         return lambda member, _parts: member
-    if shape is Shape.MODEL and not uses_enum_values(cls):
+    if shape is HintShape.MODEL and not uses_enum_values(cls):
         announce(cls)
         return _model_copier(cls)
-    if shape is Shape.OBJECT and constructor_code(cls) is None:
+    if shape is HintShape.OBJECT and constructor_code(cls) is None:
         return _object_copier(cls)
     raise Unusual
 

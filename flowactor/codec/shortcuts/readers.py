@@ -6,8 +6,8 @@ field ``sku: str``. The reader of that class checks that the map has one entry, 
 unexpected, it returns ``other(plain)`` instead, which asks the reference decoder
 (``payloads.decoder``). See ``shortcuts.common`` for the terms.
 
-``_Readers`` has one method for each ``Shape`` of hint, which returns the lines of the function. In
-these lines, ``plain`` is the wire form and ``cls`` is the hint. ``source.name(obj)`` makes an
+``_Readers`` has one method for each ``HintShape`` of hint, which returns the lines of the function.
+In these lines, ``plain`` is the wire form and ``cls`` is the hint. ``source.name(obj)`` makes an
 object available as a global variable, and ``source.link(hint)`` does so for the reader of another
 hint.
 
@@ -57,7 +57,7 @@ from flowactor.codec.shortcuts.common import (
     ATOMS,
     Function,
     Functions,
-    Shape,
+    HintShape,
     Source,
     atom_types,
     indented,
@@ -352,7 +352,7 @@ class _Readers:
         shapes = [shape_of(member) for member in members]
         names = [tag.rpartition(".")[2] for tag in map(tag_of, members) if tag]
         is_ambiguous = any(look_alikes(members)) or len(set(names)) < len(names)
-        if is_ambiguous or {None, Shape.ANY} & set(shapes):
+        if is_ambiguous or {None, HintShape.ANY} & set(shapes):
             return [*lines, _OTHER]
         lines.append(f"model = {source.name(_model_name)}(plain)")
         lines.append(
@@ -360,15 +360,15 @@ class _Readers:
         )
         for member, shape in zip(members, shapes, strict=True):
             read, tag = source.link(member), tag_of(member)
-            if shape is Shape.MODEL:
+            if shape is HintShape.MODEL:
                 is_allowed = "" if self._short else " and tag"
                 lines.append(f"if model == {tag!r}{is_allowed}: return {read}(plain)")
             elif tag is not None:
                 is_member = f"type(tag) is tuple and len(tag) == 2 and tag[0] == {tag!r}"
                 lines.append(f"if {is_member}: return {read}(tag[1])")
-            elif shape is Shape.LIST:
+            elif shape is HintShape.LIST:
                 lines.append(f"if type(plain) in ARRAYS: return {read}(plain)")
-            elif shape in (Shape.DICT, Shape.TYPED_DICT):
+            elif shape in (HintShape.DICT, HintShape.TYPED_DICT):
                 lines.append(f"if type(plain) in MAPS and model is None: return {read}(plain)")
         return [*lines, _OTHER]
 

@@ -4,9 +4,9 @@ Both caches give exactly the result that the codec would. A miss only costs time
 behaves the same with or without them.
 
 **Skipping the decoder.** A payload is often decoded by the process that has just encoded it.
-Copying a value (see ``copies.Snapshot``) is much cheaper than decoding it, but is wasted if another
-process reads the payload. So the cache learns where copies pay off. It tells call sites apart by
-``where``, the text that names a value in error messages. For the result of a step:
+Copying a value (see ``copies.ValueSnapshot``) is much cheaper than decoding it, but is wasted if
+another process reads the payload. So the cache learns where copies pay off. It tells call sites
+apart by ``where``, the text that names a value in error messages. For the result of a step:
 
 1. The first result is encoded without a copy. ``written`` puts a marker into ``_WRITTEN``.
 2. The workflow decodes that payload. ``take`` finds the marker, and adds ``where`` to
@@ -35,7 +35,7 @@ from typing import Any, Final, NamedTuple
 from flowactor.codec.cbor import ARRAY, head
 from flowactor.codec.payloads.context import ACTIVE, CALL
 from flowactor.codec.shortcuts.common import Function, tree_parts
-from flowactor.codec.shortcuts.copies import Snapshot, Test, snapshot_of
+from flowactor.codec.shortcuts.copies import Test, ValueSnapshot, snapshot_of
 from flowactor.limits import RECENT_VALUES_BYTES_MAX
 
 BYTES_MIN: Final = 4096
@@ -76,7 +76,7 @@ class Copy(NamedTuple):
     argument: int
     start: int
     encoded: Encoded
-    snapshot: Snapshot
+    snapshot: ValueSnapshot
     is_for_run: bool = False
 
 
@@ -89,7 +89,7 @@ class _Checked(NamedTuple):
     """
 
     parameters: object
-    snapshot: Snapshot
+    snapshot: ValueSnapshot
     is_wire: bool
 
 
@@ -108,7 +108,7 @@ class _Watched(NamedTuple):
     is_list: bool
     items: list[Any]
     is_unchanged: Test
-    snapshot: Snapshot | None
+    snapshot: ValueSnapshot | None
 
 
 class _Written(NamedTuple):

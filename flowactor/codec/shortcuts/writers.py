@@ -1,6 +1,6 @@
 """Generates a function for each type that writes the bytes of its values. See ``shortcuts.common``.
 
-``_Writers`` has one method for each ``Shape`` of type hint, which returns the lines of the
+``_Writers`` has one method for each ``HintShape`` of type hint, which returns the lines of the
 function. In these lines, ``cls`` is the hint and ``x`` is the part that is being written. ``other``
 is the fallback, which passes a value to the reference encoder (``payloads.encoder``).
 ``source.name(obj)`` makes any other object available as a global variable.
@@ -65,7 +65,7 @@ from flowactor.codec.shortcuts.common import (
     SAFE_DEPTH,
     Function,
     Functions,
-    Shape,
+    HintShape,
     Source,
     Unusual,
     atom_types,
@@ -279,7 +279,7 @@ class _Writers:
         """
         hint = bare(hint)
         shape, atoms = shape_of(hint), atom_types(hint)
-        function = "BY_CLASS[type(x)]" if shape is Shape.ANY else otherwise or source.link(hint)
+        function = "BY_CLASS[type(x)]" if shape is HintShape.ANY else otherwise or source.link(hint)
         lines = [
             f"elif type(x) is {cls.__name__}: {line}"
             for cls, line in _WRITE_ATOM.items()
@@ -465,7 +465,7 @@ class _Writers:
             other, member = _by_reference(hint), chosen.get(cls)
             if member is None:
                 return other
-            tag = None if shape_of(member) is Shape.MODEL else tag_of(member)
+            tag = None if shape_of(member) is HintShape.MODEL else tag_of(member)
             return _named(tag, self._by_hint[member], other)
 
         return ["x = value", *self._part(hint, source, f"{source.name(Functions(make))}[type(x)]")]
@@ -475,11 +475,11 @@ class _Writers:
         other, shape = _by_reference(Any), shape_of(cls)
         if cls in ATOMS or cls in (list, dict):
             return self._by_hint[cls]
-        if shape is Shape.TEXT or cls is tuple:
+        if shape is HintShape.TEXT or cls is tuple:
             return _named(tag_of(cls), self._by_hint[cls], other)
-        if shape not in (Shape.MODEL, Shape.OBJECT, Shape.ENUM):
+        if shape not in (HintShape.MODEL, HintShape.OBJECT, HintShape.ENUM):
             return other
-        write = _named(None if shape is Shape.MODEL else tag_of(cls), self._by_hint[cls], other)
+        write = _named(None if shape is HintShape.MODEL else tag_of(cls), self._by_hint[cls], other)
 
         def write_findable(value: Any, out: bytearray, depth: int) -> None:
             findable(cls)

@@ -43,7 +43,7 @@ from typing import TYPE_CHECKING
 from flowactor._support.lazy_names import import_on_first_use
 
 if TYPE_CHECKING:
-    from flowactor.concurrency.bridge.calls import Call, LoopPortal
+    from flowactor.concurrency.bridge.calls import LoopPortal, PortalCall
     from flowactor.concurrency.bridge.crossing import Crossing, PassEnd
     from flowactor.concurrency.bridge.event_loops import (
         AsyncioLoop,
@@ -62,12 +62,12 @@ else:
 
 __all__ = [
     "AsyncioLoop",
-    "Call",
     "Crossing",
     "EventLoop",
     "LoopPortal",
     "OwnThread",
     "PassEnd",
+    "PortalCall",
     "checkpoint",
     "current_loop",
     "has_mock_clock",

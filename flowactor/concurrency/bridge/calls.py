@@ -51,10 +51,10 @@ class LoopPortal:
         """
         if current_loop() is self._loop and FORKS.depth == self._fork_depth:
             return await function(*args)
-        result: T = await self.ask(Call.run, lambda: function(*args))
+        result: T = await self.ask(PortalCall.run, lambda: function(*args))
         return result
 
-    async def ask(self, begin: "Callable[[Call, T], None]", argument: T) -> Any:
+    async def ask(self, begin: "Callable[[PortalCall, T], None]", argument: T) -> Any:
         """Like ``call``, but without starting a task: ``begin(call, argument)`` runs in the portal
         loop, and must make sure that the call is answered.
         """
@@ -64,9 +64,11 @@ class LoopPortal:
         reply = here.reply()
         if here is self._loop:
             await trio.lowlevel.checkpoint_if_cancelled()
-            calls.begin(call := Call(calls, None, reply), begin, argument)
+            calls.begin(call := PortalCall(calls, None, reply), begin, argument)
         else:
-            here.call(self._loop, calls.begin, call := Call(calls, here, reply), begin, argument)
+            here.call(
+                self._loop, calls.begin, call := PortalCall(calls, here, reply), begin, argument
+            )
             if calls.is_closed:
                 call.refuse()
         try:
@@ -86,9 +88,9 @@ class LoopPortal:
         if FORKS.depth != self._fork_depth:
             raise CallerError(_FORKED)
         reply: _BlockingReply[T] = _BlockingReply()
-        call = Call(self._calls, None, reply)
+        call = PortalCall(self._calls, None, reply)
         inbox = self._loop.inbox
-        inbox.put(self._calls.begin, call, Call.run, lambda: function(*args))
+        inbox.put(self._calls.begin, call, PortalCall.run, lambda: function(*args))
         inbox.flush()
         if self._calls.is_closed:
             call.refuse()
@@ -105,11 +107,11 @@ class LoopPortal:
         """
         if FORKS.depth != self._fork_depth:
             return
-        call = Call(self._calls, None, _BlockingReply())
+        call = PortalCall(self._calls, None, _BlockingReply())
         if get_ident() == self._thread:
-            self._calls.begin(call, Call.run, function)
+            self._calls.begin(call, PortalCall.run, function)
         else:
-            self._loop.inbox.put(self._calls.begin, call, Call.run, function)
+            self._loop.inbox.put(self._calls.begin, call, PortalCall.run, function)
             self._loop.inbox.flush()
 
 
@@ -120,7 +122,7 @@ class _OpenCalls:
         self.loop: Final = current_loop()
         self.tasks: Final = tasks
         self.end: Final = end_of_thread()
-        self.open: Final[dict[Call, None]] = {}
+        self.open: Final[dict[PortalCall, None]] = {}
         self.is_closed = False
         if not self.end.is_set:
             self.end.then(self._close_after_crash)
@@ -135,7 +137,9 @@ class _OpenCalls:
                 with suppress(Exception):  # only ``begin`` matters, and others may need the loop
                     function(*arguments)
 
-    def begin(self, call: "Call", begin: "Callable[[Call, T], None]", argument: T) -> None:
+    def begin(
+        self, call: "PortalCall", begin: "Callable[[PortalCall, T], None]", argument: T
+    ) -> None:
         if self.is_closed:
             call.refuse()
             return
@@ -159,7 +163,7 @@ class _OpenCalls:
             self.loop.inbox.deliver()
 
 
-class Call:
+class PortalCall:
     """A call from another loop, or from a thread without one, as its portal sees it.
 
     Attributes:

@@ -23,7 +23,7 @@ _PAUSE_SECONDS_MAX: Final = 0.5
 """A longer pause counts as this much towards a warning, since one pause is not a lasting limit."""
 
 
-class Usage(NamedTuple):
+class UsageCounters(NamedTuple):
     """The counters that the watchdog reads before and after it sleeps.
 
     Attributes:
@@ -39,7 +39,9 @@ class Usage(NamedTuple):
     throttled: int
 
 
-def starved_seconds(before: Usage, after: Usage, slept: float, switch_interval: float) -> float:
+def starved_seconds(
+    before: UsageCounters, after: UsageCounters, slept: float, switch_interval: float
+) -> float:
     """How long the process could not run while the watchdog slept for ``slept`` seconds."""
     late = after.time - before.time - slept
     unused = late - (after.cpu_time - before.cpu_time)

@@ -19,7 +19,7 @@ from flowactor._support.fork_safety import after_fork
 from flowactor._support.timed_queue import sleep
 from flowactor.concurrency import system_clock
 from flowactor.concurrency.cpu_limit import throttling_statistics
-from flowactor.concurrency.gil.starvation import Usage
+from flowactor.concurrency.gil.starvation import UsageCounters
 
 OnLine = Callable[[FrameType], None]
 
@@ -29,12 +29,14 @@ process_time: Final = time.process_time
 _LIBC: Final = ctypes.PyDLL(None)
 
 
-def usage() -> Usage:
+def usage() -> UsageCounters:
     """Read the clocks and the kernel's counters without releasing the GIL."""
     wakeups = 0
     if sys.platform == "linux":
         wakeups = resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
-    return Usage(monotonic(), process_time(), wakeups, sum(map(throttled_periods, _statistics())))
+    return UsageCounters(
+        monotonic(), process_time(), wakeups, sum(map(throttled_periods, _statistics()))
+    )
 
 
 @cache

@@ -32,7 +32,7 @@ from flowactor.machine.call_identities import STABLE_KEYS, new_cause
 from flowactor.machine.events import Reminder, ReplyReceived, RunEvent, SignalReceived
 from flowactor.machine.failures import Failure
 from flowactor.machine.live_state import LiveState
-from flowactor.machine.migration.slots import Slots, SlotState
+from flowactor.machine.migration.slots import SlotPlacements, SlotState
 from flowactor.machine.notices import MessageRedelivered, MessagesDiscarded
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.overlay import RowOverlay
@@ -99,7 +99,7 @@ class FailedMessages:
             active.
     """
 
-    def __init__(self, rows: RowOverlay, slots: Slots, live: LiveState) -> None:
+    def __init__(self, rows: RowOverlay, slots: SlotPlacements, live: LiveState) -> None:
         self._page: Final = rows.page
         self._rows: Final = ChainedRows(rows, live.journal)
         self._slots: Final = slots

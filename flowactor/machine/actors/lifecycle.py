@@ -72,7 +72,7 @@ from flowactor.machine.level import (
     SEARCHABLE_CONTEXTS,
 )
 from flowactor.machine.live_state import LiveState
-from flowactor.machine.migration.slots import Slots
+from flowactor.machine.migration.slots import SlotPlacements
 from flowactor.machine.notices import ActorHandled, ActorIdled, ActorWoke
 from flowactor.machine.operations import Advance, InboxRef
 from flowactor.machine.ownership import Ownership
@@ -126,7 +126,7 @@ class KeyedActors:
     """
 
     def __init__(
-        self, rows: RowOverlay, slots: Slots, live: LiveState, ownership: Ownership
+        self, rows: RowOverlay, slots: SlotPlacements, live: LiveState, ownership: Ownership
     ) -> None:
         self.rows: Final = ActorRows(rows, live.records)
         self.watch: Final = BuiltInWatch(rows, slots, self.rows)

@@ -4,7 +4,7 @@ from bisect import bisect_left, insort
 from typing import Final
 
 from flowactor.identity import RunId, Slot
-from flowactor.machine.migration.slots import Slots, SlotState
+from flowactor.machine.migration.slots import SlotPlacements, SlotState
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.schema import RUN_ID, SLOT, declare_table
 from flowactor.ports import RowWrite, Table
@@ -23,7 +23,7 @@ class Reminders:
         in_order: the earliest time of each slot, sorted. Read-only.
     """
 
-    def __init__(self, rows: RowOverlay, slots: Slots, table: Table = REMINDERS) -> None:
+    def __init__(self, rows: RowOverlay, slots: SlotPlacements, table: Table = REMINDERS) -> None:
         self._table: Final = table.name
         self.next_ns: int | None = None
         self._rows: Final = rows

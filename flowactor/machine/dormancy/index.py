@@ -19,7 +19,7 @@ from flowactor.codec import records
 from flowactor.codec.record_layouts import record
 from flowactor.identity import NodeId, RunId, Slot
 from flowactor.machine.actors.reminders import Reminders
-from flowactor.machine.migration.slots import Slots, SlotState
+from flowactor.machine.migration.slots import SlotPlacements, SlotState
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.run_records import RunRecords, StoredTable
 from flowactor.machine.rows.schema import RUN_ID, SLOT, declare_table
@@ -111,7 +111,7 @@ class DormantRuns:
         totals: for each label, its total in each slot. Empty if no run is dormant. Read-only.
     """
 
-    def __init__(self, rows: RowOverlay, slots: Slots, run_records: RunRecords) -> None:
+    def __init__(self, rows: RowOverlay, slots: SlotPlacements, run_records: RunRecords) -> None:
         self._rows: Final = rows
         self._slots: Final = slots
         self._records: Final = run_records.table(DORMANT_RUNS)

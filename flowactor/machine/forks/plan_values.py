@@ -34,7 +34,7 @@ from attrs import evolve
 
 from flowactor.codec import records
 from flowactor.codec.sealing import Sealer
-from flowactor.codec.similar_values import Candidate, most_similar, samples_of, worth_keeping
+from flowactor.codec.similar_values import CandidateValue, most_similar, samples_of, worth_keeping
 from flowactor.errors import InvalidInput, UnsealError
 from flowactor.limits import DELTA_BYTES_MIN, OPERATION_BYTES_MAX
 from flowactor.machine.commands import SetVariable
@@ -183,7 +183,9 @@ def packed(plan: ForkPlan, sealer: Sealer) -> ForkPlan:
     given = plain_values(plan)
     places = count()
     values: list[PlanValue] = []
-    candidates: list[Candidate] = []  # possible bases; the ``row`` of each is its index in the list
+    candidates: list[
+        CandidateValue
+    ] = []  # possible bases; the ``row`` of each is its index in the list
     variables = {each.name: each for each in plan.commands if isinstance(each, SetVariable)}
 
     def list_value(place: int, value: bytes) -> bytes:
@@ -198,7 +200,9 @@ def packed(plan: ForkPlan, sealer: Sealer) -> ForkPlan:
             # The sealer may have used a base of the candidate instead. The length tells which.
             lengths = ((each, len(_stored(values, each))) for each in _chain(values, best.row))
             base = next(each for each, length in lengths if length == base_length)
-        new = Candidate(len(values), 0, len(stored), len(value), samples_of(value), bool(delta))
+        new = CandidateValue(
+            len(values), 0, len(stored), len(value), samples_of(value), bool(delta)
+        )
         candidates[:] = worth_keeping([*candidates, new])
         values.append(PlanValue(place, stored[: len(stored) - base_length], base))
         return b""

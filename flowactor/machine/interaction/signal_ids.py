@@ -29,8 +29,8 @@ from flowactor.identity import ACTOR_VERSION, UNIQUE_ID_PREFIX, RunId, Slot, slo
 from flowactor.limits import ID_USES_SECONDS, NANOSECONDS, SIGNAL_ID_SECONDS, SIGNAL_IDS_SWEPT
 from flowactor.machine.actors.reminders import Reminders
 from flowactor.machine.call_identities import STABLE_KEYS
-from flowactor.machine.history import Journal
-from flowactor.machine.migration.slots import Slots
+from flowactor.machine.history import HistoryJournal
+from flowactor.machine.migration.slots import SlotPlacements
 from flowactor.machine.replies import Started
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.overlay import RowOverlay
@@ -77,7 +77,7 @@ class AcceptedStart:
 class SignalIds:
     """The signal ids of a group."""
 
-    def __init__(self, rows: RowOverlay, journal: Journal, slots: Slots) -> None:
+    def __init__(self, rows: RowOverlay, journal: HistoryJournal, slots: SlotPlacements) -> None:
         self._rows: Final = ChainedRows(rows, journal)
         self.expiries: Final = Reminders(rows, slots, SIGNAL_ID_EXPIRIES)
         self.added = 0

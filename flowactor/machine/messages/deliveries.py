@@ -22,7 +22,7 @@ from flowactor.limits import (
 )
 from flowactor.machine.messages.lanes import EXPIRY_NS
 from flowactor.machine.messages.operations import Delivery, Lane, Posted, Settlement, Stamp
-from flowactor.machine.messages.outbox import Outbox, Waiting
+from flowactor.machine.messages.outbox import GroupOutbox, Waiting
 
 _PATIENCE_NS: Final = MESSAGE_PATIENCE_SECONDS * NANOSECONDS
 _PAUSE_NS_MIN: Final = int(LOOK_SECONDS * NANOSECONDS)
@@ -59,7 +59,7 @@ class Route:
         self._pauses.clear()
 
     def deliveries(
-        self, outbox: Outbox, slots: Sequence[Slot], now_ns: int
+        self, outbox: GroupOutbox, slots: Sequence[Slot], now_ns: int
     ) -> tuple[Delivery, ...]:
         """Return as many deliveries as fit into one operation, for the targets in ``slots``.
         ``now_ns`` is log time.
@@ -87,7 +87,7 @@ class Route:
         return tuple(found)
 
     def _due(
-        self, outbox: Outbox, slots: Sequence[Slot], now_ns: int
+        self, outbox: GroupOutbox, slots: Sequence[Slot], now_ns: int
     ) -> Iterator[tuple[Slot, Lane, Mapping[int, Waiting]]]:
         """Yield the lanes that are not backing off, starting where the last full operation
         stopped.

@@ -41,19 +41,19 @@ from flowactor.machine.messages.operations import (
     Stamp,
 )
 from flowactor.machine.messages.receive import receive
-from flowactor.machine.migration.slots import Slots, SlotState
+from flowactor.machine.migration.slots import SlotPlacements, SlotState
 from flowactor.machine.notices import MessageHandled, MessageSent
 from flowactor.machine.queues.turns import turn_of
 from flowactor.machine.replies import Done, Rejected
 from flowactor.machine.requests.state import MachineState
 
 
-class Exchange:
+class MessageExchange:
     """The rules of one group, as sender and as target. One log entry handles at most ``at_once``
     messages directly, and the rest go through the outbox.
     """
 
-    def __init__(self, state: MachineState, slots: Slots, at_once: int) -> None:
+    def __init__(self, state: MachineState, slots: SlotPlacements, at_once: int) -> None:
         self._state: Final = state
         self._live: Final = state.live
         self._outbox: Final = state.live.outbox

@@ -4,8 +4,8 @@ Every message gets an *answer*, which says whether the target's group accepted i
 also get a *reply*, which arrives later as a separate message: the outcome of a run or of an update.
 
 To add a kind, add its record to ``Message``, ``payload_of`` and ``describe_message``, and its rule
-to ``receive``. To reply later, keep the sender's ``Address`` and call ``Outbox.reply``. Workflow
-code calls ``send``, and then ``answer_to`` or ``reply_to``.
+to ``receive``. To reply later, keep the sender's ``Address`` and call ``GroupOutbox.reply``.
+Workflow code calls ``send``, and then ``answer_to`` or ``reply_to``.
 """
 
 import enum

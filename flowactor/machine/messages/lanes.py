@@ -23,7 +23,7 @@ from flowactor.codec import records
 from flowactor.identity import Slot, slot_of
 from flowactor.limits import LANE_EXPIRY_SECONDS, LANE_SWEEP_SLOTS_MAX, NANOSECONDS, SLOTS
 from flowactor.machine.messages.operations import Answer, Lane
-from flowactor.machine.migration.slots import Slots, SlotState
+from flowactor.machine.migration.slots import SlotPlacements, SlotState
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.schema import SLOT, declare_table
 
@@ -51,7 +51,7 @@ class Handled(NamedTuple):
 class Lanes:
     """The lanes to all targets of a group."""
 
-    def __init__(self, rows: ChainedRows, slots: Slots) -> None:
+    def __init__(self, rows: ChainedRows, slots: SlotPlacements) -> None:
         self._rows: Final = rows
         self._slots: Final = slots
         self._sweep: tuple[Any, ...] | None = rows.get(LANE_SWEEP.name, _SWEEP)

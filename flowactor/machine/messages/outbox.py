@@ -28,7 +28,7 @@ from flowactor.machine.messages.kinds import (
 )
 from flowactor.machine.messages.operations import Lane
 from flowactor.machine.messages.relations import Relations
-from flowactor.machine.migration.slots import Slots, SlotState
+from flowactor.machine.migration.slots import SlotPlacements, SlotState
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.schema import RUN_ID, SLOT, declare_table
@@ -57,7 +57,7 @@ def outcome_of(run: RunState | RunSummary) -> Outcome:
     return Outcome(run.status, run.result or b"", run.failure, run.reason)
 
 
-class Outbox:
+class GroupOutbox:
     """The messages of all runs in served slots.
 
     Attributes:
@@ -67,7 +67,7 @@ class Outbox:
         unanswered: how many rows have no answer.
     """
 
-    def __init__(self, rows: ChainedRows, slots: Slots) -> None:
+    def __init__(self, rows: ChainedRows, slots: SlotPlacements) -> None:
         self._rows: Final = rows
         self.relations: Final = Relations(rows)
         self.new: Final[deque[tuple[Lane, int, Send]]] = deque()

@@ -69,7 +69,7 @@ from flowactor.machine.migration.operations import (
     page_check,
 )
 from flowactor.machine.migration.rows import Place, copies, deletions
-from flowactor.machine.migration.slots import SlotPlacement, Slots, SlotState
+from flowactor.machine.migration.slots import SlotPlacement, SlotPlacements, SlotState
 from flowactor.machine.notices import MoveWentOn, SlotsLeft
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.rows.overlay import RowOverlay
@@ -153,7 +153,7 @@ class SlotMigrations:
         self,
         rows: RowOverlay,
         *,
-        slots: Slots,
+        slots: SlotPlacements,
         live: LiveState,
         ownership: Ownership,
         sessions: Sessions,

@@ -55,7 +55,7 @@ class SlotPlacement:
     group: GroupId = NOBODY
 
 
-class Slots:
+class SlotPlacements:
     """The placement of every slot. A row is a range of slots with equal placement.
 
     Args:

@@ -32,7 +32,7 @@ from flowactor.machine.actors.lifecycle import KeyedActors
 from flowactor.machine.events import SignalReceived
 from flowactor.machine.live_state import LiveState
 from flowactor.machine.messages.kinds import Address, TellQueue
-from flowactor.machine.migration.slots import Slots
+from flowactor.machine.migration.slots import SlotPlacements
 from flowactor.machine.ownership import Ownership
 from flowactor.machine.queues.declared import Declaration
 from flowactor.machine.queues.turns import TURNS, in_turn
@@ -87,7 +87,7 @@ class Declarations:
     def __init__(
         self,
         rows: ChainedRows,
-        slots: Slots,
+        slots: SlotPlacements,
         live: LiveState,
         actors: KeyedActors,
         owners: Ownership,

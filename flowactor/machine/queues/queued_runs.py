@@ -30,7 +30,7 @@ from flowactor.limits import QUEUE_ANCESTORS_MAX
 from flowactor.machine.commands import Send
 from flowactor.machine.forks.plan import ForkStart
 from flowactor.machine.messages.kinds import ParentClose, SlotHolder, StartChild, TellQueue, Wanted
-from flowactor.machine.messages.outbox import Outbox
+from flowactor.machine.messages.outbox import GroupOutbox
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords
 from flowactor.machine.start_policy import QueuePlace
 from flowactor.machine.state import RunState
@@ -73,7 +73,7 @@ Inspect = Callable[[RunId], AbstractContextManager[RunState | None]]
 class QueuedRuns:
     """The queued runs of a group, waiting or admitted."""
 
-    def __init__(self, records: RunRecords, outbox: Outbox) -> None:
+    def __init__(self, records: RunRecords, outbox: GroupOutbox) -> None:
         self._runs: Final = records.table(QUEUED_RUNS)
         self._holders: Final = records.table(SLOT_HOLDERS)
         self._outbox: Final = outbox

@@ -18,7 +18,7 @@ from flowactor.identity import StepKey
 from flowactor.limits import QUEUE_PRIORITY_MAX
 from flowactor.machine.commands import Send
 from flowactor.machine.messages.kinds import TellQueue, Wanted
-from flowactor.machine.messages.outbox import Outbox
+from flowactor.machine.messages.outbox import GroupOutbox
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords
 from flowactor.machine.rows.tables import pack_key
 from flowactor.machine.start_policy import QueuePlace
@@ -53,7 +53,7 @@ def name_in_queue(step: StepKey) -> str:
 class QueuedSteps:
     """The queued steps of a group."""
 
-    def __init__(self, records: RunRecords, outbox: Outbox) -> None:
+    def __init__(self, records: RunRecords, outbox: GroupOutbox) -> None:
         self._steps: Final = records.table(QUEUED_STEPS)
         self._outbox: Final = outbox
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from flowactor.identity import SCHEDULE_TYPE, RunId, actor_of
 from flowactor.machine.actors.rows import ENTRY, ActorRows
-from flowactor.machine.migration.slots import Slots, SlotState
+from flowactor.machine.migration.slots import SlotPlacements, SlotState
 from flowactor.machine.queues.counts import SCHEDULE_COUNTS, new_outcomes
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.tables import WORKFLOWS
@@ -22,7 +22,7 @@ _SCHEDULE: Final = f"{SCHEDULE_TYPE}/"
 class BuiltInWatch:
     """Follows the schedules and queues in the hash slots that a group serves."""
 
-    def __init__(self, rows: RowOverlay, slots: Slots, actors: ActorRows) -> None:
+    def __init__(self, rows: RowOverlay, slots: SlotPlacements, actors: ActorRows) -> None:
         self._rows: Final = rows
         self._slots: Final = slots
         self._actors: Final = actors

@@ -16,7 +16,7 @@ from flowactor.identity import TASK_TYPE, NodeId, RunId, Slot
 from flowactor.limits import REQUEST_NUMBER_MAX
 from flowactor.machine.actors.reminders import Reminders
 from flowactor.machine.level import QUEUE_APART
-from flowactor.machine.migration.slots import Slots
+from flowactor.machine.migration.slots import SlotPlacements
 from flowactor.machine.replies import RunStatus
 from flowactor.machine.retention.attributes import (
     Attributes,
@@ -76,7 +76,7 @@ class RetentionIndex:
     """
 
     def __init__(
-        self, overlay: RowOverlay, rows: ChainedRows, records: RunRecords, slots: Slots
+        self, overlay: RowOverlay, rows: ChainedRows, records: RunRecords, slots: SlotPlacements
     ) -> None:
         self._rows: Final = rows
         self._filings: Final = records.table(FILING_RECORDS)

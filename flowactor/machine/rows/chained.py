@@ -3,7 +3,7 @@
 from typing import Any, Final
 
 from flowactor.codec.records import encode_plain
-from flowactor.machine.history import Journal
+from flowactor.machine.history import HistoryJournal
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.ports import RowWrite
 
@@ -11,7 +11,7 @@ from flowactor.ports import RowWrite
 class ChainedRows:
     """Adds every write to the digest chain, so replicas can be compared without reading rows."""
 
-    def __init__(self, rows: RowOverlay, journal: Journal) -> None:
+    def __init__(self, rows: RowOverlay, journal: HistoryJournal) -> None:
         self.get: Final = rows.get
         self.scan: Final = rows.scan
         self._rows: Final = rows

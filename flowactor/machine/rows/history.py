@@ -15,7 +15,7 @@ from flowactor.codec.payloads.marks import StartInput
 from flowactor.codec.record_layouts import record
 from flowactor.identity import RunId
 from flowactor.machine.events import RunStarted
-from flowactor.machine.history import HISTORY, Arrived, Held, HistoryRecord, Journal
+from flowactor.machine.history import HISTORY, Arrived, Held, HistoryJournal, HistoryRecord
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.run_records import ResidentTable, RunRecords, StoredTable
 from flowactor.machine.rows.schema import RUN_ID, declare_table
@@ -93,7 +93,7 @@ class HistoryRows:
         old: its keys are the open runs that have obsolete rows. Read-only.
     """
 
-    def __init__(self, overlay: RowOverlay, journal: Journal, tables: RunRecords) -> None:
+    def __init__(self, overlay: RowOverlay, journal: HistoryJournal, tables: RunRecords) -> None:
         self._overlay: Final = overlay
         self._journal: Final = journal
         self._old: Final = tables.table(OLD_HISTORIES)

@@ -18,7 +18,7 @@ from typing import Any, Final, Generic, TypeVar, overload
 
 from flowactor.codec import records
 from flowactor.identity import RunId
-from flowactor.machine.history import Journal
+from flowactor.machine.history import HistoryJournal
 from flowactor.machine.rows.schema import LAST, RUN_ID, all_tables, declare_table
 from flowactor.ports import RowReader, RowWrite, merged_page
 
@@ -61,7 +61,7 @@ def resident_tables() -> list[str]:
 class StoredRecords(Generic[_Record]):
     """A group's records in a ``StoredTable``. The digest covers them through the journal."""
 
-    def __init__(self, name: str, rows: RowReader, journal: Journal) -> None:
+    def __init__(self, name: str, rows: RowReader, journal: HistoryJournal) -> None:
         self._name: Final = name
         self._rows: Final = rows
         self._journal: Final = journal
@@ -169,7 +169,7 @@ class RunRecords:
         tally: event counts since the metrics last collected them. They are not replicated state.
     """
 
-    def __init__(self, rows: RowReader, journal: Journal) -> None:
+    def __init__(self, rows: RowReader, journal: HistoryJournal) -> None:
         self.tally: Final[defaultdict[tuple[str, ...], int]] = defaultdict(int)
         self.resident: Final = {name: ResidentRecords[object](name) for name in resident_tables()}
         self._stored: Final = {

@@ -550,25 +550,25 @@ class NodeProcess:
 
     @property
     def current(self) -> "NodeProcess":
-        """See ``States``."""
+        """See ``AppliedStates``."""
         return self
 
     def copy(self, done: Callable[[CoreCopy | WorldError], None]) -> None:
-        """See ``States``."""
+        """See ``AppliedStates``."""
         if self.alive:
             self._states.copy(done)
 
     def drop_copy(self) -> None:
-        """See ``States``."""
+        """See ``AppliedStates``."""
         if self.alive:
             self._states.drop_copy()
 
     def incoming(self) -> CoreIncoming:
-        """See ``States``."""
+        """See ``AppliedStates``."""
         return self._states.incoming
 
     def replace(self) -> "NodeProcess":
-        """See ``States``."""
+        """See ``AppliedStates``."""
         self._states.replace()
         self._state = self._states.current
         return self

@@ -38,7 +38,7 @@ class SnapshotStore:
 
 
 class CoreCopy:
-    """See ``storage_ports.Copy``."""
+    """See ``storage_ports.StateCopy``."""
 
     def __init__(self, image: Image, after: Callable[..., None]) -> None:
         self.image: Final = image
@@ -167,7 +167,7 @@ class CoreStates:
             self.brought()
 
     def copy(self, done: Callable[[CoreCopy], None]) -> None:
-        """See ``States``."""
+        """See ``AppliedStates``."""
         self._copies += 1
         self._after(READ_NS, self._copied, self._copies, done)
 
@@ -180,11 +180,11 @@ class CoreStates:
         done(CoreCopy(image, self._after))
 
     def drop_copy(self) -> None:
-        """See ``States``."""
+        """See ``AppliedStates``."""
         self._copies += 1
 
     def replace(self) -> None:
-        """See ``States``. Installs every snapshot that the log has recorded."""
+        """See ``AppliedStates``. Installs every snapshot that the log has recorded."""
         while self._generation < self._log.generation:
             self._generation += 1
             incoming = self.incoming

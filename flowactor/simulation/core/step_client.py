@@ -29,7 +29,7 @@ from flowactor.identity import NodeId
 from flowactor.protocol import validation
 from flowactor.protocol.requests import Answer, Request
 from flowactor.simulation.core.cluster_context import ClusterContext
-from flowactor.simulation.core.step_tasks import Process, ProcessDied, ProcessStepTasks
+from flowactor.simulation.core.step_tasks import ProcessDied, ProcessStepTasks, StepProcess
 from flowactor.simulation.failure import CheckFailed
 from flowactor.simulation.runtime.random_streams import SeededEntropy
 
@@ -50,7 +50,7 @@ class StepRequests(trio.abc.Instrument):
 
     def __init__(
         self,
-        process: Process,
+        process: StepProcess,
         cluster: ClusterContext,
         incarnation: str,
         *,

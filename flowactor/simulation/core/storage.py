@@ -17,7 +17,7 @@ from flowactor.raft import (
     Snapshot,
 )
 from flowactor.raft.log import size_bytes
-from flowactor.simulation.checks.consensus.durable_log import DurableLog
+from flowactor.simulation.checks.consensus.durable_log import SyncedLog
 from flowactor.simulation.core.heap import Heap
 from flowactor.simulation.disk.speed import DiskSpeed
 from flowactor.simulation.machines import ALWAYS
@@ -52,7 +52,7 @@ class CoreLog:
     """
 
     def __init__(self, heap: Heap, chance: Random, failed: Callable[[], None]) -> None:
-        self.durable: Final = DurableLog()
+        self.durable: Final = SyncedLog()
         self.pace: Final = DiskSpeed(chance)
         self.generation = 0
         self.damaged = False
@@ -207,7 +207,7 @@ _Rows = dict[str, dict[Any, dict[_Key, tuple[Any, ...] | None]]]
 
 class CoreState:
     """The group state of one machine: stored rows, and newer rows in memory. See
-    ``storage_ports.State``.
+    ``storage_ports.AppliedState``.
 
     A crash loses the newer rows. They are rebuilt from the log.
     """

@@ -21,7 +21,7 @@ from flowactor.simulation.core.step_tasks import ProcessDied
 from flowactor.simulation.network.addresses import address_of
 from flowactor.simulation.network.frame_transport import FrameTransport
 from flowactor.simulation.network.network import Network
-from flowactor.simulation.network.streams import Host
+from flowactor.simulation.network.streams import HostNetwork
 from flowactor.simulation.runtime.running import Runtime
 from flowactor.simulation.runtime.scheduling import unshield
 from flowactor.simulation.workers.fleet import FleetSite
@@ -103,7 +103,7 @@ class _WorkerTransport(FrameTransport):
     """Reaches the nodes' pools. Only the client of a step calls ``dial``."""
 
     def __init__(
-        self, addresses: Mapping[NodeId, str], fail: Callable[[Exception], None], host: Host
+        self, addresses: Mapping[NodeId, str], fail: Callable[[Exception], None], host: HostNetwork
     ) -> None:
         super().__init__(host)
         self._nodes: Final = {address: node for node, address in addresses.items()}

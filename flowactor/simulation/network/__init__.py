@@ -6,7 +6,7 @@ How data travels from one process to another::
                              -> Path._arrive -> Flow.attempt -> Endpoint.arrive -> receive_some
 
 - ``Network``: machines, faults, and processes that start, pause, resume and die.
-- ``Host``: the network as one process sees it; a ``StreamNetwork`` for the real
+- ``HostNetwork``: the network as one process sees it; a ``StreamNetwork`` for the real
   ``WebSocketTransport``.
 - ``FrameTransport``: a ``Transport`` over the same paths without WebSockets, for speed.
 - ``address_of``: the address of a machine.

@@ -18,7 +18,7 @@ from flowactor.observability import Observer, ignore
 from flowactor.observability.connection_events import ConnectionRefused
 from flowactor.ports import Connection
 from flowactor.simulation.network.endpoints import Endpoint
-from flowactor.simulation.network.streams import Host, SimulatedListener
+from flowactor.simulation.network.streams import HostNetwork, SimulatedListener
 from flowactor.transport.addresses import format_address, parse_address
 
 Handler = Callable[[Connection], Awaitable[None]]
@@ -122,7 +122,7 @@ class FrameTransport:
 
     def __init__(
         self,
-        host: Host,
+        host: HostNetwork,
         *,
         observe: Observer = ignore,
         connections_max: int = LINK_CONNECTIONS_MAX,

@@ -20,7 +20,7 @@ from flowactor.simulation.faults import (
 from flowactor.simulation.network.endpoints import Endpoint, NetworkHost, Told
 from flowactor.simulation.network.flows import Sign
 from flowactor.simulation.network.paths import Path
-from flowactor.simulation.network.streams import Host
+from flowactor.simulation.network.streams import HostNetwork
 
 NetworkFault = Partition | Block | SlowLink | Loss | Duplicate | Reorder | Reset
 
@@ -70,14 +70,14 @@ class Network:
         self._paths: Final[dict[tuple[int, int], Path]] = {}
         self._connections = 0
 
-    def host(self, machine: int) -> Host:
+    def host(self, machine: int) -> HostNetwork:
         """Start a process on this machine and return its view of the network. Turns the machine's
         power on. An earlier process must have been killed.
         """
         place = self._machine(machine)
         assert place.host is None, f"a process runs on machine {machine}"
         place.off = False
-        place.host = host = Host(partial(self._pair, place), place)
+        place.host = host = HostNetwork(partial(self._pair, place), place)
         return host
 
     # -- processes --------------------------------------------------------------------------------

@@ -144,7 +144,7 @@ class SimulatedListener(trio.abc.Listener[SimulatedStream]):
         await trio.lowlevel.checkpoint()
 
 
-class Host:
+class HostNetwork:
     """The network as one process sees it, from its start to its end. Implements ``StreamNetwork``.
 
     Args:

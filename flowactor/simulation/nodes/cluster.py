@@ -45,7 +45,7 @@ from flowactor.simulation.machines import Machines
 from flowactor.simulation.network.addresses import address_of
 from flowactor.simulation.network.frame_transport import FrameTransport
 from flowactor.simulation.network.network import Network
-from flowactor.simulation.network.streams import Host
+from flowactor.simulation.network.streams import HostNetwork
 from flowactor.simulation.nodes.convergence import unsettled
 from flowactor.simulation.nodes.node_process import (
     MessageLog,
@@ -642,6 +642,6 @@ def _was_told(node: Node | None) -> bool:
     return known is None or not known.state.is_gone
 
 
-def transport_of(host: Host, *, sockets: bool) -> Transport:
+def transport_of(host: HostNetwork, *, sockets: bool) -> Transport:
     """Transport of a process: WebSockets byte by byte, or whole frames."""
     return WebSocketTransport(host, random_masks=False) if sockets else FrameTransport(host)

@@ -37,7 +37,7 @@ from flowactor.identity import RunId
 from flowactor.limits import NANOSECONDS
 from flowactor.simulation.failure import Endless
 from flowactor.simulation.real_steps.loops import RealLoop
-from flowactor.simulation.world import Place, at_place
+from flowactor.simulation.world import StepHost, at_place
 from flowactor.steps.inline_calls import OUTSIDE_BODY
 from flowactor.steps.outcomes import Outcome, failure_of
 from flowactor.workflow import Cancelled, StepCall, StepInfo, encode_failure, step_context
@@ -96,7 +96,7 @@ class _Request:
 
 
 class RealBody:
-    """One attempt of a real step. To the body's own code, it is also the ``Place``.
+    """One attempt of a real step. To the body's own code, it is also the ``StepHost``.
 
     Attributes:
         outcome: None until the body has ended.
@@ -106,7 +106,7 @@ class RealBody:
     def __init__(
         self,
         outside: "Outside",
-        place: Place,
+        place: StepHost,
         call: StepCall,
         info: StepInfo,
         loop: RealLoop | None,
@@ -425,7 +425,7 @@ class RealBody:
         return result
 
     async def pause(self, seconds: float) -> None:
-        """See ``OutsideBody`` and ``Place``."""
+        """See ``OutsideBody`` and ``StepHost``."""
         await self._await(_Request(None, seconds))
 
     def crash_point(self, seconds: float) -> None:
@@ -455,23 +455,23 @@ class RealBody:
         if is_point or (needs_time and not self._is_in_loop):
             self.crash_point(0.0)
 
-    # -- the rest of ``Place``, for fakes that use ledgers ----------------------------------------
+    # -- the rest of ``StepHost``, for fakes that use ledgers --------------------------------------
 
     @property
     def is_alive(self) -> bool:
-        """See ``Place``."""
+        """See ``StepHost``."""
         return self._place.is_alive
 
     def now_ns(self) -> int:
-        """See ``Place``."""
+        """See ``StepHost``."""
         return self._place.now_ns()
 
     def point(self, run_id: RunId) -> None:
-        """See ``Place``."""
+        """See ``StepHost``."""
         self.call_now(partial(self._place.point, run_id))
 
     def end_process(self, run_id: RunId) -> NoReturn:
-        """See ``Place``."""
+        """See ``StepHost``."""
         self.call_now(partial(self._place.end_process, run_id))
         raise WorkflowMisuse("the process has ended")
 

@@ -27,7 +27,7 @@ from flowactor.simulation.real_steps.loops import real_loop
 from flowactor.simulation.runtime.running import RUNTIME
 from flowactor.simulation.runtime.sandbox import lifted
 from flowactor.simulation.scenario import Setup, name_of
-from flowactor.simulation.world import Place, current_place
+from flowactor.simulation.world import StepHost, current_place
 from flowactor.steps.inline import REAL_STEPS
 from flowactor.steps.outcomes import Outcome, Stops, failure_of
 from flowactor.workflow import App, Lifespan, StepCall, StepInfo, step_context
@@ -144,7 +144,7 @@ class Outside:
         """End the simulated run."""
         RUNTIME.get().fail(error)
 
-    def note_effect(self, place: Place, info: StepInfo) -> None:
+    def note_effect(self, place: StepHost, info: StepInfo) -> None:
         """Record that a body may just have changed something, for timelines and for shrinking."""
         if place.is_alive:
             place.world.outside.note(place, info)

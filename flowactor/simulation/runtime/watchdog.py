@@ -29,7 +29,7 @@ class Limits:
     turn_seconds: float = 5.0
 
 
-class Watchdog:
+class StepWatchdog:
     """Counts task steps.
 
     Args:

@@ -10,7 +10,7 @@ from flowactor.simulation.faults import Fault
 from flowactor.simulation.outcome import Failure
 from flowactor.simulation.timeline.axis import Axis, Quiet, quiet_stretches
 from flowactor.simulation.timeline.elements import Arrow, Band, Lane, PhaseBand, Point, Span
-from flowactor.simulation.timeline.trace_reader import Reading
+from flowactor.simulation.timeline.trace_reader import TraceReading
 from flowactor.simulation.timeline.wording import counted, virtual_text
 from flowactor.simulation.trace import Line
 
@@ -71,7 +71,7 @@ class Timeline:
             faults: faults of its scenario; they tell which nodes a fault affects.
             failure: why it failed. If omitted, it is taken from the trace.
         """
-        reading = Reading(nodes, faults)
+        reading = TraceReading(nodes, faults)
         for line in lines:
             reading.take(line)
         failure = failure or reading.world.failure

@@ -19,7 +19,7 @@ MESSAGE_KINDS: Final = frozenset({Kind.SENT, Kind.RECEIVED})
 WORLD_KINDS: Final = frozenset({Kind.FAULT, Kind.PHASE, Kind.FAILED})
 
 
-class Reading:
+class TraceReading:
     """Distributes the lines of a trace to the readers for nodes, workers, runs and the rest.
 
     Args:

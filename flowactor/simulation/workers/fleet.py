@@ -19,7 +19,7 @@ from flowactor.protocol.workers import Begin
 from flowactor.simulation.checks.checkers import Checkers
 from flowactor.simulation.checks.features.workers import (
     LOOK_SECONDS,
-    NodeView,
+    SeenNode,
     WatchedWorker,
     waiting_in,
 )
@@ -32,7 +32,7 @@ from flowactor.simulation.faults import (
 )
 from flowactor.simulation.network.addresses import address_of
 from flowactor.simulation.network.network import Network
-from flowactor.simulation.network.streams import Host
+from flowactor.simulation.network.streams import HostNetwork
 from flowactor.simulation.places import ProcessDied, ProcessPlace
 from flowactor.simulation.runtime.clock import NodeClock
 from flowactor.simulation.runtime.random_streams import SeededEntropy
@@ -49,7 +49,7 @@ from flowactor.simulation.workers.labels import (
 from flowactor.simulation.world import World, at_place
 from flowactor.steps import TakenSlots
 from flowactor.worker import Worker
-from flowactor.worker.bodies import Body, BodyProbe
+from flowactor.worker.bodies import BodyProbe, WorkerBody
 from flowactor.workflow import App
 
 FIRST_WORKER: Final = 5001
@@ -94,7 +94,7 @@ class FleetSite:
     network: Network
     machines: int
     pools: Callable[[], Mapping[int, WorkerPool]]
-    transport: Callable[[Host], Transport]
+    transport: Callable[[HostNetwork], Transport]
     worker: type[Worker] = Worker
 
 
@@ -306,7 +306,7 @@ class Fleet:
         for machine in self.machines.values():
             if machine.life is not None and not is_paused(machine.number):
                 nodes = {
-                    number: NodeView(pool, not is_paused(number) and number not in machine.cut)
+                    number: SeenNode(pool, not is_paused(number) and number not in machine.cut)
                     for number, pool in pools.items()
                 }
                 self._checkers.runs.books.steps.workers.look(machine.life.watched, nodes)
@@ -331,16 +331,16 @@ class _Probe(BodyProbe):
         self._checker: Final = checkers.runs.books.steps.workers
         self._on_failure: Final = on_failure
 
-    def began(self, body: Body, begin: Begin, taken: TakenSlots) -> None:
+    def began(self, body: WorkerBody, begin: Begin, taken: TakenSlots) -> None:
         self._guarded(self._checker.began, self._life.watched, body, begin, taken)
 
     def assigned(self, begin: Begin) -> None:
         self._guarded(self._checker.assigned, self._life.watched, begin)
 
-    def adopted(self, body: Body, begin: Begin) -> None:
+    def adopted(self, body: WorkerBody, begin: Begin) -> None:
         self._guarded(self._checker.adopted, self._life.watched, body, begin, self._marks)
 
-    def finished(self, body: Body, begin: Begin) -> None:
+    def finished(self, body: WorkerBody, begin: Begin) -> None:
         self._guarded(self._checker.finished, body, begin)
 
     def _guarded(self, check: Callable[..., None], *arguments: object) -> None:

@@ -8,9 +8,9 @@ written for a test without crashes, so it does not expect a retry. For example:
 3. The retry makes the same call. A real payment service would recognize the key and return the same
    receipt. The mock would raise ``StopIteration``, so a correct step would fail the test.
 
-So each observed call becomes a ``Call``, which saves its answer. In step 3, the new ``Call`` finds
-the earlier one and returns the saved answer without reaching the mock. The repetition still counts
-as an effect, so a charge without a key is still reported as a duplicate.
+So each observed call becomes a ``StandInCall``, which saves its answer. In step 3, the new
+``StandInCall`` finds the earlier one and returns the saved answer without reaching the mock. The
+repetition still counts as an effect, so a charge without a key is still reported as a duplicate.
 
 Whether an answer is replayed depends on its ``source``:
 
@@ -37,7 +37,7 @@ from attrs import define, field
 
 from flowactor.concurrency.system_clock import monotonic
 from flowactor.simulation.real_steps.states import without_ids
-from flowactor.testing.crashes.effects import ENCLOSING, Attempt, covered
+from flowactor.testing.crashes.effects import ENCLOSING, ObservedAttempt, covered
 
 IN_FLIGHT_SECONDS: Final = 1.0
 """How long a crashed async attempt waits for its other concurrent calls to finish."""
@@ -63,7 +63,7 @@ def duplicate(value: Any) -> Any:
 
 
 @define(eq=False)
-class Call:
+class StandInCall:
     """One call that a stand-in may answer. Creating it pairs it with the crashed attempt's call.
 
     Attributes:
@@ -79,7 +79,7 @@ class Call:
         values: holds the saved answer, or is empty if none was saved.
     """
 
-    attempt: Attempt
+    attempt: ObservedAttempt
     identity: Hashable
     source: Literal["service", "fixed", "live"]
     is_recognized: bool = False
@@ -88,7 +88,7 @@ class Call:
     keep: Callable[[Any], Any] = duplicate
     has_effects: bool = field(default=False, init=False)
     is_open: bool = field(default=False, init=False)
-    earlier: "Call | None" = field(default=None, init=False)
+    earlier: "StandInCall | None" = field(default=None, init=False)
     _was_repeated: bool = field(default=False, init=False)
     values: list[Any] = field(factory=list, init=False)
     _error: Exception | None = field(default=None, init=False)

@@ -34,8 +34,8 @@ from flowactor.testing.crashes.advice import (
 from flowactor.testing.crashes.answers import duplicate, steady
 from flowactor.testing.crashes.effects import (
     IS_COVERED,
-    Attempt,
     Effect,
+    ObservedAttempt,
     await_all,
     current_attempt,
 )
@@ -54,7 +54,9 @@ from flowactor.workflow.engine.signatures import looks_async
 from flowactor.workflow.steps.calls import current_step
 from flowactor.workflow.steps.definition import Step
 
-_ENQUEUED_BY: Final[ContextVar[Attempt | None]] = ContextVar("enqueuing attempt", default=None)
+_ENQUEUED_BY: Final[ContextVar[ObservedAttempt | None]] = ContextVar(
+    "enqueuing attempt", default=None
+)
 
 
 def _trial() -> Trial | None:
@@ -72,7 +74,7 @@ def _trial() -> Trial | None:
 class _DirectCall:
     """The attempts of one call."""
 
-    current: Attempt
+    current: ObservedAttempt
 
     def __init__(self, trial: Trial, name: str, function: Any, advice: Advice) -> None:
         self.has_ended = False
@@ -122,7 +124,7 @@ class _DirectCall:
                 self._contexts.enter_context(step_attempt(idempotency_key=key))
             self._retry = next_attempt()
 
-    def _end(self, attempt: Attempt, outcome: str) -> None:
+    def _end(self, attempt: ObservedAttempt, outcome: str) -> None:
         self.has_ended = True
         self._contexts.close()
         self._trial.outcomes[attempt.place._replace(attempt=0)] = steady(outcome)
@@ -279,7 +281,7 @@ def _creating_django_task(check: Callable[[Any], None]) -> Callable[[Any], None]
 
 
 @contextmanager
-def _enqueuing(attempt: Attempt, name: str) -> Iterator[None]:
+def _enqueuing(attempt: ObservedAttempt, name: str) -> Iterator[None]:
     token = _ENQUEUED_BY.set(attempt)
     try:
         with attempt.happening(Effect(f"enqueuing {name.rpartition('.')[2]}")):
@@ -288,11 +290,13 @@ def _enqueuing(attempt: Attempt, name: str) -> Iterator[None]:
         _ENQUEUED_BY.reset(token)
 
 
-def _of_celery(attempt: Attempt, task: Any, *_: Any, **__: Any) -> AbstractContextManager[None]:
+def _of_celery(
+    attempt: ObservedAttempt, task: Any, *_: Any, **__: Any
+) -> AbstractContextManager[None]:
     return _enqueuing(attempt, task.name)
 
 
-def _of_django(attempt: Attempt, _: Any, result: Any) -> AbstractContextManager[None]:
+def _of_django(attempt: ObservedAttempt, _: Any, result: Any) -> AbstractContextManager[None]:
     return _enqueuing(attempt, result.task.name)
 
 

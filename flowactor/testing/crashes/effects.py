@@ -2,7 +2,7 @@
 
 An *observer* is a patch on a library, such as an HTTP client. When a step sends a request:
 
-1. The observer gets the step's ``Attempt`` from ``current_attempt``.
+1. The observer gets the step's ``ObservedAttempt`` from ``current_attempt``.
 2. It describes the request as an ``Effect``, and sends it inside ``attempt.happening(effect)``.
 3. The ``Recorder``, which is the current execution of the test, notes the effect and decides
    whether this is the point at which to crash.
@@ -101,26 +101,26 @@ class Recorder(Protocol):
     real_savepoints: set[Hashable]
     answers_reads: bool
 
-    def earlier_calls(self, attempt: "Attempt") -> Sequence[Any]:
-        """The ``answers.Call`` objects of the attempt that this one replaces or overlaps."""
+    def earlier_calls(self, attempt: "ObservedAttempt") -> Sequence[Any]:
+        """The ``answers.StandInCall`` objects of the attempt that this one replaces or overlaps."""
 
     def is_harmless(self, what: str) -> bool:
         """True if the test allows this effect to be repeated."""
 
-    def record(self, attempt: "Attempt", effect: Effect, line: str) -> bool:
+    def record(self, attempt: "ObservedAttempt", effect: Effect, line: str) -> bool:
         """Note an effect that is about to happen. True if the attempt must die after it."""
 
-    def before_write(self, attempt: "Attempt", what: str, line: str) -> None:
+    def before_write(self, attempt: "ObservedAttempt", what: str, line: str) -> None:
         """Hold the attempt here, if a second attempt is meant to overtake it."""
 
-    def watch(self, attempt: "Attempt", store: Store) -> None:
+    def watch(self, attempt: "ObservedAttempt", store: Store) -> None:
         """Compare this store, which the attempt may change without an observed effect."""
 
     def note(self, text: str) -> None:
         """Report something that the crash test cannot judge."""
 
 
-class Attempt:
+class ObservedAttempt:
     """One attempt of a step in this process. Its methods are called by the step's own code.
 
     Attributes:
@@ -130,7 +130,7 @@ class Attempt:
         may_repeat: a fault is going to strike it, or an attempt that it overlaps.
         is_direct, is_awaited: a test has called it without a node, and awaits that call.
         parent: the attempt that has enqueued it, if it is a task that runs eagerly.
-        calls: its ``answers.Call`` objects.
+        calls: its ``answers.StandInCall`` objects.
         has_ended: its body has returned. Threads that it has left behind are no longer observed.
         on_death, after_death, at_end: observers add functions to call when it dies, when the body
             of a dead attempt returns, and when any body returns.
@@ -145,7 +145,7 @@ class Attempt:
         self.step: Final = step
         self.place: Final = place
         self.line = ""
-        self.parent: Attempt | None = None
+        self.parent: ObservedAttempt | None = None
         self.is_dead = self.has_ended = self.may_repeat = self.is_direct = self.is_awaited = False
         self.thread = threading.get_ident()
         self.calls: Final[list[Any]] = []
@@ -240,26 +240,26 @@ def _call_all(functions: list[Callable[[], object]]) -> None:
 
 
 async def await_all(functions: list[Callable[[], Awaitable[object]]]) -> None:
-    """Await the functions in ``Attempt.before_body`` or ``Attempt.before_retry``."""
+    """Await the functions in ``before_body`` or ``before_retry`` of an ``ObservedAttempt``."""
     with covered():
         while functions:
             with suppress(Exception):  # as above
                 await functions.pop()()
 
 
-ATTEMPT: Final[ContextVar[Attempt | None]] = ContextVar("observed attempt", default=None)
+ATTEMPT: Final[ContextVar[ObservedAttempt | None]] = ContextVar("observed attempt", default=None)
 IS_COVERED: Final = ContextVar("covered by an observer", default=False)
 ENCLOSING: Final[ContextVar[tuple[Any, ...]]] = ContextVar("open calls", default=())
-"""The ``answers.Call`` objects within which this code is executing."""
+"""The ``answers.StandInCall`` objects within which this code is executing."""
 LINE: Final = ContextVar("user's line", default="")
 """Set by an observer that hands work to a thread, whose stack does not have the user's code."""
 UNOBSERVED: Final[dict[str, None]] = {}
 """Notes about ways in which any step of this process may have effects that nobody observes."""
-ON_BEGIN: Final[list[Callable[[Attempt], None]]] = []
+ON_BEGIN: Final[list[Callable[[ObservedAttempt], None]]] = []
 """Observers add functions to call before the body of each attempt."""
 
 
-def current_attempt() -> Attempt | None:
+def current_attempt() -> ObservedAttempt | None:
     """The attempt whose code is executing, unless an observer already accounts for that code."""
     attempt = ATTEMPT.get()
     if attempt is None or not attempt.has_ended:
@@ -281,7 +281,7 @@ def is_users_task(task: "asyncio.Task[Any] | None") -> bool:
 
 
 @contextmanager
-def observing(attempt: Attempt | None) -> Iterator[None]:
+def observing(attempt: ObservedAttempt | None) -> Iterator[None]:
     """Attribute what the block does to this attempt."""
     token = ATTEMPT.set(attempt)
     try:

@@ -33,12 +33,12 @@ from uuid import UUID
 
 import attrs
 
-from flowactor.testing.crashes.answers import Call, answered_by, steady
+from flowactor.testing.crashes.answers import StandInCall, answered_by, steady
 from flowactor.testing.crashes.effects import (
     ENCLOSING,
-    Attempt,
     Crash,
     Effect,
+    ObservedAttempt,
     Uncertain,
     callers,
     covered,
@@ -193,9 +193,9 @@ def begin(
     is_fixed: bool,
     is_spy: bool = False,
     owner: int = 0,
-) -> tuple[Call, Any] | None:
-    """Prepare the call of a stand-in. Return a ``Call`` and the context manager to pass to its
-    ``make`` method, or None if the call is not observed.
+) -> tuple[StandInCall, Any] | None:
+    """Prepare the call of a stand-in. Return a ``StandInCall`` and the context manager to pass to
+    its ``make`` method, or None if the call is not observed.
 
     Args:
         name: the stand-in's own name. The name in the calling code is used where it says more.
@@ -233,19 +233,21 @@ def begin(
 
 
 def _call_of(
-    attempt: Attempt,
+    attempt: ObservedAttempt,
     name: Hashable,
     given: dict[str, Any],
     effect: Effect | None,
     *,
     is_fixed: bool,
-) -> Call:
-    """Create the ``Call``, and decide whether a real service would recognize it as a repetition."""
+) -> StandInCall:
+    """Create the ``StandInCall``, and decide whether a real service would recognize it as a
+    repetition.
+    """
     source: Any = "fixed" if is_fixed else "live"
     if effect is None:
-        return Call(attempt, (name, steady(repr(given))), source, is_read=True)
+        return StandInCall(attempt, (name, steady(repr(given))), source, is_read=True)
     key = _key_in(given) or http.own_key(repr(given))
-    call = Call(attempt, (name, key or steady(repr(given))), source, is_atomic=True)
+    call = StandInCall(attempt, (name, key or steady(repr(given))), source, is_atomic=True)
     # A retry that reads from a fake must find there what it has written again.
     earlier = attempt.recorder.earlier_calls(attempt)
     is_blind = not any(each.is_read and each.source == "live" for each in earlier)
@@ -260,7 +262,7 @@ def _call_of(
 
 
 @contextmanager
-def _recorded(call: Call, effect: Effect | None, *, is_direct: bool) -> Iterator[None]:
+def _recorded(call: StandInCall, effect: Effect | None, *, is_direct: bool) -> Iterator[None]:
     """Record the effect when the stand-in returns. If the attempt dies here, raise ``Crash`` only
     if the app made the call directly. A library is first allowed to finish what it is doing.
     """

@@ -11,7 +11,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, cast
 
 from flowactor.errors import InvalidInput
-from flowactor.testing.crashes.effects import Attempt, Effect, covered, current_attempt
+from flowactor.testing.crashes.effects import Effect, ObservedAttempt, covered, current_attempt
 
 Surround = Callable[..., AbstractContextManager[object]]
 """Takes the attempt and the arguments of a call, and returns what surrounds the call."""
@@ -183,7 +183,7 @@ def observe(target: str, describe: Callable[..., Effect | None]) -> None:
     """
 
     @contextmanager
-    def manager(attempt: Attempt, /, *args: Any, **kwargs: Any) -> Iterator[None]:
+    def manager(attempt: ObservedAttempt, /, *args: Any, **kwargs: Any) -> Iterator[None]:
         with covered():
             effect = describe(*args, **kwargs)
         if effect is not None:

@@ -14,21 +14,21 @@ from collections.abc import Hashable, Iterable
 from typing import Final
 
 from flowactor.testing.crashes.observers.files import without_name
-from flowactor.testing.crashes.trial import Place, Trial
+from flowactor.testing.crashes.trial import AttemptKey, Trial
 
 TESTS_PER_PATH: Final = 3
 """Tests differ in their data and assertions, so one is not enough."""
 
 
-def paths_of(trial: Trial) -> dict[Place, Hashable]:
+def paths_of(trial: Trial) -> dict[AttemptKey, Hashable]:
     """The path of each attempt. Loops with two or more iterations have the same path.
 
     Calls in fixtures have paths of their own, so they never replace the tests of the task itself.
     """
-    effects = defaultdict[Place, Counter[Hashable]](Counter)
+    effects = defaultdict[AttemptKey, Counter[Hashable]](Counter)
     for point, site in trial.points.items():
         effects[point.place][point.kind, without_name(site.what), site.line] += 1
-    paths: dict[Place, Hashable] = {}
+    paths: dict[AttemptKey, Hashable] = {}
     for place, counts in effects.items():
         sequence = tuple((effect, count > 1) for effect, count in counts.items())
         paths[place] = (place.key, place.attempt, place in trial.in_fixtures, sequence)

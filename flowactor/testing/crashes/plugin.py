@@ -34,7 +34,7 @@ from flowactor.testing.crashes.patching import replace
 from flowactor.testing.crashes.paths import TestedPaths, paths_of
 from flowactor.testing.crashes.sources import is_test_file
 from flowactor.testing.crashes.summary import LEFT_OUT, NO_POINT, NO_STEP, Result, Summary, relative
-from flowactor.testing.crashes.trial import Place, Point, Trial
+from flowactor.testing.crashes.trial import AttemptKey, Point, Trial
 from flowactor.testing.crashes.watchdog import Watchdog
 
 POINTS_PER_LINE: Final = 4
@@ -343,7 +343,7 @@ class CrashTest:
         self._paths.count_test(paths.values())
 
     def _worth_testing(
-        self, first: Trial, paths: dict[Place, Hashable], result: Result
+        self, first: Trial, paths: dict[AttemptKey, Hashable], result: Result
     ) -> list[Point]:
         """Return the points to crash at, and count the others in ``result``."""
         points = self._chosen(first)

@@ -28,8 +28,8 @@ from typing import Any, Final
 from flowactor.testing.crashes.effects import (
     ENCLOSING,
     UNOBSERVED,
-    Attempt,
     Crash,
+    ObservedAttempt,
     begins_step,
     callers,
     covered,
@@ -137,7 +137,7 @@ def _enters_other_code(frame: FrameType, caller: FrameType) -> bool:
 
 
 @contextmanager
-def stopped_when_dead(attempt: Attempt, *, may_die_elsewhere: bool) -> Iterator[None]:
+def stopped_when_dead(attempt: ObservedAttempt, *, may_die_elsewhere: bool) -> Iterator[None]:
     """Surround code of an attempt in one thread. Only that thread can set its hook, so this happens
     at once if the attempt may die in another thread.
     """
@@ -157,7 +157,7 @@ def stopped_when_dead(attempt: Attempt, *, may_die_elsewhere: bool) -> Iterator[
 
 
 @contextmanager
-def tasks_stopped_when_dead(attempt: Attempt) -> Iterator[None]:
+def tasks_stopped_when_dead(attempt: ObservedAttempt) -> Iterator[None]:
     """Surround an async body. Under asyncio, its tasks can outlive it or wait for each other."""
     try:
         task = asyncio.current_task()

@@ -42,9 +42,9 @@ from flowactor.testing.crashes.effects import (
     ENCLOSING,
     IS_COVERED,
     ON_BEGIN,
-    Attempt,
     Crash,
     Effect,
+    ObservedAttempt,
     Store,
     covered,
     observing,
@@ -64,7 +64,7 @@ OVERLAP_SECONDS: Final = 1.0
 _CATCH_UP_SECONDS: Final = 10.0
 
 
-class Place(NamedTuple):
+class AttemptKey(NamedTuple):
     """Identifies an attempt in every trial.
 
     Attributes:
@@ -86,7 +86,7 @@ class Point(NamedTuple):
     attempt.
     """
 
-    place: Place
+    place: AttemptKey
     kind: Literal["effect", "end", "overlap"]
     index: int  # type: ignore[assignment]  # hides a method of tuples
 
@@ -150,7 +150,7 @@ class Trial:
         self.sent: Final[list[Sent]] = []
         self.notes: Final[dict[str, None]] = {}
         self.steps: Final[dict[str, Advice]] = {}
-        self.outcomes: Final[dict[Place, str]] = {}
+        self.outcomes: Final[dict[AttemptKey, str]] = {}
         self.real_code: set[str] = clean.real_code if clean else set()
         self.is_on_node = self.is_in_wide_fixture = self._has_fakes = False
         self.has_timed_out = self.answers_reads = False
@@ -158,10 +158,10 @@ class Trial:
         self.real_savepoints: set[Hashable] = clean.real_savepoints if clean else set()
         self.tables_read: Final[list[set[str]]] = []
         self.writes: Final[dict[tuple[str, ...], None]] = {}
-        self.in_fixtures: Final[set[Place]] = set()
-        self.alive: Final[dict[Attempt, None]] = {}
+        self.in_fixtures: Final[set[AttemptKey]] = set()
+        self.alive: Final[dict[ObservedAttempt, None]] = {}
         self.clients: Final[dict[Any, None]] = {}
-        self._attempts: Final[list[Attempt]] = []
+        self._attempts: Final[list[ObservedAttempt]] = []
         self.stuck = self.error = self.statement = self.traceback = ""
         self.state: State = {}
         self.contents: State = {}
@@ -171,8 +171,8 @@ class Trial:
         self._targets: Final = targets
         self._clean: Final = clean
         self._harmless: Final = ("DELETE /*", *harmless)
-        self._struck_attempts: Final[dict[Place, list[Attempt]]] = {}
-        self._threaded: Final[set[Place]] = clean._threaded if clean else set()  # noqa: SLF001
+        self._struck_attempts: Final[dict[AttemptKey, list[ObservedAttempt]]] = {}
+        self._threaded: Final[set[AttemptKey]] = clean._threaded if clean else set()  # noqa: SLF001
         self._stores: Final[dict[Hashable, Store]] = {}
         self._calls: Final[dict[Hashable, dict[Hashable, int]]] = {}
         self._callers: Final[dict[Hashable, list[int]]] = {}
@@ -180,7 +180,7 @@ class Trial:
         self._counts: Final = Counter[Hashable]()
         self._at_most_once: Final[set[Hashable]] = set()
         self._abandon: Final[dict[Hashable, Callable[[], object]]] = {}
-        self._held: Attempt | None = None
+        self._held: ObservedAttempt | None = None
         self._overtaken: Final = threading.Event()
         self._lock: Final = threading.RLock()
 
@@ -227,7 +227,7 @@ class Trial:
         await self._let_held_attempt_finish(place)
         return self._limit_retries(place, outcome) if isinstance(outcome, Failure) else outcome
 
-    def _place_of(self, call: StepCall, info: StepInfo) -> Place:
+    def _place_of(self, call: StepCall, info: StepInfo) -> AttemptKey:
         key = info.workflow_type, info.name
         with self._lock:
             runs = self._calls.setdefault(key, {})
@@ -239,9 +239,9 @@ class Trial:
                 runs[info.run_id] = number
                 self._callers.setdefault(caller, []).append(number)
             self.steps[call.name] = STEP
-            return Place(call.name, key, runs[info.run_id], info.attempt)
+            return AttemptKey(call.name, key, runs[info.run_id], info.attempt)
 
-    def _limit_retries(self, place: Place, failure: Failure) -> Failure:
+    def _limit_retries(self, place: AttemptKey, failure: Failure) -> Failure:
         """Adjust the failure of an attempt. If the clean trial did not have it, it is retried
         without backoff, and ``EXTRA_FAILURES_MAX`` such failures end the step.
         """
@@ -260,7 +260,7 @@ class Trial:
             )
         return evolve(failure, retryable=not is_last, retry_after_ns=0, retry_at_ns=0)
 
-    async def _let_held_attempt_finish(self, place: Place) -> None:
+    async def _let_held_attempt_finish(self, place: AttemptKey) -> None:
         held: Any = self._held
         if held is not None and held.place._replace(attempt=place.attempt) == place:
             self._overtaken.set()
@@ -270,7 +270,9 @@ class Trial:
 
     # -- for the engine and for direct calls ------------------------------------------------------
 
-    def direct_attempts(self, name: str, function: Any, advice: Advice) -> Iterator[Attempt]:
+    def direct_attempts(
+        self, name: str, function: Any, advice: Advice
+    ) -> Iterator[ObservedAttempt]:
         """The attempts of a call that the test makes itself."""
         with self._lock:
             call, self.steps[name] = self._counts[name], advice
@@ -278,7 +280,7 @@ class Trial:
         for number in count(1):
             if self.has_timed_out:
                 raise Crash
-            attempt = self._attempt_at(Place(name, ("", name), call, number), function)
+            attempt = self._attempt_at(AttemptKey(name, ("", name), call, number), function)
             attempt.is_direct = True
             yield attempt
             if advice.never_repeated or advice.is_periodic:  # the next call comes much later
@@ -286,8 +288,8 @@ class Trial:
                 if has_expired and advice.is_periodic:
                     self.note(f"after a crash, task `{name}` is locked out until its lock expires")
 
-    def _attempt_at(self, place: Place, function: Any) -> Attempt:
-        attempt = Attempt(self, place.step, place)
+    def _attempt_at(self, place: AttemptKey, function: Any) -> ObservedAttempt:
+        attempt = ObservedAttempt(self, place.step, place)
         attempt.line = _definition(function) or place.step
         self._attempts.append(attempt)
         add_to_app(attempt.line.rpartition(":")[0])
@@ -300,7 +302,7 @@ class Trial:
         return attempt
 
     @contextmanager
-    def living(self, attempt: Attempt, function: Any) -> Iterator[None]:
+    def living(self, attempt: ObservedAttempt, function: Any) -> Iterator[None]:
         """Surround the body of an attempt, and its hooks."""
         attempt.thread, self.alive[attempt] = threading.get_ident(), None
         is_threaded = attempt.may_repeat and attempt.place in self._threaded
@@ -328,7 +330,7 @@ class Trial:
             IS_COVERED.reset(tokens[0])
             ENCLOSING.reset(tokens[1])
 
-    def reach_end(self, attempt: Attempt, function: Any) -> None:
+    def reach_end(self, attempt: ObservedAttempt, function: Any) -> None:
         """The attempt has succeeded. If it has had no effects, this is its crash point."""
         if not self._counts[attempt.place, "effect"]:
             line = _definition(function) or attempt.step
@@ -336,7 +338,7 @@ class Trial:
 
     # -- for the attempts -------------------------------------------------------------------------
 
-    def record(self, attempt: Attempt, effect: Effect, line: str) -> bool:
+    def record(self, attempt: ObservedAttempt, effect: Effect, line: str) -> bool:
         """See ``Recorder``."""
         if attempt.has_ended:  # a thread has outlived it, and may outlive the test
             return False
@@ -353,12 +355,12 @@ class Trial:
             self.writes[effect.tables] = None
         return self._reach_point(attempt, "effect", effect.what, line)
 
-    def watch(self, attempt: Attempt, store: Store) -> None:
+    def watch(self, attempt: ObservedAttempt, store: Store) -> None:
         """See ``Recorder``. The store of an effect has priority: it may see uncommitted rows."""
         self._stores.setdefault(store.identity, store)
         self._writers.setdefault(store.identity, set()).add(attempt.step)
 
-    def before_write(self, attempt: Attempt, what: str, line: str) -> None:
+    def before_write(self, attempt: ObservedAttempt, what: str, line: str) -> None:
         """See ``Recorder``. Only a step with a thread of its own can be held."""
         abandon = self._abandon.get(attempt.place)
         has_thread = abandon is not None and not trio.lowlevel.in_trio_run()
@@ -367,11 +369,11 @@ class Trial:
             abandon()
             self._overtaken.wait(OVERLAP_SECONDS)
 
-    def earlier_calls(self, attempt: Attempt) -> Sequence[Any]:
+    def earlier_calls(self, attempt: ObservedAttempt) -> Sequence[Any]:
         """See ``Recorder``."""
         return [call for other in self._replaced_by(attempt) for call in other.calls]
 
-    def _replaced_by(self, attempt: Attempt) -> list[Attempt]:
+    def _replaced_by(self, attempt: ObservedAttempt) -> list[ObservedAttempt]:
         """The earlier attempts whose work this attempt repeats. If a retry enqueues a task again,
         that task repeats the one that the crashed attempt enqueued.
         """
@@ -392,7 +394,7 @@ class Trial:
         """See ``Recorder``."""
         self.notes[text] = None
 
-    def _reach_point(self, attempt: Attempt, kind: Any, what: str, line: str) -> bool:
+    def _reach_point(self, attempt: ObservedAttempt, kind: Any, what: str, line: str) -> bool:
         """Record that the attempt has reached its next point. Return True if a fault strikes
         there.
         """
@@ -462,7 +464,7 @@ class Trial:
                         has_released = True
         return has_released
 
-    def abandon(self, attempt: Attempt) -> None:
+    def abandon(self, attempt: ObservedAttempt) -> None:
         """Let the node continue without the thread of this attempt."""
         self._abandon.get(attempt.place, lambda: None)()
 
@@ -479,7 +481,7 @@ class Trial:
         later = self._effects(lambda x: x not in places and _call_at(x) in calls)
         return _without(self.prevented(), later)
 
-    def _effects(self, is_wanted: Callable[[Place], bool]) -> list[Site]:
+    def _effects(self, is_wanted: Callable[[AttemptKey], bool]) -> list[Site]:
         points = self.points.items()
         return [site for x, site in points if x.kind == "effect" and is_wanted(x.place)]
 
@@ -503,7 +505,7 @@ def _without(sites: list[Site], others: list[Site]) -> list[Site]:
     return left
 
 
-def _call_at(place: Place) -> Place:
+def _call_at(place: AttemptKey) -> AttemptKey:
     """What all attempts of a call have in common."""
     return place._replace(attempt=0)
 

@@ -18,7 +18,7 @@ from flowactor.web.actions import SIGNAL, UPDATE
 from flowactor.web.call_form import is_type_unknown, open_form
 from flowactor.web.calls import HandlerCall, PromiseCall, StartCall
 from flowactor.web.http_api.parameters import START_OPTIONS
-from flowactor.web.panels import RunPage
+from flowactor.web.panels import RunPageData
 from flowactor.web.typed_forms.scalars import QUIET
 from flowactor.web.visit import Visit
 from flowactor.workflow import HandlerKind
@@ -77,7 +77,7 @@ async def handlers_of(visit: Visit, run: RunView) -> Sequence[tuple[str, str]] |
     return None
 
 
-def kinds_of(page: RunPage) -> list[str]:
+def kinds_of(page: RunPageData) -> list[str]:
     """The kinds of handlers that the visitor can call on a run, for the buttons on its page."""
     run, handlers = page.run, page.handlers
     kinds = _allowed_kinds(page.visit, run.workflow_type, is_open=run.status.is_open)

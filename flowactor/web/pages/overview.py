@@ -33,7 +33,7 @@ from flowactor.protocol.statistics import (
 from flowactor.protocol.views import ClusterView
 from flowactor.security import Role
 from flowactor.web.charts import PERIODS, Period, bucket_labels, chart_of
-from flowactor.web.task_rows import Durations, durations_of, task_rows
+from flowactor.web.task_rows import RecentDurations, durations_of, task_rows
 from flowactor.web.visit import Visit
 
 _DEFAULT_PERIOD: Final = "24h"
@@ -45,7 +45,7 @@ _ANSWER_SECONDS: Final = 5.0
 
 
 @frozen
-class Alert:
+class OverviewAlert:
     """Something that needs attention, with the address of the page that tells more."""
 
     summary: str
@@ -115,16 +115,18 @@ async def _status(client: Client) -> ClusterView:
     return evolve(view, groups=everywhere.groups, nodes=everywhere.nodes, remote_groups=())
 
 
-def _alerts(visit: Visit, view: ClusterView) -> Iterator[Alert]:
+def _alerts(visit: Visit, view: ClusterView) -> Iterator[OverviewAlert]:
     """The problems, followed by everything else that ``flowactor status`` shows as wrong."""
     problems, cluster = view.problems, visit.url("/cluster")
     for each in problems:
         if each.kind != "steps_failing":  # they have a table
-            yield Alert(each.summary, _link(visit, each), each.advice)
+            yield OverviewAlert(each.summary, _link(visit, each), each.advice)
     told = {problem.summary for problem in problems}
     lines = [line for line in warnings(view) if line not in told and expects_replicas(view)]
     lines += [f"node {node.node} is {node_state(node)}" for node in view.nodes if is_silent(node)]
-    yield from (Alert(line, cluster) for line in (*lines, *undelivered(view, DELIVER_SECONDS)))
+    yield from (
+        OverviewAlert(line, cluster) for line in (*lines, *undelivered(view, DELIVER_SECONDS))
+    )
 
 
 def _link(visit: Visit, problem: Problem) -> str:
@@ -209,5 +211,5 @@ def _terms_of(error: ErrorCount, task: str) -> str:
     return f"status=failed @error_type={shlex.quote(error.error_type)}{_task_term(task)}"
 
 
-def _durations(runs: TypeStatistics) -> Durations | None:
+def _durations(runs: TypeStatistics) -> RecentDurations | None:
     return durations_of(closed_ns - started_ns for closed_ns, started_ns in runs.recent)

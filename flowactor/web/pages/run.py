@@ -25,13 +25,13 @@ from flowactor.web.actions import (
     SIGNAL,
     UPDATE,
     Action,
-    Field,
+    ActionField,
     action_named,
     for_run,
 )
-from flowactor.web.history_rows import HistoryRows, Row
+from flowactor.web.history_rows import DisplayRows, Row
 from flowactor.web.pages.calls import handlers_of, kinds_of
-from flowactor.web.panels import PANELS, RunPage, read_run_page, types_of
+from flowactor.web.panels import PANELS, RunPageData, read_run_page, types_of
 from flowactor.web.retry_dialog import retry_dialog
 from flowactor.web.visit import Visit
 from flowactor.workflow import members_of, message_of
@@ -70,7 +70,7 @@ async def show(visit: Visit) -> Response:
     )
 
 
-def _reported_run(page: RunPage) -> tuple[str, str] | None:
+def _reported_run(page: RunPageData) -> tuple[str, str] | None:
     """The workflow id and the run id of the run that an alert reports."""
     if page.history.input and page.run.attributes.get("queue") == ALERT_QUEUE:
         match payload(page.history.input):
@@ -153,21 +153,21 @@ async def answer_promise(visit: Visit) -> Response:
 _KEEPS = "A new run (a fork) keeps the results of the earlier steps, and"
 
 
-def fork_action(ended: Ended, history: HistoryRows, repair: str = "") -> Action:
+def fork_action(ended: Ended, history: DisplayRows, repair: str = "") -> Action:
     """The action ``FORK`` with the wording for this run."""
     if ended.status is RunStatus.COMPLETED:
         return evolve(
             FORK,
             title="Run again from a step",
             help=f"{_KEEPS} repeats everything from the step that you name.",
-            fields=(Field("before", "Step", "its name in the timeline", is_required=True),),
+            fields=(ActionField("before", "Step", "its name in the timeline", is_required=True),),
         )
     if repair:
         return evolve(
             FORK,
             title="Retry the failed calls",
             help=f"{_KEEPS} starts at the first failure of {repair}.",
-            fields=(Field("repair", "Repair step", value=repair), FORK.fields[-1]),
+            fields=(ActionField("repair", "Repair step", value=repair), FORK.fields[-1]),
         )
     sagas = [row for row in history.rows if row.kind == "saga"]
     if ended.status is RunStatus.CANCELLED:
@@ -214,7 +214,7 @@ async def _parent_warning(visit: Visit, run: RunView) -> tuple[str, str, str] | 
     return name, parent.run_id, said
 
 
-def _cause(failure: Failure | None, history: HistoryRows) -> Row | None:
+def _cause(failure: Failure | None, history: DisplayRows) -> Row | None:
     """The step or child whose error has failed the run. None if the code raised its own error."""
     errors = tuple(_errors_in(failure))
     rows = (row for row in reversed(history.rows) if row.kind in ("step", "child"))

@@ -19,7 +19,7 @@ from flowactor.codec.json.schema import Schema
 from flowactor.codec.json.typed_input import NAMES_KEYWORD
 from flowactor.errors import InvalidInput
 from flowactor.web.typed_forms import scalars
-from flowactor.web.typed_forms.shapes import MISSING, Shape, name_of, shape_of, shown, title_of
+from flowactor.web.typed_forms.shapes import MISSING, ValueShape, name_of, shape_of, shown, title_of
 
 EDIT: Final = "edit"
 """The name of the buttons that change the form instead of sending it. Their value is a verb and the
@@ -37,7 +37,7 @@ Options = list[tuple[str, str]]
 
 
 @define
-class Field:
+class FormField:
     """A control, or a group of them.
 
     Attributes:
@@ -65,11 +65,11 @@ class Field:
     options: Options = Factory(list)
     blanks: Options = Factory(list)
     blank: str = ""
-    key: "Field | None" = None
-    children: "list[Field]" = Factory(list)
+    key: "FormField | None" = None
+    children: "list[FormField]" = Factory(list)
     errors: list[str] = Factory(list)
 
-    def walk(self) -> "Iterator[Field]":
+    def walk(self) -> "Iterator[FormField]":
         """This field and all fields in it, in the order of the page."""
         if self.key:
             yield self.key
@@ -100,7 +100,7 @@ class Field:
                 is_inside = field.control == "json" and rest
                 field.errors.append(f"{rest.lstrip('.')}: {message}" if is_inside else message)
 
-    def _find(self, path: str) -> "tuple[Field, str]":
+    def _find(self, path: str) -> "tuple[FormField, str]":
         if self.control == "union" and self.children:
             # Pydantic puts the name of the union's member into the path.
             rests = (path, re.sub(r"^\.[^.\[]*", "", path))
@@ -115,18 +115,18 @@ class Field:
         return self, path
 
 
-def build_fields(schema: Schema, name: str, form: Mapping[str, str]) -> Field:
+def build_fields(schema: Schema, name: str, form: Mapping[str, str]) -> FormField:
     """The group of fields for the schema of an object. ``name`` is the prefix of their inputs.
 
     Raises:
         InvalidInput: the form has too many fields.
     """
-    root = Field(name, "")
+    root = FormField(name, "")
     _Builder(schema.get("$defs", {}), form).group(root, schema)
     return root
 
 
-def focus_of(root: Field, form: Mapping[str, str]) -> str:
+def focus_of(root: FormField, form: Mapping[str, str]) -> str:
     """The name of the control at which the user continues: an edited one, or the first error."""
     verb, _, name = form.get(EDIT, "").partition(":")
     for field in root.walk():
@@ -139,7 +139,7 @@ def focus_of(root: Field, form: Mapping[str, str]) -> str:
     return ""
 
 
-def _first_control(field: Field) -> str:
+def _first_control(field: FormField) -> str:
     controls = (each for each in field.walk() if each.control not in ("group", "fixed"))
     return next(controls, field).name
 
@@ -151,7 +151,7 @@ class _Builder:
         self._count = 0
         self._rows_above = 0
 
-    def fill(self, field: Field, schema: Schema | bool) -> Field:
+    def fill(self, field: FormField, schema: Schema | bool) -> FormField:
         """Give a field its control and its value. The schema ``true`` allows any value."""
         self._count += 1
         if self._count > _FIELDS_MAX:
@@ -179,13 +179,13 @@ class _Builder:
         field.value = shape.selected(member, field.value)
         return field
 
-    def group(self, field: Field, schema: Schema) -> None:
+    def group(self, field: FormField, schema: Schema) -> None:
         """The fields of an object, or the items of a tuple."""
         field.control = "group"
         for index, item in enumerate(schema.get("prefixItems", ())):
             title = title_of(item.get("title", f"item {index + 1}"), {})
             field.children.append(
-                self.fill(Field(f"{field.name}.{index}", title, (f"[{index}]",)), item)
+                self.fill(FormField(f"{field.name}.{index}", title, (f"[{index}]",)), item)
             )
         if field.children:
             field.value = [_or_none(child.value) for child in field.children]
@@ -195,13 +195,13 @@ class _Builder:
             if name != "$type":
                 segment = quote(name, safe="").replace(".", "%2E")
                 steps = (f".{name}", f"[{name!r}]")
-                child = Field(f"{field.name}.{segment}", title_of(name, item), steps)
+                child = FormField(f"{field.name}.{segment}", title_of(name, item), steps)
                 child.is_required = name in schema.get("required", ())
                 field.children.append(self.fill(child, item))
                 if child.value is not MISSING:
                     field.value[name] = child.value
 
-    def _scalar(self, field: Field, shape: Shape, schema: Schema) -> None:
+    def _scalar(self, field: FormField, shape: ValueShape, schema: Schema) -> None:
         scalar = scalars.scalar_of(schema)
         is_string = scalar in (scalars.TEXT, scalars.LINES, scalars.PASSWORD)
         field.control = scalar.control
@@ -221,7 +221,9 @@ class _Builder:
             except ValueError as error:
                 field.value, field.errors = MISSING, [str(error)]
 
-    def _blank(self, field: Field, shape: Shape, empty: Any = MISSING, label: str = "") -> None:
+    def _blank(
+        self, field: FormField, shape: ValueShape, empty: Any = MISSING, label: str = ""
+    ) -> None:
         """Give a field the value that it has if its control is empty. ``empty`` is the value of its
         type that looks like an empty control.
         """
@@ -245,7 +247,7 @@ class _Builder:
             field.errors.append(_REQUIRED)
         field.is_required = field.is_required and not shape.is_nullable
 
-    def _absences(self, field: Field, shape: Shape, default: str) -> Options:
+    def _absences(self, field: FormField, shape: ValueShape, default: str) -> Options:
         """The entries of a menu that stand for the default and for None."""
         options = []
         if not field.is_required:
@@ -255,7 +257,7 @@ class _Builder:
             options.append((_NONE, "None"))
         return options
 
-    def _choice(self, field: Field, shape: Shape, values: list[Any]) -> None:
+    def _choice(self, field: FormField, shape: ValueShape, values: list[Any]) -> None:
         names = shape.members[0].get(NAMES_KEYWORD, ())
         labels = {json.dumps(value): shown(value) for value in values}
         if len(names) == len(labels) and not all(isinstance(value, str) for value in values):
@@ -270,7 +272,7 @@ class _Builder:
         if field.is_required and field.control == "choice":
             field.options.insert(0, ("", "Choose…"))
 
-    def _union(self, field: Field, shape: Shape) -> None:
+    def _union(self, field: FormField, shape: ValueShape) -> None:
         members = {str(index): member for index, member in enumerate(shape.members)}
         default = "" if shape.default is MISSING else shown(shape.default)
         field.control = "union"
@@ -281,11 +283,11 @@ class _Builder:
         if field.text == _NONE:
             field.value = None
         elif (member := members.get(field.text)) is not None:
-            child = self.fill(Field(f"{field.name}.{field.text}", name_of(member)), member)
+            child = self.fill(FormField(f"{field.name}.{field.text}", name_of(member)), member)
             child.description = "" if child.description == field.description else child.description
             field.children, field.value = [child], shape.selected(member, child.value)
 
-    def _rows(self, field: Field, shape: Shape, control: str, item: Schema) -> None:
+    def _rows(self, field: FormField, shape: ValueShape, control: str, item: Schema) -> None:
         field.control, field.hint = control, ", ".join(scalars.limits_of(shape.members[0]))
         self._blank(field, shape, [] if control == "list" else {}, f"an empty {control}")
         if shape.default not in (MISSING, None, [], {}):
@@ -302,7 +304,7 @@ class _Builder:
         self._rows_above += 1
         for index, number in enumerate(numbers):
             title = f"Item {index + 1}" if control == "list" else "Value"
-            row = Field(f"{field.name}.{number}", title, (f"[{index}]",))
+            row = FormField(f"{field.name}.{number}", title, (f"[{index}]",))
             field.children.append(self.fill(row, item))
             row.description = ""  # it would be the same in each row
         self._rows_above -= 1
@@ -311,12 +313,15 @@ class _Builder:
         elif field.children:
             field.value = self._entries(field.children)
 
-    def _entries(self, rows: Iterable[Field]) -> dict[str, Any]:
+    def _entries(self, rows: Iterable[FormField]) -> dict[str, Any]:
         entries: dict[str, Any] = {}
         for row in rows:
             name = f"{row.name}:key"
             key = self._form.get(name, "")
-            row.key, row.steps = Field(name, "Key", (), "text", text=key), (f".{key}", f"[{key!r}]")
+            row.key, row.steps = (
+                FormField(name, "Key", (), "text", text=key),
+                (f".{key}", f"[{key!r}]"),
+            )
             if not key or key in entries:
                 row.key.errors.append("Another row has this key." if key else _REQUIRED)
             else:

@@ -33,7 +33,7 @@ _REFERENCES_MAX: Final = 16
 
 
 @frozen
-class Shape:
+class ValueShape:
     """One form that a value may have.
 
     Attributes:
@@ -59,7 +59,7 @@ class Shape:
         return {"$type": name, "$value": value} if name else value
 
 
-def shape_of(schema: Schema, definitions: Mapping[str, Schema]) -> Shape:
+def shape_of(schema: Schema, definitions: Mapping[str, Schema]) -> ValueShape:
     """Resolve the references of a schema, and flatten its unions."""
     members: list[Schema] = []
     is_nullable = False
@@ -78,7 +78,7 @@ def shape_of(schema: Schema, definitions: Mapping[str, Schema]) -> Shape:
     own = members[0].get("description", "") if len(members) == 1 else ""
     is_discriminated = any("discriminator" in x for x in (schema, *schema.get("anyOf", ())))
     is_ambiguous = not is_discriminated and (len(members) > 1 or _IN_UNION in schema)
-    return Shape(
+    return ValueShape(
         tuple(map(_with_marked_items, members) if is_ambiguous else members) or ({"const": None},),
         is_nullable and bool(members),
         schema.get("default", MISSING),

@@ -65,7 +65,7 @@ AfterRepair = Literal["reuse", "rerun"]
 
 
 @define
-class Place:
+class TaskCursor:
     """How far a task has got among the earlier calls.
 
     Attributes:
@@ -190,7 +190,7 @@ class Matching:
         return None
 
     def note_call(
-        self, place: Place, new: EarlierCall, chosen: EarlierCall | None, *, is_rerun: bool
+        self, place: TaskCursor, new: EarlierCall, chosen: EarlierCall | None, *, is_rerun: bool
     ) -> None:
         """Note a call of the retry, for later questions.
 
@@ -232,7 +232,7 @@ class Matching:
         added = values_of(new) - values_of(failed)
         return any(len(self._with_value.get(value, ())) == 1 for value in added)
 
-    def take(self, place: Place, call: EarlierCall | None) -> None:
+    def take(self, place: TaskCursor, call: EarlierCall | None) -> None:
         """Note that a task has matched this call, or made a new one."""
         place.made = place.made + 1 if call is None or call.outcome else 0
         if call is None:
@@ -248,15 +248,17 @@ class Matching:
             place.is_repairing = call.outcome is None
             place.failed = call if place.is_repairing else None
 
-    def next_call(self, place: Place) -> EarlierCall | None:
+    def next_call(self, place: TaskCursor) -> EarlierCall | None:
         """The call that came next in the earlier task or its branches."""
         return next(self._ahead(place), None)
 
-    def _ahead(self, place: Place) -> Iterator[EarlierCall]:
+    def _ahead(self, place: TaskCursor) -> Iterator[EarlierCall]:
         calls = self._below[place.path].values()
         return (x for x in calls if x.number > place.number and not x.is_handling)
 
-    def judge(self, place: Place, new: EarlierCall, known: Evidence) -> EarlierCall | Doubt | None:
+    def judge(
+        self, place: TaskCursor, new: EarlierCall, known: Evidence
+    ) -> EarlierCall | Doubt | None:
         """The earlier call that ``new`` repeats, or None if it is a new call. A failed call can be
         repeated with other values.
         """
@@ -287,7 +289,7 @@ class Matching:
             return Doubt(why, self._likeliest(place, new, known))
         return None
 
-    def _batch_doubt(self, place: Place, new: EarlierCall, known: Evidence) -> Doubt | None:
+    def _batch_doubt(self, place: TaskCursor, new: EarlierCall, known: Evidence) -> Doubt | None:
         why = "it lists items that a finished call has already handled"
         displaced = self._displaced[new.kind]
         if displaced and not displaced.isdisjoint(elements_of(new)):
@@ -301,7 +303,7 @@ class Matching:
 
     def resolve(
         self,
-        place: Place,
+        place: TaskCursor,
         new: EarlierCall,
         known: Evidence,
         doubt: Doubt,
@@ -336,7 +338,7 @@ class Matching:
         is_changed = place.is_at_start and not _shares_checkpoints(following, new)
         return following if is_changed else None, Likeness.CHANGED
 
-    def _equal_call(self, place: Place, known: Evidence) -> EarlierCall | None:
+    def _equal_call(self, place: TaskCursor, known: Evidence) -> EarlierCall | None:
         if not known.equal:
             return None
         first = known.equal[0]
@@ -367,7 +369,7 @@ class Matching:
         users = (values_of(self.left[x]) for x in numbers if x > call.number and x in self.left)
         return any(each - result and each.isdisjoint(values_of(call)) for each in users)
 
-    def _is_due(self, place: Place, call: EarlierCall) -> bool:
+    def _is_due(self, place: TaskCursor, call: EarlierCall) -> bool:
         """True if a repair can end with this call without skipping finished work."""
         first = next((x for x in self._ahead(place) if x.has_work), None)
         if call.is_handling or (first and first.number == call.number):
@@ -386,7 +388,7 @@ class Matching:
         return is_told_apart or not call.has_work or place.failed is None
 
     def _is_skipped_call(
-        self, place: Place, new: EarlierCall, known: Evidence, following: EarlierCall | None
+        self, place: TaskCursor, new: EarlierCall, known: Evidence, following: EarlierCall | None
     ) -> bool:
         """True if the loop has yet to begin its next item, so the call belongs to the repair."""
         if not (known.is_in_loop and known.equal and place.failed and following):
@@ -408,7 +410,11 @@ class Matching:
         return min(len(own - values_of(each)) for each in self._of_kind[failed.kind].values())
 
     def _belongs(
-        self, new: EarlierCall, failed: EarlierCall, place: Place, following: EarlierCall | None
+        self,
+        new: EarlierCall,
+        failed: EarlierCall,
+        place: TaskCursor,
+        following: EarlierCall | None,
     ) -> bool:
         """True if the call names the item of the failed call, and not the next item."""
         values = values_of(new)
@@ -436,7 +442,7 @@ class Matching:
         ahead = following, next((x for x in self._ahead(place) if x.has_work), following)
         return all((values - own).isdisjoint(x) for x in (*map(values_of, ahead), *nearest))
 
-    def _is_changed(self, place: Place, new: EarlierCall, failed: EarlierCall) -> bool:
+    def _is_changed(self, place: TaskCursor, new: EarlierCall, failed: EarlierCall) -> bool:
         """True if the call repeats the next earlier call, which had failed, with other values."""
         if failed.outcome or failed.kind != new.kind or _shares_checkpoints(failed, new):
             return False
@@ -449,17 +455,19 @@ class Matching:
         others = (x for x in calls if x.key[0] != failed.key[0] and _is_rival(x, new))
         if any(added & values_of(x) & self._private for x in others):
             return False  # in a pool of workers, it may be about the item of another task
-        after = Place(failed.key[0], failed.number)
+        after = TaskCursor(failed.key[0], failed.number)
         if self._belongs(new, failed, after, self.next_call(after)):
             return True
         return place.is_at_start and all(x is failed for x in self._rivals(place, new))
 
-    def _rivals(self, place: Place, new: EarlierCall) -> Iterator[EarlierCall]:
+    def _rivals(self, place: TaskCursor, new: EarlierCall) -> Iterator[EarlierCall]:
         """The calls whose work would be done twice if the new call stood for them."""
         yield from (x for x in self._ahead(place) if x.has_work)
         yield from (x for x in self._of_kind[new.kind].values() if _is_rival(x, new))
 
-    def _likeliest(self, place: Place, new: EarlierCall, known: Evidence) -> EarlierCall | None:
+    def _likeliest(
+        self, place: TaskCursor, new: EarlierCall, known: Evidence
+    ) -> EarlierCall | None:
         """The call whose result to offer."""
         values = values_of(new)
         following = self.next_call(place)

@@ -11,7 +11,7 @@ from flowactor.machine.events import Reminder, ReplyReceived, SignalReceived, Up
 Message = SignalReceived | UpdateReceived | Reminder | ReplyReceived
 
 
-class Cause:
+class HandlerCause:
     """The cause that the tasks of one handler share. It costs little until they make a call.
 
     Args:
@@ -39,14 +39,14 @@ class Cause:
         return digest_of(*self._parts, payload=self._payload and without_context(self._payload))
 
 
-def cause_of(message: Message, depth: int, repeat: object = 0) -> Cause:
+def cause_of(message: Message, depth: int, repeat: object = 0) -> HandlerCause:
     """Return the cause of a handler. ``repeat`` tells apart messages that have the same id, or
     neither an id nor a cause.
     """
     if isinstance(message, ReplyReceived):
-        return Cause(("end", message.cause, message.workflow_id, repeat), depth)
+        return HandlerCause(("end", message.cause, message.workflow_id, repeat), depth)
     kind = "update" if isinstance(message, UpdateReceived) else "signal"
     if message.cause or isinstance(message, Reminder):
         # After a restore, the same place in the sender's code may send other arguments.
-        return Cause((kind, message.name, message.cause, repeat), depth, message.arguments)
-    return Cause((kind, message.name, message.id, repeat), depth)
+        return HandlerCause((kind, message.name, message.cause, repeat), depth, message.arguments)
+    return HandlerCause((kind, message.name, message.id, repeat), depth)

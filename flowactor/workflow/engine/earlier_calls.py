@@ -37,7 +37,7 @@ from flowactor.workflow.engine.call_matching import (
     Doubt,
     Evidence,
     Matching,
-    Place,
+    TaskCursor,
 )
 from flowactor.workflow.engine.calls_by_arguments import meaning_of
 from flowactor.workflow.engine.item_values import ANY_TARGET
@@ -71,7 +71,7 @@ class _Branch:
 
     path: tuple[int, ...]
     random: Callable[[], Random]
-    place: Place
+    place: TaskCursor
     parent: "_Branch | None" = field(repr=False)
     drawn: int = 0
 
@@ -118,7 +118,7 @@ class EarlierCalls:
         is_main = task.path == self._scheduler.root_path
         parent = self._branches.get(spawner.path if spawner else task.path[:-1])
         # The failure may not have been a call, but a promise or a deadline.
-        place = evolve(parent.place) if parent and spawner else Place(task.path, -1, is_main)
+        place = evolve(parent.place) if parent and spawner else TaskCursor(task.path, -1, is_main)
         branch = _Branch(task.path, lambda: self._scheduler.random_of(task), place, parent)
         self._branches[task.path] = branch
         if place.is_repairing:

@@ -87,7 +87,7 @@ from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition, WorkflowDefinition
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.calls_by_arguments import CallsByArguments
-from flowactor.workflow.engine.causes import Cause, cause_of
+from flowactor.workflow.engine.causes import HandlerCause, cause_of
 from flowactor.workflow.engine.cleanups import cleanup_among
 from flowactor.workflow.engine.context import ACTIVE, CallUserCode, call_directly, is_ctrl_c
 from flowactor.workflow.engine.earlier_calls import EarlierCalls
@@ -671,7 +671,7 @@ class Interpreter:
             self._handle(handler, args, kwargs)
         self._scheduler.cause = None
 
-    def _cause_of(self, event: SignalReceived | UpdateReceived) -> Cause | None:
+    def _cause_of(self, event: SignalReceived | UpdateReceived) -> HandlerCause | None:
         if self._scheduler.level < STABLE_KEYS:
             return None
         repeat = 0

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from flowactor.workflow.engine.scheduler import Scheduler
 
 
-class Sent:
+class SentMessage:
     """The sender's record of one message.
 
     Attributes:
@@ -68,7 +68,7 @@ class Queued(Wait):
         return True
 
 
-class Outbox:
+class RunOutbox:
     """The outgoing messages of one run.
 
     Attributes:
@@ -76,9 +76,9 @@ class Outbox:
     """
 
     def __init__(self, scheduler: "Scheduler") -> None:
-        self.ends: Final[dict[tuple[str, str], Sent]] = {}
+        self.ends: Final[dict[tuple[str, str], SentMessage]] = {}
         self._scheduler: Final = scheduler
-        self._sent: Final[dict[StepKey, Sent]] = {}
+        self._sent: Final[dict[StepKey, SentMessage]] = {}
         self._unanswered = 0
         self._blocked_senders: Final[dict[Task, None]] = {}
 
@@ -86,7 +86,9 @@ class Outbox:
         """The key of the task's next message of this name."""
         return task.next_key(name, "message ")
 
-    def claim(self, task: Task, key: StepKey, target: str, message: Message, sent: Sent) -> None:
+    def claim(
+        self, task: Task, key: StepKey, target: str, message: Message, sent: SentMessage
+    ) -> None:
         """See ``Scheduler.claim``. Waiting for the end of a run has no effect to reuse."""
         if not isinstance(message, AwaitEnd):
             arguments, scheduler = payload_of(message), self._scheduler
@@ -105,7 +107,7 @@ class Outbox:
         key: StepKey,
         to: tuple[str, str],
         message: Message,
-        sent: Sent,
+        sent: SentMessage,
         wanted: Wanted,
     ) -> None:
         """Send a message to (workflow id, run id), waiting if too many are unanswered."""

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from flowactor.machine.events import EarlierCall
 from flowactor.workflow.engine.batch_calls import elements_of, regrouped_elements
-from flowactor.workflow.engine.call_matching import Doubt, Matching, Place
+from flowactor.workflow.engine.call_matching import Doubt, Matching, TaskCursor
 from flowactor.workflow.engine.item_values import ANY_TARGET, arguments_in, context_in
 
 _SHOWN_CHARACTERS_MAX: Final = 200
@@ -42,7 +42,7 @@ def shown_calls(calls: Sequence[EarlierCall]) -> str:
 
 
 def explanation(
-    new: EarlierCall, doubt: Doubt, matching: Matching, place: Place, parameters: Sequence[str]
+    new: EarlierCall, doubt: Doubt, matching: Matching, place: TaskCursor, parameters: Sequence[str]
 ) -> Iterator[str]:
     """Yield the lines that follow a question. ``parameters`` are the names of the arguments."""
     rival = doubt.rival

@@ -51,13 +51,13 @@ from flowactor.workflow.cancellation import Cancelled, ContinuedAsNew
 from flowactor.workflow.engine import call_sites
 from flowactor.workflow.engine.call_matching import AfterRepair
 from flowactor.workflow.engine.calls_by_arguments import CallsByArguments
-from flowactor.workflow.engine.causes import Cause
+from flowactor.workflow.engine.causes import HandlerCause
 from flowactor.workflow.engine.cleanups import handled_error, inherit_handled_error
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.disposal import close_permanently, silence_ignored_exits
 from flowactor.workflow.engine.earlier_calls import Claim, EarlierCalls
 from flowactor.workflow.engine.item_values import ANY_TARGET, HIDDEN_DATA
-from flowactor.workflow.engine.outgoing import Outbox
+from flowactor.workflow.engine.outgoing import RunOutbox
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.engine.tasks import CancelStatus, Parent, Task, Wait, Yielded, suspend
 from flowactor.workflow.guards import awaits
@@ -223,7 +223,7 @@ class Scheduler:
         self.identity = b""
         self.earlier: EarlierCalls | CallsByArguments | None = None
         self.handling: dict[StepKey, BaseException] = {}  # see ``cleanups``
-        self.cause: Cause | None = None
+        self.cause: HandlerCause | None = None
         self.events = self.event_bytes = 0
         self.continuation: ContinueAsNew | None = None
         self.steps: dict[StepKey, Any] = {}
@@ -232,7 +232,7 @@ class Scheduler:
         self.variables: dict[str, Any] = {}
         self.attributes: frozenset[str] = frozenset()
         self._random: Random | None = None
-        self._outbox: Outbox | None = None
+        self._outbox: RunOutbox | None = None
         self.patches: dict[str, bool] = {}
         self.marks: tuple[Marks, ...] = ()
         self.recorded: Sequence[Command] | None = None
@@ -297,10 +297,10 @@ class Scheduler:
         return task.cause.identity, task.path[task.cause.depth :]
 
     @property
-    def outbox(self) -> Outbox:
+    def outbox(self) -> RunOutbox:
         """The run's messages to other runs. Created on first use."""
         if self._outbox is None:
-            self._outbox = Outbox(self)
+            self._outbox = RunOutbox(self)
         return self._outbox
 
     # -- one activation -------------------------------------------------------------------------

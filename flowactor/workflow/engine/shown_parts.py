@@ -12,7 +12,7 @@ from typing import Any
 from flowactor.workflow.engine.library_errors import NotStored, print_as
 
 
-class Shown(str):  # noqa: SLOT000  # the codec stores its attribute
+class ShownValue(str):  # noqa: SLOT000  # the codec stores its attribute
     """Takes the place of a value whose ``repr`` is part of a message."""
 
     shown = ""
@@ -55,7 +55,7 @@ def restore_shown(fields: dict[str, Any], parts: list[list[Any]]) -> None:
         if isinstance(old := holder[last], NotStored):
             print_as(old, text, shown)
         elif shown is not None:
-            holder[last] = Shown(old if text is None else text)
+            holder[last] = ShownValue(old if text is None else text)
             holder[last].shown = shown
         else:
             holder[last] = text

@@ -15,7 +15,7 @@ from typing import Any, Protocol
 
 from flowactor.codec.payloads.context_envelope import NO_CONTEXT, Context
 from flowactor.identity import StepKey
-from flowactor.workflow.engine.causes import Cause
+from flowactor.workflow.engine.causes import HandlerCause
 
 
 class Wait:
@@ -138,7 +138,7 @@ class Task:
         context: contextvars.Context,
         site: str = "",
         values: Context = NO_CONTEXT,
-        cause: Cause | None = None,
+        cause: HandlerCause | None = None,
     ) -> None:
         self.cause = cause
         self.coroutine = body

@@ -77,7 +77,7 @@ class Map(MutableMapping[K, V], Generic[K, V]):
     @overload
     def __init__(self, entries: Mapping[K, V] | Iterable[tuple[K, V]], /) -> None: ...
     def __init__(self, entries: Mapping[K, V] | Iterable[tuple[K, V]] = (), /) -> None:
-        self._stored: Entries | None = None
+        self._stored: CollectionRows | None = None
         self._used: dict[bytes, Any] = {}
         self._length = 0
         self._key_type: KeyType | None = None
@@ -225,7 +225,7 @@ def is_unused(collection: Map[Any, Any] | Log[Any]) -> bool:
 
 
 @frozen
-class Entries:
+class CollectionRows:
     """The rows of the collection in one attribute. Its *head* is ``{"entries": n}``, and for a
     ``Log`` also has ``"first"``. If the type of the keys is not declared, the head also describes
     the enums and named tuples among them, under the names of these classes. If that type

@@ -30,7 +30,7 @@ _WHERE: Final = "the list of an actor's attributes"
 
 
 @frozen
-class Layout:
+class ActorLayout:
     """The rows in which the attributes of an actor are stored.
 
     Attributes:
@@ -45,7 +45,7 @@ class Layout:
     moved: Mapping[str, str]
 
 
-def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> Layout:
+def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
     """Return the layout for the class ``cls`` of the actor with these rows.
 
     Raises:
@@ -91,12 +91,12 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> Layout:
         places[name] = moved[name] = f"{name}'"
     places = {name: place for name, place in places.items() if place != name}
     moved = {name: place for name, place in moved.items() if place != places.get(name, name)}
-    return Layout(_encoded(cls, keys, places, level), places, moved)
+    return ActorLayout(_encoded(cls, keys, places, level), places, moved)
 
 
 @lru_cache(1024)
-def _usual_layout(cls: type, keys: KeyHints, level: int) -> Layout:
-    return Layout(_encoded(cls, keys, {}, level), {}, {})
+def _usual_layout(cls: type, keys: KeyHints, level: int) -> ActorLayout:
+    return ActorLayout(_encoded(cls, keys, {}, level), {}, {})
 
 
 def _encoded(cls: type, keys: KeyHints, places: Mapping[str, str], level: int) -> bytes:

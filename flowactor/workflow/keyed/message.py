@@ -36,11 +36,11 @@ from flowactor.machine.replies import Done
 from flowactor.workflow.contexts import receiving
 from flowactor.workflow.definition import HandlerDefinition
 from flowactor.workflow.engine import call_sites
-from flowactor.workflow.engine.causes import Cause, Message, cause_of
+from flowactor.workflow.engine.causes import HandlerCause, Message, cause_of
 from flowactor.workflow.engine.context import CallUserCode
 from flowactor.workflow.engine.failures import encode_failure
 from flowactor.workflow.engine.interpreter import ActiveRun, Interpreter
-from flowactor.workflow.engine.outgoing import Sent
+from flowactor.workflow.engine.outgoing import SentMessage
 from flowactor.workflow.engine.readings import (
     recorded_arguments,
 )
@@ -102,7 +102,7 @@ class MessageInterpreter(Interpreter):
             self._scheduler.cause = self._cause()
         self._root.start(self._run(), "")
 
-    def _cause(self) -> Cause:
+    def _cause(self) -> HandlerCause:
         event = self._event
         assert isinstance(event, Message), "an actor handles nothing else"
         is_known = bool(event.cause) or bool(
@@ -137,7 +137,7 @@ class MessageInterpreter(Interpreter):
 
     def _arguments(self, handler: HandlerDefinition) -> tuple[tuple[Any, ...], dict[str, Any]]:
         if isinstance(end := self._event, ReplyReceived):
-            sent = Sent(None, has_reply=True)
+            sent = SentMessage(None, has_reply=True)
             sent.answer, sent.reply = Done(), end
             returns, *_ = get_args(next(iter(handler.signature.hints.values()), Any)) or (Any,)
             return (RunHandle(end.workflow_id, end.run_id, returns, sent),), {}

@@ -24,7 +24,7 @@ from flowactor.workflow.engine.failures import encode_failure, error_texts
 from flowactor.workflow.engine.read_only import fields_of
 from flowactor.workflow.engine.run_level import has_level
 from flowactor.workflow.keyed.collections import (
-    Entries,
+    CollectionRows,
     Log,
     Map,
     UnreadableState,
@@ -35,13 +35,13 @@ from flowactor.workflow.keyed.collections import (
 )
 from flowactor.workflow.keyed.definition import ActorDefinition
 from flowactor.workflow.keyed.key_types import KeyType, has_source_of_init, key_type_of
-from flowactor.workflow.keyed.layout import Layout, layout_in
+from flowactor.workflow.keyed.layout import ActorLayout, layout_in
 from flowactor.workflow.keyed.rows import StateRows
 from flowactor.workflow.starting.queues import Queue
 
 _IMMUTABLE: Final = frozenset({str, int, float, bool, bytes, type(None), Queue})
 _MISSING: Final = object()
-_NO_LAYOUT: Final = Layout(b"", {}, {})
+_NO_LAYOUT: Final = ActorLayout(b"", {}, {})
 
 
 @frozen(kw_only=True)
@@ -71,9 +71,11 @@ class _Attribute:
     head: bytes
     prefix: bytes
 
-    def entries(self, rows: StateRows) -> Entries:
+    def entries(self, rows: StateRows) -> CollectionRows:
         hints = (self.key_hint, self.entry_hint)
-        return Entries(rows, self.prefix, *hints, self.where, self.key_type, self.needs_source)
+        return CollectionRows(
+            rows, self.prefix, *hints, self.where, self.key_type, self.needs_source
+        )
 
     def at(self, place: str) -> "_Attribute":
         """The same attribute, with the rows of the name ``place``."""
@@ -162,7 +164,7 @@ class ActorObject:
         for name in layout.moved:
             self._as_stored.pop(name, None)  # it must be written under its new name
 
-    def _find_layout(self) -> Layout:
+    def _find_layout(self) -> ActorLayout:
         if self._definition.name in BUILT_IN_TYPES:
             return _NO_LAYOUT
         keys = tuple(

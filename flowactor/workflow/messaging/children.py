@@ -27,11 +27,17 @@ from flowactor.workflow.cancellation import Cancelled
 from flowactor.workflow.definition import definition_of
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.engine.item_values import ANY_TARGET
-from flowactor.workflow.engine.outgoing import Sent
+from flowactor.workflow.engine.outgoing import SentMessage
 from flowactor.workflow.functions import Startable
 from flowactor.workflow.guards.awaits import must_await
 from flowactor.workflow.messaging.handles import RunHandle, result_of
-from flowactor.workflow.messaging.messages import Encoded, answer_to, encoded, reply_to, sender
+from flowactor.workflow.messaging.messages import (
+    EncodedMessage,
+    answer_to,
+    encoded,
+    reply_to,
+    sender,
+)
 from flowactor.workflow.names import checked_name
 from flowactor.workflow.reminders import own_handler
 from flowactor.workflow.scopes import Span, span_ns
@@ -130,7 +136,7 @@ async def _child(
         name = f"{call.name:.200}-{scheduler.identity_of(task, key).hex() or run_id:.20}"
     else:
         name = checked_name(given, "child (its id)")
-    sent = Sent(call.signature, has_reply=not start.on_end)
+    sent = SentMessage(call.signature, has_reply=not start.on_end)
     outbox.claim(task, key, ANY_TARGET if given is None else name, start, sent)
     if sent.earlier is not None and sent.earlier.is_reused:
         name, arguments = sent.earlier.target, sent.earlier.arguments
@@ -155,7 +161,7 @@ async def _child(
 
 def _start_of(
     what: str, workflow: Any, args: tuple[Any, ...], options: dict[str, Any], level: int
-) -> tuple[Encoded, StartChild]:
+) -> tuple[EncodedMessage, StartChild]:
     known = ChildOptions.__annotations__
     if unknown := [name for name in options if name not in known]:
         # Replays compare this message, so older runs keep their list.
@@ -176,7 +182,7 @@ def _start_of(
         if args:
             raise InvalidInput(f"{what}: a fa.call {worded('already has its arguments')}")
         workflow = workflow.in_current_context()
-        call = Encoded(workflow.name, workflow.arguments, None)
+        call = EncodedMessage(workflow.name, workflow.arguments, None)
     elif isinstance(workflow, str):
         call = encoded(checked_name(workflow, "workflow type"), None, args)
     else:

@@ -28,7 +28,7 @@ from flowactor.machine.replies import Rejected, RunStatus
 from flowactor.workflow.definition import HandlerKind, definition_of
 from flowactor.workflow.engine.context import inside
 from flowactor.workflow.engine.failures import summary
-from flowactor.workflow.engine.outgoing import Sent
+from flowactor.workflow.engine.outgoing import SentMessage
 from flowactor.workflow.engine.readings import (
     recorded_error,
     recorded_result,
@@ -68,7 +68,7 @@ class RunHandle(Generic[R]):
         workflow_id: str,
         run_id: str,
         result_type: Any,
-        start: Sent | None = None,
+        start: SentMessage | None = None,
         *,
         keeps_type: bool = False,
     ) -> None:

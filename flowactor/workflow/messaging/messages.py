@@ -16,14 +16,14 @@ from flowactor.machine.replies import Done, Rejected
 from flowactor.workflow.contexts import attach_context
 from flowactor.workflow.definition import HandlerKind, handler_of
 from flowactor.workflow.engine.context import current
-from flowactor.workflow.engine.outgoing import Queued, Sent
+from flowactor.workflow.engine.outgoing import Queued, SentMessage
 from flowactor.workflow.engine.scheduler import Scheduler
 from flowactor.workflow.engine.signatures import Signature
 from flowactor.workflow.engine.tasks import Task, suspend
 from flowactor.workflow.names import checked_name
 
 
-class Encoded(NamedTuple):
+class EncodedMessage(NamedTuple):
     """A call with encoded arguments. It has no signature if it was given by name."""
 
     name: str
@@ -36,7 +36,7 @@ class Encoded(NamedTuple):
         return Any if self.signature is None else self.signature.returns
 
 
-def encoded(name: str, signature: Signature | None, args: tuple[Any, ...]) -> Encoded:
+def encoded(name: str, signature: Signature | None, args: tuple[Any, ...]) -> EncodedMessage:
     """Encode a call in the form of the calling run, with the caller's context.
 
     Raises:
@@ -47,12 +47,12 @@ def encoded(name: str, signature: Signature | None, args: tuple[Any, ...]) -> En
         data = signature.encode(args, {}, level=level)
     else:
         data = payloads.encode_exact(list(args), Any, f"arguments of {name}", level=level)
-    return Encoded(name, attach_context(data), signature)
+    return EncodedMessage(name, attach_context(data), signature)
 
 
 def encoded_call(
     kind: HandlerKind, handler: Callable[..., Any] | str, args: tuple[Any, ...]
-) -> Encoded:
+) -> EncodedMessage:
     """Like ``encoded``, for a handler that is given as a method or by name."""
     if isinstance(handler, str):
         return encoded(checked_name(handler, kind.value), None, args)
@@ -78,13 +78,13 @@ async def send(
     signature: Signature | None = None,
     *,
     has_reply: bool = False,
-) -> Sent:
+) -> SentMessage:
     """Send a message to (workflow id, run id). Then wait with ``reply_to`` if it ``has_reply``,
     else with ``answer_to``.
     """
     name = describe_message(message)
     scheduler, task = await sender(name)
-    outbox, sent = scheduler.outbox, Sent(signature, has_reply=has_reply)
+    outbox, sent = scheduler.outbox, SentMessage(signature, has_reply=has_reply)
     wanted = Wanted.REFUSAL if has_reply else Wanted.ANY
     key = outbox.key(task, name)
     outbox.claim(task, key, to[0], message, sent)
@@ -92,7 +92,7 @@ async def send(
     return sent
 
 
-async def answer_to(sent: Sent) -> Done:
+async def answer_to(sent: SentMessage) -> Done:
     """Wait until the target has the message.
 
     Raises:
@@ -105,7 +105,7 @@ async def answer_to(sent: Sent) -> Done:
     return sent.answer
 
 
-async def reply_to(sent: Sent) -> ReplyReceived:
+async def reply_to(sent: SentMessage) -> ReplyReceived:
     """Wait for the reply. Raises like ``answer_to``."""
     await answer_to(sent)
     while sent.reply is None:
@@ -114,6 +114,6 @@ async def reply_to(sent: Sent) -> ReplyReceived:
     return sent.reply
 
 
-async def _news_of(sent: Sent) -> None:
+async def _news_of(sent: SentMessage) -> None:
     task = await current("a message").blocking_task("a message")
     await suspend(Queued(sent.waiting, task))

@@ -18,7 +18,7 @@ from flowactor.machine.level import RUN_QUERIES
 from flowactor.workflow.definition import HandlerKind
 from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.signatures import Signature
-from flowactor.workflow.messaging.messages import Encoded, encoded_call, sender
+from flowactor.workflow.messaging.messages import EncodedMessage, encoded_call, sender
 from flowactor.workflow.steps.definition import RetryPolicy, step
 
 _RETRY: Final = RetryPolicy(initial_interval=0.1, maximum_interval=5)
@@ -36,7 +36,7 @@ async def query_step(workflow_id: str, run_id: str, name: str, arguments: bytes)
 class _QuerySignature(Signature):
     """The signature of ``query_step`` for one call, with the types of the query's handler."""
 
-    def __init__(self, call: Encoded, level: int) -> None:
+    def __init__(self, call: EncodedMessage, level: int) -> None:
         super().__init__(query_step.function, f"arguments of query {call.name}")
         self._call: Final = call
         self._level: Final = level

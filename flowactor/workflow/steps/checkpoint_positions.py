@@ -48,7 +48,7 @@ class Position(NamedTuple):
     counts: dict[str, int]
 
 
-class Origin(NamedTuple):
+class CheckpointOrigin(NamedTuple):
     """The call that produced a checkpoint.
 
     Attributes:
@@ -90,9 +90,13 @@ def position_in(details: bytes) -> Position | None:
     return Position(*_note_in(details)) if details.startswith(_HEAD) else None
 
 
-def origin_in(checkpoint: bytes) -> Origin:
+def origin_in(checkpoint: bytes) -> CheckpointOrigin:
     """The note of a checkpoint. Older runs have one only if the step has used heartbeats."""
-    return Origin(*_note_in(checkpoint)) if checkpoint.startswith(_HEAD) else Origin()
+    return (
+        CheckpointOrigin(*_note_in(checkpoint))
+        if checkpoint.startswith(_HEAD)
+        else CheckpointOrigin()
+    )
 
 
 def _note_start(data: bytes) -> int:
@@ -104,7 +108,7 @@ def _note_in(data: bytes) -> Any:
 
 
 def resumed_index(
-    saved: Position, name: str, count: int, recorded: Sequence[Origin], digest: bytes
+    saved: Position, name: str, count: int, recorded: Sequence[CheckpointOrigin], digest: bytes
 ) -> int:
     """The number of a call in an attempt that has read the heartbeat with position ``saved``.
 
@@ -135,7 +139,9 @@ def resumed_index(
     return passed
 
 
-def is_ambiguous(saved: Position, name: str, recorded: Sequence[Origin], digest: bytes) -> bool:
+def is_ambiguous(
+    saved: Position, name: str, recorded: Sequence[CheckpointOrigin], digest: bytes
+) -> bool:
     """True if the first call of a resumed attempt may be the loop's first call again, or a later
     call with equal arguments. ``resumed_index`` assumes the former.
     """

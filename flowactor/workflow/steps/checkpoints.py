@@ -106,7 +106,7 @@ class _Name:
         self.failed: tuple[Any, ...] | None = None
         self.is_running = False
         self.first_beat = self.last_beat = -1
-        self.recorded: list[positions.Origin] | None = None
+        self.recorded: list[positions.CheckpointOrigin] | None = None
 
 
 class _Attempt:
@@ -147,7 +147,7 @@ class _Attempt:
     def with_origin(self, payload: bytes, digest: bytes, data: bytes) -> bytes:
         if not (self.uses_heartbeats or data):
             return payload
-        noted = positions.with_note(payload, positions.Origin(self.beat, digest, data))
+        noted = positions.with_note(payload, positions.CheckpointOrigin(self.beat, digest, data))
         return noted if len(noted) <= PAYLOAD_BYTES_MAX else payload
 
     def report_other_data(self, info: StepInfo, name: str, key: str) -> None:

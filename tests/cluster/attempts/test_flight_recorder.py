@@ -11,7 +11,7 @@ import trio.testing
 from flowactor.cluster.attempts.crash_isolation import (
     GATHERING_SECONDS,
     REPLAYS_SECONDS,
-    Trial,
+    IsolationTrial,
     Trials,
 )
 from flowactor.cluster.attempts.crash_tracking import TrackedCalls
@@ -24,7 +24,7 @@ from flowactor.workflow import StepCall
 
 GROUP = 1
 WAITING, BLOCKING, RUNNING = Work.WAITING, Work.BLOCKING, Work.RUNNING
-NONE, IN_PROGRESS, PASSED = Trial.NONE, Trial.IN_PROGRESS, Trial.PASSED
+NONE, IN_PROGRESS, PASSED = IsolationTrial.NONE, IsolationTrial.IN_PROGRESS, IsolationTrial.PASSED
 
 
 @pytest.fixture

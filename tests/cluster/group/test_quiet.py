@@ -21,7 +21,7 @@ from flowactor.limits import (
 from flowactor.placement.operations import AddMember, CreateGroup, MoveMember, RemoveNode
 from flowactor.placement.state import Topology
 from flowactor.protocol.peer_messages import Heartbeat
-from flowactor.transport.link import Outbox
+from flowactor.transport.link import SendQueue
 from tests.cluster.harness import OUTSIDE, Cluster, cluster
 
 NOTICED_SECONDS = SILENCE_SECONDS + 2 * BEAT_SECONDS
@@ -132,7 +132,7 @@ async def test_idle_cluster_sleeps(tmp_path, autojump_clock, monkeypatch):
     """
     async with sleeping(tmp_path) as nodes:
         handled, sent = [], []
-        process, add = GroupActor.process, Outbox.add
+        process, add = GroupActor.process, SendQueue.add
 
         def processed(group, messages):
             handled.append(group.name)
@@ -144,7 +144,7 @@ async def test_idle_cluster_sleeps(tmp_path, autojump_clock, monkeypatch):
 
         await trio.sleep(2 * MARK_SECONDS)  # what was done last is marked
         monkeypatch.setattr(GroupActor, "process", processed)
-        monkeypatch.setattr(Outbox, "add", queued)
+        monkeypatch.setattr(SendQueue, "add", queued)
         await trio.sleep(60)
         assert handled == []
         assert {type(decode(message)) for message in sent} == {Heartbeat}

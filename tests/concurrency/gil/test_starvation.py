@@ -3,11 +3,11 @@
 import pytest
 
 from flowactor.concurrency.cpu_limit import throttling_statistics
-from flowactor.concurrency.gil.starvation import Starvation, Usage, starved_seconds
+from flowactor.concurrency.gil.starvation import Starvation, UsageCounters, starved_seconds
 from flowactor.concurrency.gil.system import throttled_periods
 
 SLEPT, INTERVAL = 0.004, 0.0005
-BEFORE = Usage(time=0.0, cpu_time=0.0, wakeups=10, throttled=3)
+BEFORE = UsageCounters(time=0.0, cpu_time=0.0, wakeups=10, throttled=3)
 
 
 @pytest.mark.parametrize(
@@ -22,7 +22,7 @@ BEFORE = Usage(time=0.0, cpu_time=0.0, wakeups=10, throttled=3)
 )
 def test_the_cause_of_a_delay(cpu_time, wakeups, throttled, starved):
     """The same delay of 100 ms is starvation or not, depending on the kernel's counters."""
-    after = Usage(SLEPT + 0.1, cpu_time, 10 + wakeups, 3 + throttled)
+    after = UsageCounters(SLEPT + 0.1, cpu_time, 10 + wakeups, 3 + throttled)
     assert starved_seconds(BEFORE, after, SLEPT, INTERVAL) == pytest.approx(starved)
 
 

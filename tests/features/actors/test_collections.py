@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 import flowactor as fa
 from flowactor.machine.actors.rows import LAYOUT, ActorRows
 from flowactor.machine.commands import EndMessage
-from flowactor.machine.history import Journal
+from flowactor.machine.history import HistoryJournal
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.run_records import RunRecords
 from flowactor.workflow import definition_of
@@ -55,7 +55,7 @@ class Store:
 
     def __init__(self):
         overlay = RowOverlay(Rows())
-        self.rows = ActorRows(overlay, RunRecords(overlay, Journal(b"")))
+        self.rows = ActorRows(overlay, RunRecords(overlay, HistoryJournal(b"")))
         self.ahead, self.pages = [], 0
         self.owner = StateRows(self.read)
 

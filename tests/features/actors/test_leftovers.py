@@ -10,7 +10,7 @@ import trio
 import flowactor as fa
 from flowactor.identity import slot_of
 from flowactor.machine.actors.rows import PAST_ALL, ActorRows
-from flowactor.machine.history import Journal
+from flowactor.machine.history import HistoryJournal
 from flowactor.machine.rows.overlay import RowOverlay
 from flowactor.machine.rows.run_records import RunRecords
 from flowactor.placement.operations import MoveSlots
@@ -119,7 +119,7 @@ def test_void_rows_are_never_read(seed, monkeypatch):
     """Over writes, sweeps and further clearings. A query sees its own state, or is refused."""
     monkeypatch.setattr("flowactor.machine.actors.rows.ACTOR_PAGE_ROWS", 3)
     chance, overlay, model, query = Random(seed), RowOverlay(Rows()), {}, None
-    records = RunRecords(overlay, Journal(b""))
+    records = RunRecords(overlay, HistoryJournal(b""))
     rows = ActorRows(overlay, records)
 
     def read(snapshot=None):

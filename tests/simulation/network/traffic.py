@@ -24,7 +24,7 @@ from flowactor.simulation.faults import (
 )
 from flowactor.simulation.network.addresses import address_of, host_of
 from flowactor.simulation.network.network import Network
-from flowactor.simulation.network.streams import Host
+from flowactor.simulation.network.streams import HostNetwork
 from flowactor.simulation.nodes.cluster import transport_of
 from flowactor.simulation.runtime.running import Runtime, simulate
 
@@ -54,7 +54,7 @@ class Day:
         self.network = Network(
             runtime.time, runtime.random("network"), told=self.note, silence_seconds=1.5
         )
-        self.hosts: dict[int, Host] = {}
+        self.hosts: dict[int, HostNetwork] = {}
         self.lives: dict[int, trio.CancelScope] = {}
         self.talks: dict[str, Talk] = {}
         self.hash = blake2b(digest_size=16)
@@ -118,7 +118,7 @@ class Day:
                             process.start_soon(self.ask, transport, other)
             await trio.sleep(0.2)
 
-    async def serve_streams(self, host: Host) -> None:
+    async def serve_streams(self, host: HostNetwork) -> None:
         listeners, _ = await host.listen("", STREAM_PORT)
         await trio.serve_listeners(self.listen, listeners)
 
@@ -148,7 +148,7 @@ class Day:
             finally:
                 await connection.aclose()
 
-    async def say(self, host: Host, machine: int, other: int) -> None:
+    async def say(self, host: HostNetwork, machine: int, other: int) -> None:
         """Send bytes in one direction, on one connection after another."""
         while not self.calm:
             name = f"{machine} to {other}, {len(self.talks)}"

@@ -9,7 +9,7 @@ import trio
 from trio._core import _run
 
 from flowactor.simulation.runtime.running import simulate
-from flowactor.simulation.runtime.scheduling import Schedule, in_order
+from flowactor.simulation.runtime.scheduling import TaskOrder, in_order
 
 
 def order(seed: int, deviations: frozenset[int] | None = None) -> tuple[list[int], int]:
@@ -74,7 +74,7 @@ def test_leaving_out_a_deviation_leaves_the_others_as_they_are():
 
 def test_batches_of_one_size_are_shuffled_in_many_ways():
     """The order of a batch also depends on its number, so one seed gives many orders."""
-    schedule = Schedule(1, None, lambda _: None)
+    schedule = TaskOrder(1, None, lambda _: None)
     found = set()
     for _ in range(50):
         batch = [1, 2, 3, 4]
@@ -113,6 +113,6 @@ def test_another_trio_is_refused(monkeypatch):
     monkeypatch.setattr(_run, "_r", None)
     with (
         pytest.raises(RuntimeError, match="has a scheduler that this release"),
-        in_order(Schedule(1, None, lambda _: None)),
+        in_order(TaskOrder(1, None, lambda _: None)),
     ):
         pass

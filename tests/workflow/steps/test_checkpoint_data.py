@@ -248,7 +248,7 @@ def test_digests_are_the_same_in_every_process():
 
 def test_older_workers_get_notes_that_they_can_read():
     """Level 7 knows notes with two parts, and level 6 knows none."""
-    checkpoint = positions.with_note(b"\x01", positions.Origin(3, b"digest", b"data"))
+    checkpoint = positions.with_note(b"\x01", positions.CheckpointOrigin(3, b"digest", b"data"))
     assert positions._note_in(positions.for_level(checkpoint, 7)) == [3, b"digest"]
     assert positions.for_level(checkpoint, 6) == b"\x01"
     heartbeat = positions.with_note(b"\x01", positions.Position(3, {"ask": 2}))

@@ -16,7 +16,7 @@ from flowactor.simulation.failure import CheckFailed
 
 
 @define(eq=False)
-class DurableLog:
+class SyncedLog:
     """Hard state and entries that are synced.
 
     Attributes:
@@ -35,14 +35,14 @@ class DurableLog:
     previous_term: int = 0
     configuration: Configuration | None = None
     configuration_index: int = 0
-    before: "DurableLog | None" = None
+    before: "SyncedLog | None" = None
 
-    def anew(self, restored: Restored) -> "DurableLog":
+    def anew(self, restored: Restored) -> "SyncedLog":
         """The log of a new replica that starts with ``restored``, after the replica of this log was
         deleted.
         """
         self.before = None
-        return DurableLog(restored.hard_state, list(restored.entries), before=self)
+        return SyncedLog(restored.hard_state, list(restored.entries), before=self)
 
     @property
     def last_index(self) -> int:

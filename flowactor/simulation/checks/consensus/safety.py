@@ -37,7 +37,7 @@ from flowactor.raft import (
     VoteReply,
     WritePersisted,
 )
-from flowactor.simulation.checks.consensus.durable_log import DurableLog
+from flowactor.simulation.checks.consensus.durable_log import SyncedLog
 from flowactor.simulation.checks.consensus.group_members import (
     LEADER,
     Members,
@@ -60,7 +60,7 @@ def _reach(message: _FromLeader) -> int:
     return message.previous_index + len(message.entries)
 
 
-CopiedLog = tuple[DurableLog, _View]
+CopiedLog = tuple[SyncedLog, _View]
 """The durable content of a copied disk, and the checker's view of the node at that time."""
 
 
@@ -83,12 +83,12 @@ class ConsensusChecker:
     ) -> None:
         self.committed: Final[list[Entry]] = []
         self.leaders: Final[dict[int, int]] = {}
-        self.disks: Final = {node: DurableLog() for node in voters}
+        self.disks: Final = {node: SyncedLog() for node in voters}
         self._decided: Final[dict[int, int]] = {}  # term -> last index its leader committed
         self._voters = tuple(map(NodeId, voters))
         self._members: Final = Members(Configuration(self._voters))  # of the committed log
         self._bases: Final[dict[int, Configuration]] = {}  # node -> its members at index 0
-        self._lost: Final[dict[int, DurableLog]] = {}  # content of lost disks
+        self._lost: Final[dict[int, SyncedLog]] = {}  # content of lost disks
         self._write_ticks_max: Final = write_ticks_max
         self._views: Final[dict[int, _View]] = {}
         self._closing: Final[set[int]] = set()
@@ -123,7 +123,7 @@ class ConsensusChecker:
         """
         if self._starts_empty(node, restored):
             assert restored.previous_index == 0, "a new replica has a complete log"
-            self.disks[node] = self.disks.get(node, DurableLog()).anew(restored)
+            self.disks[node] = self.disks.get(node, SyncedLog()).anew(restored)
         else:
             self._find(node, restored)
         if restored.configuration_index == 0:
@@ -202,7 +202,7 @@ class ConsensusChecker:
         """The node has lost its disk, and with it all promises."""
         if node in self.disks:
             self._lost.setdefault(node, self.disks[node])
-            self.disks[node] = DurableLog()
+            self.disks[node] = SyncedLog()
         self._views.pop(node, None)
 
     def copied(self, node: int) -> CopiedLog | None:

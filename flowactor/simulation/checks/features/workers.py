@@ -14,7 +14,7 @@ from flowactor.protocol.workers import Begin
 from flowactor.simulation.coverage import Coverage
 from flowactor.simulation.failure import CheckFailed
 from flowactor.steps import TakenSlots
-from flowactor.worker.bodies import Body
+from flowactor.worker.bodies import WorkerBody
 
 LOOK_SECONDS: Final = 0.25
 """The interval between two calls of ``WorkersChecker.look``. Durations are counted in looks, so
@@ -29,7 +29,7 @@ that has gone silent may keep the slots that the worker has reserved for it.
 
 
 @frozen
-class NodeView:
+class SeenNode:
     """A living node as one worker sees it. ``answers`` is False if it is paused or cut off."""
 
     pool: WorkerPool
@@ -66,7 +66,7 @@ class WatchedWorker:
     label: str
     slots: int
     lease: float
-    bodies: dict[Body, _Execution] = Factory(dict)
+    bodies: dict[WorkerBody, _Execution] = Factory(dict)
     idle: dict[int, float] = Factory(dict)
 
     def running(self) -> list[str]:
@@ -107,7 +107,9 @@ class WorkersChecker:
             )
         self._assigned.add((worker.name, begin.key))
 
-    def began(self, worker: WatchedWorker, body: Body, begin: Begin, taken: TakenSlots) -> None:
+    def began(
+        self, worker: WatchedWorker, body: WorkerBody, begin: Begin, taken: TakenSlots
+    ) -> None:
         """I100: the bodies of a worker never need more slots than it has."""
         worker.forget_ended()
         worker.idle.clear()
@@ -121,7 +123,9 @@ class WorkersChecker:
         if used > worker.slots:
             raise CheckFailed("I100", f"worker {worker.name} uses {used} of {worker.slots} slots")
 
-    def adopted(self, worker: WatchedWorker, body: Body, begin: Begin, marks: Coverage) -> None:
+    def adopted(
+        self, worker: WatchedWorker, body: WorkerBody, begin: Begin, marks: Coverage
+    ) -> None:
         """I101: an attempt takes over only a body whose result would be a full one."""
         flaws = {
             "was cancelled": body.scope.cancel_called,
@@ -139,7 +143,7 @@ class WorkersChecker:
             execution.owners.clear()
             execution.unlent = execution.unheard = 0.0
 
-    def finished(self, body: Body, begin: Begin) -> None:
+    def finished(self, body: WorkerBody, begin: Begin) -> None:
         """A body has its outcome."""
         if isinstance(body.outcome, bytes):
             self._results.setdefault(_step_of(begin), []).append(body.outcome)
@@ -156,7 +160,7 @@ class WorkersChecker:
                 "I101", f"no worker has returned the result of {step} of run {run_id}"
             )
 
-    def look(self, worker: WatchedWorker, nodes: Mapping[int, NodeView]) -> None:
+    def look(self, worker: WatchedWorker, nodes: Mapping[int, SeenNode]) -> None:
         """Check the leases of a running worker, and I103: while it is connected and has room, no
         step waits for long.
         """
@@ -186,7 +190,7 @@ class WorkersChecker:
 
 
 def _check_lease(
-    worker: WatchedWorker, execution: _Execution, nodes: Mapping[int, NodeView]
+    worker: WatchedWorker, execution: _Execution, nodes: Mapping[int, SeenNode]
 ) -> None:
     """I102: a body ends at most a lease after the last claim on it, or the last answer of a node
     that has claimed it.

@@ -60,7 +60,7 @@ def _observing(describe: Callable[..., tuple[Any, str]]) -> Callable[[Any], Any]
             ends: Any = attempt.before_retry if attempt.is_awaited else attempt.after_death
             attempt.kept(("end", id(db)), lambda: ends.append(end))
             in_transaction = lambda: not db.is_closed() and db.is_in_transaction()  # noqa: E731
-            connection = sql.Connection(
+            connection = sql.DriverConnection(
                 db, in_transaction, bool, undone.append, partial(_store, db)
             )
             try:

@@ -13,8 +13,8 @@ from functools import partial, wraps
 from importlib import import_module
 from typing import Any, Final
 
-from flowactor.testing.crashes.answers import Call, steady
-from flowactor.testing.crashes.effects import Attempt, Crash, Effect
+from flowactor.testing.crashes.answers import StandInCall, steady
+from flowactor.testing.crashes.effects import Crash, Effect, ObservedAttempt
 from flowactor.testing.crashes.observers import sql
 from flowactor.testing.crashes.observers.smtp import EMAIL, an_email
 from flowactor.testing.crashes.patching import surround, surrounded, when_imported
@@ -23,12 +23,12 @@ _CACHES: Final = "django.core.cache.backends.locmem"
 
 
 @contextmanager
-def _sending(attempt: Attempt, _backend: Any, *args: Any, **kwargs: Any) -> Iterator[None]:
+def _sending(attempt: ObservedAttempt, _backend: Any, *args: Any, **kwargs: Any) -> Iterator[None]:
     """Any backend sends email, unless it has observed effects of its own, such as SMTP traffic or a
     row in a queue.
     """
     attempt.check()
-    with (call := Call(attempt, None, "service")).opened():
+    with (call := StandInCall(attempt, None, "service")).opened():
         yield
     for effect in () if call.has_effects else _emails(*args, *kwargs.values()):
         if attempt.recorder.record(attempt, effect, attempt.here()):
@@ -36,7 +36,7 @@ def _sending(attempt: Attempt, _backend: Any, *args: Any, **kwargs: Any) -> Iter
 
 
 @contextmanager
-def _keeping(attempt: Attempt, _backend: Any, *args: Any, **kwargs: Any) -> Iterator[None]:
+def _keeping(attempt: ObservedAttempt, _backend: Any, *args: Any, **kwargs: Any) -> Iterator[None]:
     """For the backends that only keep or print email. An email that may be repeated reaches the
     outbox only once, so the test can count it.
     """
@@ -44,7 +44,7 @@ def _keeping(attempt: Attempt, _backend: Any, *args: Any, **kwargs: Any) -> Iter
         attempt.before_write(EMAIL)
         calls = []
         for effect in _emails(*args, *kwargs.values()):
-            calls.append(Call(attempt, steady(repr(effect.content)), "service"))
+            calls.append(StandInCall(attempt, steady(repr(effect.content)), "service"))
             stack.enter_context(attempt.happening(effect))
         outbox = getattr(import_module("django.core.mail"), "outbox", [])
         before = len(outbox)
@@ -77,7 +77,7 @@ def _is_in_test_case(connection: Any) -> bool:
 
 
 @contextmanager
-def _using(attempt: Attempt, connection: Any) -> Iterator[None]:
+def _using(attempt: ObservedAttempt, connection: Any) -> Iterator[None]:
     raw = id(connection.connection)
     if raw not in sql.IN_TEST_CASE and _is_in_test_case(connection):
         sql.IN_TEST_CASE.add(raw)
@@ -86,7 +86,7 @@ def _using(attempt: Attempt, connection: Any) -> Iterator[None]:
 
 
 @contextmanager
-def _entering(attempt: Attempt, block: Any) -> Iterator[None]:
+def _entering(attempt: ObservedAttempt, block: Any) -> Iterator[None]:
     """Without a savepoint, the block could neither be seen nor be rolled back."""
     wanted = block.savepoint
     connection = import_module("django.db.transaction").get_connection(block.using)
@@ -113,7 +113,9 @@ def _leave(block: Any, connection: Any, outer: list[Any], depth: int) -> None:
 
 
 @contextmanager
-def _adding(attempt: Attempt, cache: Any, key: Any, *args: Any, **kwargs: Any) -> Iterator[None]:
+def _adding(
+    attempt: ObservedAttempt, cache: Any, key: Any, *args: Any, **kwargs: Any
+) -> Iterator[None]:
     """A key that is added only if it does not exist counts as a lock."""
     version = kwargs.get("version", args[2] if args[2:] else None)
 

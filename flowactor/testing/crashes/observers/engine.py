@@ -8,7 +8,7 @@ from typing import Any
 
 from flowactor.machine.requests import SignalRun, StartRun, UpdateRun
 from flowactor.protocol.requests import Mutation
-from flowactor.testing.crashes.effects import Attempt, Effect
+from flowactor.testing.crashes.effects import Effect, ObservedAttempt
 from flowactor.testing.crashes.patching import Surround, observe, surround
 
 
@@ -16,7 +16,7 @@ def _reporting(what: str) -> Surround:
     """The engine ignores the reports of an attempt that was overtaken, so none is held here."""
 
     @contextmanager
-    def manager(attempt: Attempt, /, *args: Any) -> Iterator[None]:
+    def manager(attempt: ObservedAttempt, /, *args: Any) -> Iterator[None]:
         if args[1:] == (b"",):  # a heartbeat without details changes nothing
             attempt.check()
             yield

@@ -25,8 +25,8 @@ from weakref import WeakKeyDictionary, ref
 from flowactor.simulation.real_steps import states
 from flowactor.testing.crashes.effects import (
     ON_BEGIN,
-    Attempt,
     Effect,
+    ObservedAttempt,
     Store,
     begins_step,
     callers,
@@ -58,7 +58,7 @@ _CREATIONS: Final = {
     "os.symlink": "linking a file to",
 }
 _EFFECT: Final = re.compile(r"(opening|writing|removing|creating|truncating|\w+ a file to) (.*)")
-_TEMPORARY: Final[dict[Path, Attempt]] = {}
+_TEMPORARY: Final[dict[Path, ObservedAttempt]] = {}
 """The files and directories that ``tempfile`` has created, and the attempts that asked for them."""
 _CREATED: Final[set[Path]] = set()
 """The directories that steps have created. They are part of the names of their files."""
@@ -241,7 +241,7 @@ def _is_users_own(file: Any) -> bool:
     return is_users and file.seekable() and not isinstance(file.name, int)
 
 
-def _watch_open_files(attempt: Attempt) -> None:
+def _watch_open_files(attempt: ObservedAttempt) -> None:
     """Writes to a file that is already open are not crash points, but its contents are compared."""
 
     def measure() -> dict[Path, tuple[int, int]]:

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from flowactor.testing.crashes.answers import Call, answered_by, steady
-from flowactor.testing.crashes.effects import Attempt, Effect, covered, current_attempt
+from flowactor.testing.crashes.answers import StandInCall, answered_by, steady
+from flowactor.testing.crashes.effects import Effect, ObservedAttempt, covered, current_attempt
 from flowactor.testing.crashes.observers import http, sockets
 from flowactor.testing.crashes.observers.services import answering
 from flowactor.testing.crashes.patching import cover, observe, replace
@@ -51,13 +51,13 @@ def _duplicate(response: Any) -> Any:
     return other
 
 
-def _begin(attempt: Attempt, request: Request) -> tuple[Call, Any]:
+def _begin(attempt: ObservedAttempt, request: Request) -> tuple[StandInCall, Any]:
     method, url, _, body = request
     effect = http.request(*request)
     has_key = effect is not None and isinstance(effect.key, str)
     text = repr(body) if isinstance(body, str | bytes) else ""
     identity = method, steady(str(url)), effect.key if effect and has_key else steady(text)
-    call = Call(attempt, identity, "service", is_read=effect is None, keep=_duplicate)
+    call = StandInCall(attempt, identity, "service", is_read=effect is None, keep=_duplicate)
     if effect is None:
         return call, covered()
     attempt.before_write(effect.what)

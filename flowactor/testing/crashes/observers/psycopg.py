@@ -6,7 +6,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any
 
-from flowactor.testing.crashes.effects import Attempt, Store, current_attempt
+from flowactor.testing.crashes.effects import ObservedAttempt, Store, current_attempt
 from flowactor.testing.crashes.hosts import HOSTS
 from flowactor.testing.crashes.observers import postgres, sql
 from flowactor.testing.crashes.patching import replace, surround
@@ -30,15 +30,15 @@ def _store(db: Any, is_private: bool) -> Store:
     identity = postgres.identity(db.info.host, db.info.port, db.info.dbname)
     if is_private:
         return Store(
-            identity, sql.Snapshot(lambda: postgres.read_tables(partial(_query, db.pgconn)))
+            identity, sql.DatabaseSnapshot(lambda: postgres.read_tables(partial(_query, db.pgconn)))
         )
     return Store(identity, partial(_read, db.info.dsn, db.info.password))
 
 
-def _observed(attempt: Attempt, db: Any, text: Any) -> AbstractContextManager[None]:
+def _observed(attempt: ObservedAttempt, db: Any, text: Any) -> AbstractContextManager[None]:
     if not isinstance(text, str | bytes):
         text = text.as_string(db) if hasattr(text, "as_string") else "?".join(text.strings)  # t""
-    connection = sql.Connection(
+    connection = sql.DriverConnection(
         db,
         lambda: not db.closed and db.info.transaction_status != 0,
         lambda _: bool(db.autocommit),
@@ -48,11 +48,11 @@ def _observed(attempt: Attempt, db: Any, text: Any) -> AbstractContextManager[No
     return sql.statements(attempt, connection, text if isinstance(text, str) else text.decode())
 
 
-def _execute(attempt: Attempt, cursor: Any, query: Any, *_: Any, **__: Any) -> Any:
+def _execute(attempt: ObservedAttempt, cursor: Any, query: Any, *_: Any, **__: Any) -> Any:
     return _observed(attempt, cursor.connection, query)
 
 
-def _copy(attempt: Attempt, cursor: Any, statement: Any, *_: Any, **__: Any) -> Any:
+def _copy(attempt: ObservedAttempt, cursor: Any, statement: Any, *_: Any, **__: Any) -> Any:
     return _observed(attempt, cursor.connection, statement)
 
 

@@ -27,7 +27,9 @@ def _read(parameters: dict[str, Any]) -> dict[str, Any]:
 def _store(db: Any, is_private: bool) -> Store:
     identity = postgres.identity(db.info.host, db.info.port, db.info.dbname)
     if is_private:
-        return Store(identity, sql.Snapshot(lambda: postgres.read_tables(partial(_query, db))))
+        return Store(
+            identity, sql.DatabaseSnapshot(lambda: postgres.read_tables(partial(_query, db)))
+        )
     return Store(identity, partial(_read, db.info.dsn_parameters | {"password": db.info.password}))
 
 
@@ -43,7 +45,7 @@ def _observed(db: Any, text: Any) -> AbstractContextManager[None]:
         return nullcontext()
     if not isinstance(text, str):
         text = text.decode(errors="replace") if isinstance(text, bytes) else text.as_string(db)
-    connection = sql.Connection(
+    connection = sql.DriverConnection(
         db,
         lambda: not db.closed and db.info.transaction_status != 0,
         lambda _: db.autocommit and not db.is_in_block,

@@ -7,7 +7,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any, Final
 
-from flowactor.testing.crashes.effects import Attempt, Effect, Store, covered
+from flowactor.testing.crashes.effects import Effect, ObservedAttempt, Store, covered
 from flowactor.testing.crashes.patching import cover, observe, surround
 
 _READS: Final = re.compile(
@@ -48,7 +48,7 @@ def _connect(pool: Any) -> Any:
 
 
 @contextmanager
-def _locking(attempt: Attempt, client: Any, *args: Any, **_: Any) -> Iterator[None]:
+def _locking(attempt: ObservedAttempt, client: Any, *args: Any, **_: Any) -> Iterator[None]:
     """A key that is set only if it does not exist counts as a lock."""
     if attempt.may_repeat and (args[0] == "SETNX" or (args[0] == "SET" and "NX" in args[3:])):
         with covered(), suppress(Exception), _connect(client.connection_pool) as own:

@@ -29,7 +29,7 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from flowactor.testing.crashes.effects import Attempt, Crash, Effect, Store, covered
+from flowactor.testing.crashes.effects import Crash, Effect, ObservedAttempt, Store, covered
 
 _COMMENTS: Final = re.compile(r"/\*.*?\*/|--[^\n]*|'(?:[^']|'')*'", re.DOTALL)
 _WRITES: Final = frozenset(
@@ -64,7 +64,7 @@ being in autocommit mode.
 """
 
 
-class Snapshot:
+class DatabaseSnapshot:
     """Reads a database right after each commit, because only the step's connection can see it, and
     only in the step's thread.
     """
@@ -87,7 +87,7 @@ class Snapshot:
 
 
 @frozen
-class Connection:
+class DriverConnection:
     """A driver's connection.
 
     Attributes:
@@ -121,7 +121,7 @@ class _Transaction:
         has_real_savepoints: no release counts as a commit. ``inner`` names these savepoints.
     """
 
-    def __init__(self, attempt: Attempt, connection: Connection) -> None:
+    def __init__(self, attempt: ObservedAttempt, connection: DriverConnection) -> None:
         self.connection: Final = connection
         self.is_inherited = connection.in_transaction() and not connection.is_always_open
         self.savepoints: Final[list[str]] = []
@@ -163,7 +163,7 @@ def mixed(ours: type, theirs: Any) -> Any:
 
 
 @contextmanager
-def statements(attempt: Attempt, connection: Connection, text: str) -> Iterator[None]:
+def statements(attempt: ObservedAttempt, connection: DriverConnection, text: str) -> Iterator[None]:
     """Surround the execution of one or more statements."""
     parts = [each.strip() for each in _COMMENTS.sub(" ", text).split(";") if each.strip()] or [""]
     writes = [each for each in parts if _is_write(each, connection)]
@@ -186,26 +186,26 @@ def statements(attempt: Attempt, connection: Connection, text: str) -> Iterator[
         yield
 
 
-def abort(attempt: Attempt, raw: object) -> None:
+def abort(attempt: ObservedAttempt, raw: object) -> None:
     """Roll back what a dead attempt has left on a connection that only this thread can use."""
     for work in attempt.kept(_Transaction, list[_Transaction]):
         if work.connection.raw is raw:
             work.abort()
 
 
-def before_orm_commit(attempt: Attempt) -> None:
+def before_orm_commit(attempt: ObservedAttempt) -> None:
     """An ORM is about to commit its outermost transaction."""
     for work in attempt.kept(_Transaction, list[_Transaction]):
         _check_savepoints(attempt, work)
 
 
-def _check_savepoints(attempt: Attempt, work: _Transaction) -> None:
+def _check_savepoints(attempt: ObservedAttempt, work: _Transaction) -> None:
     """Call this at a commit. The savepoints that were released before it were real ones."""
     if work.has_released:
         attempt.recorder.real_savepoints.add(attempt.place._replace(attempt=0))
 
 
-def commit_in_test(attempt: Attempt) -> None:
+def commit_in_test(attempt: ObservedAttempt) -> None:
     """An ORM has committed, but sent nothing, because the transaction belongs to the test."""
     for work in attempt.kept(_Transaction, list[_Transaction]):
         work.has_released = False  # that was the ORM's way to commit
@@ -221,7 +221,7 @@ def commit_in_test(attempt: Attempt) -> None:
 
 
 @contextmanager
-def _committing(attempt: Attempt, work: _Transaction) -> Iterator[None]:
+def _committing(attempt: ObservedAttempt, work: _Transaction) -> Iterator[None]:
     """Surround a statement that commits, and report it as an effect on the tables written so
     far.
     """
@@ -242,19 +242,19 @@ def _committing(attempt: Attempt, work: _Transaction) -> Iterator[None]:
             store = work.connection.store(work.is_inherited)
     with attempt.happening(Effect(what, store=store, tables=tuple(tables))):
         yield
-        if isinstance(store.read, Snapshot) and not is_deferred:
+        if isinstance(store.read, DatabaseSnapshot) and not is_deferred:
             store.read.take()
 
 
-def _read_at_end(attempt: Attempt, work: _Transaction) -> Store:
+def _read_at_end(attempt: ObservedAttempt, work: _Transaction) -> Store:
     store = work.connection.store(True)
-    if isinstance(snapshot := store.read, Snapshot):
+    if isinstance(snapshot := store.read, DatabaseSnapshot):
         attempt.at_end.append(lambda: None if attempt.is_dead else snapshot.take())
         attempt.after_death.insert(0, snapshot.take)  # after the rollback
     return store
 
 
-def _is_write(sql: str, connection: Connection) -> bool:
+def _is_write(sql: str, connection: DriverConnection) -> bool:
     verb = sql.split(None, 1)[0].lower() if sql else ""
     if verb == "select" and connection.has_functions:
         return bool((found := _FUNCTION.match(sql)) and not _BUILT_IN.fullmatch(found[1]))
@@ -263,7 +263,7 @@ def _is_write(sql: str, connection: Connection) -> bool:
     return verb in _WRITES or (verb == "with" and bool(_NESTED_WRITE.search(sql)))
 
 
-def _write(attempt: Attempt, work: _Transaction, sql: str) -> bool:
+def _write(attempt: ObservedAttempt, work: _Transaction, sql: str) -> bool:
     """Note a statement that writes. Return True if it takes effect at once, without a later
     commit.
     """
@@ -286,14 +286,14 @@ def _write(attempt: Attempt, work: _Transaction, sql: str) -> bool:
     return connection.autocommits(sql)
 
 
-def _set_own_savepoint(attempt: Attempt, work: _Transaction) -> None:
+def _set_own_savepoint(attempt: ObservedAttempt, work: _Transaction) -> None:
     if attempt.may_repeat:
         with covered():
             work.connection.undo(_OWN_SAVEPOINT)
         work.has_own_savepoint = True
 
 
-def _is_real_savepoint(attempt: Attempt, work: _Transaction, verb: str, name: str) -> bool:
+def _is_real_savepoint(attempt: ObservedAttempt, work: _Transaction, verb: str, name: str) -> bool:
     """Follow a statement that sets, releases or rolls back a real savepoint. False for others."""
     if not (work.is_inherited and work.has_real_savepoints):
         return False
@@ -309,7 +309,7 @@ def _is_real_savepoint(attempt: Attempt, work: _Transaction, verb: str, name: st
     return False
 
 
-def _note_uncommitted(attempt: Attempt, work: _Transaction) -> None:
+def _note_uncommitted(attempt: ObservedAttempt, work: _Transaction) -> None:
     if work.is_inherited and work.tables and not attempt.is_dead:
         attempt.recorder.note(
             f"{attempt.line}: step `{attempt.step}` writes in a transaction of the test, and never"
@@ -317,7 +317,7 @@ def _note_uncommitted(attempt: Attempt, work: _Transaction) -> None:
         )
 
 
-def _control(attempt: Attempt, work: _Transaction, sql: str) -> bool:
+def _control(attempt: ObservedAttempt, work: _Transaction, sql: str) -> bool:
     """Follow a statement that does not write, such as ``COMMIT``, ``SAVEPOINT`` or a query. Return
     True if it commits writes.
     """

@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from flowactor.testing.crashes.effects import ON_BEGIN, Attempt, Crash, current_attempt
+from flowactor.testing.crashes.effects import ON_BEGIN, Crash, ObservedAttempt, current_attempt
 from flowactor.testing.crashes.observers import sql
 from flowactor.testing.crashes.patching import replace, when_imported
 
@@ -44,7 +44,7 @@ def _rolling_back(rollback: Callable[..., None]) -> Callable[..., None]:
     return rolled_back
 
 
-def _share_sessions(attempt: Attempt) -> None:
+def _share_sessions(attempt: ObservedAttempt) -> None:
     """The retry of a direct call must not inherit the unsaved changes of the dead attempt."""
     if not (attempt.is_direct and attempt.may_repeat):
         return

@@ -79,7 +79,7 @@ def _store(db: sqlite3.Connection, is_private: bool) -> Store:
     if "main" in paths and not is_private:
         return Store(tuple(paths.values()), functools.partial(_read_files, paths))
     identity = (paths.get("main") or getattr(db, "flowactor_identity", None),)
-    return Store(identity, sql.Snapshot(functools.partial(_tables, db)))
+    return Store(identity, sql.DatabaseSnapshot(functools.partial(_tables, db)))
 
 
 def _autocommits(db: sqlite3.Connection, text: str) -> bool:
@@ -97,7 +97,7 @@ def _undo(db: sqlite3.Connection, text: str) -> None:
 def _observed(db: sqlite3.Connection, text: object) -> AbstractContextManager[None]:
     if (attempt := current_attempt()) is None or not isinstance(text, str):
         return nullcontext()
-    connection = sql.Connection(
+    connection = sql.DriverConnection(
         db,
         lambda: db.in_transaction,
         functools.partial(_autocommits, db),

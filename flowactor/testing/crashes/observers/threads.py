@@ -5,12 +5,12 @@ from contextlib import AbstractContextManager, suppress
 from threading import Thread
 from typing import Any
 
-from flowactor.testing.crashes.effects import Attempt, Crash, current_attempt, observing
+from flowactor.testing.crashes.effects import Crash, ObservedAttempt, current_attempt, observing
 from flowactor.testing.crashes.patching import replace
 from flowactor.testing.crashes.stopping import stopped_when_dead
 
 
-def _stopped(attempt: Attempt) -> AbstractContextManager[None]:
+def _stopped(attempt: ObservedAttempt) -> AbstractContextManager[None]:
     return stopped_when_dead(
         attempt, may_die_elsewhere=attempt.may_repeat and not attempt.has_ended
     )

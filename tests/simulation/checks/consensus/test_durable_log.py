@@ -3,7 +3,7 @@
 import pytest
 
 from flowactor.raft import HardState, LogWrite
-from flowactor.simulation.checks.consensus.durable_log import DurableLog
+from flowactor.simulation.checks.consensus.durable_log import SyncedLog
 from flowactor.simulation.failure import CheckFailed
 from tests.simulation.checks.consensus_story import entry
 
@@ -12,7 +12,7 @@ def test_a_purged_log_knows_where_it_begins():
     """Compaction keeps the last removed term and the configuration; later entries are
     unaffected.
     """
-    log = DurableLog(HardState(3, 0, 0), [entry(index, 1 + index // 3) for index in range(1, 6)])
+    log = SyncedLog(HardState(3, 0, 0), [entry(index, 1 + index // 3) for index in range(1, 6)])
     log.purge_to(3)
     assert (log.previous_index, log.previous_term, log.last_index) == (3, 2, 5)
     assert [log.term_at(index) for index in range(2, 7)] == [None, 2, 2, 2, None]
@@ -29,7 +29,7 @@ def test_a_purged_log_knows_where_it_begins():
 )
 def test_a_write_that_does_not_fit_is_refused(name, write):
     """Entries must follow the last one, and a truncation must not reach compacted entries."""
-    log = DurableLog(HardState(1, 0, 0), [entry(1, 1), entry(2, 1), entry(3, 1)])
+    log = SyncedLog(HardState(1, 0, 0), [entry(1, 1), entry(2, 1), entry(3, 1)])
     log.purge_to(2)
     with pytest.raises(CheckFailed) as caught:
         log.persist(write)
