@@ -137,7 +137,9 @@ def to_json(value: object, indent: int | None = None) -> str:
 
 def _finite(value: Any) -> Any:
     if isinstance(value, float) and not isfinite(value):
-        return "NaN" if isnan(value) else "Infinity" if value > 0 else "-Infinity"
+        if isnan(value):
+            return "NaN"
+        return "Infinity" if value > 0 else "-Infinity"
     if isinstance(value, Mapping):
         return {key: _finite(inner) for key, inner in value.items()}
     return list(map(_finite, value)) if isinstance(value, (list, tuple)) else value

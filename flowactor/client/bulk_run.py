@@ -114,7 +114,15 @@ async def act_on_runs(order: bytes, first: int, now_ns: int, runs: list[_Listed]
     async def act(at: int, workflow_id: str, run_id: str) -> None:
         try:
             if body := await _request(bulk, forks, (workflow_id, run_id)):
-                request = Request(0, 0, session, first + at, first, body, opened_ns=now_ns)
+                request = Request(
+                    number=0,
+                    timeout_ms=0,
+                    session=session,
+                    sequence=first + at,
+                    acknowledged=first,
+                    body=body,
+                    opened_ns=now_ns,
+                )
                 outcomes[at] = _outcome(await sender.send_as_it_is(request))
         except AlreadyClosed:
             outcomes[at] = "missed"

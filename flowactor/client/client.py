@@ -426,6 +426,7 @@ class Client:
         if key is not None and waiting_in is None and running_in is None:
             raise InvalidInput("a search by key needs a queue: add waiting_in or running_in")
         is_term = isinstance(queue, QueueTerm)  # it may be any value of an attribute
+        name_of_queue: Callable[[object], str] = str if is_term else queue_name
         values, bounds = encode_conditions(attributes)
         criteria = Criteria(
             type_names(type),
@@ -439,7 +440,7 @@ class Client:
             values,
             version,
             paused=paused,
-            queue="" if queue is None else str(queue) if is_term else queue_name(queue),
+            queue="" if queue is None else name_of_queue(queue),
             or_attribute=is_term,
             bounds=bounds,
             parent=parent_id(parent),

@@ -313,7 +313,12 @@ class FlowPlan:
                 arrows.append(Arrow(ids[name], picture.shapes[0].id, "runs"))
         for name, node in self.nodes.items():
             for way in node.edges:
-                label = name_of(way.when) if way.when else "all" if way.is_join else ""
+                if way.when:
+                    label = name_of(way.when)
+                elif way.is_join:
+                    label = "all"
+                else:
+                    label = ""
                 line = LineStyle.BACK if way.kind == EdgeKind.BACK else LineStyle.PLAIN
                 arrows.append(Arrow(ids[name], ids[way.target.name], label, line))
             if node.fallback is not None:

@@ -63,7 +63,12 @@ def check_rows(connection: apsw.Connection, where: str) -> dict[GroupId, int]:
         start, first, last = starts.pop(group, (0, 1, 0))
         doomed = max(0, last - first + 1)
         remaining = count - 1 - doomed
-        end = start + remaining if remaining else last if doomed else 0
+        if remaining:
+            end = start + remaining
+        elif doomed:
+            end = last
+        else:
+            end = 0
         found = (lowest, highest, configurations, *_look_up(connection, group, first, last))
         if found != (0, end, indexed.pop(group, None), 1, doomed, end):
             raise StorageCorrupt(

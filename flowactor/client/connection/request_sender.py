@@ -223,9 +223,15 @@ class RequestSender:
 
     async def _read_until(self, body: Read, attempt_ms: int, deadline: float) -> Answer:
         try:
-            return await self._send_until_answered(
-                Request(0, attempt_ms, NO_SESSION, 0, 0, body), deadline
+            request = Request(
+                number=0,
+                timeout_ms=attempt_ms,
+                session=NO_SESSION,
+                sequence=0,
+                acknowledged=0,
+                body=body,
             )
+            return await self._send_until_answered(request, deadline)
         except FlowactorError as error:
             error.outcome_unknown = False
             raise
@@ -270,7 +276,12 @@ class RequestSender:
         """
         if self._portal is not None:
             request = Request(
-                0, self._attempt_ms, NO_SESSION, 0, 0, EndVariableUpdate(name, ticket)
+                number=0,
+                timeout_ms=self._attempt_ms,
+                session=NO_SESSION,
+                sequence=0,
+                acknowledged=0,
+                body=EndVariableUpdate(name, ticket),
             )
             self._portal.start_soon(partial(self._channel.request, request))
 
@@ -432,7 +443,14 @@ class RequestSender:
             if session is None or self._is_stale(session):
                 session = ClientSession(SessionId(self.entropy.token_hex(16)), trio.current_time())
                 body = OpenSession(session.id)
-                request = Request(0, self._attempt_ms, session.id, 0, 0, body)
+                request = Request(
+                    number=0,
+                    timeout_ms=self._attempt_ms,
+                    session=session.id,
+                    sequence=0,
+                    acknowledged=0,
+                    body=body,
+                )
                 if must_wait:
                     if (left := deadline - trio.current_time()) <= 0:
                         raise _not_sent(self._opening_error)

@@ -194,7 +194,15 @@ class BulkForks:
             # Its sequence in the session of the operation is not known here.
             session = SessionId(BULK_SESSION + fork.run_id)
             await self._sender.send_as_it_is(
-                Request(0, 0, session, 1, 0, fork, opened_ns=self._now_ns)
+                Request(
+                    number=0,
+                    timeout_ms=0,
+                    session=session,
+                    sequence=1,
+                    acknowledged=0,
+                    body=fork,
+                    opened_ns=self._now_ns,
+                )
             )
 
     async def _is_selected(self, run: RunView) -> bool:

@@ -58,7 +58,9 @@ def without_outer_type(value: Any) -> tuple[Any, str]:
         if VALUE_KEY in value and (has_converter(cls) if cls else "." in name):
             return _inside(value, Any), ""  # a converter has written it, or may have
         return _inside(_body_of(value), cls), name
-    items = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+    if not isinstance(value, dict | list):
+        return without_declared_types(value, Any), ""
+    items = value.values() if isinstance(value, dict) else value
     names = set(map(_name_in, items))
     if len(names) != 1 or not (name := names.pop()):
         return without_declared_types(value, Any), ""

@@ -477,7 +477,18 @@ class RunsChecker:
         self._marks["run forked"] += 1
         for kept in plan.kept:
             book.past.append(Activated(kept.now_ns, kept.events, kept.commands, kept.last_turn))
-            self._asked_for(fork.run_id, Advance(fork.run_id, 0, 0, 0, (), kept.commands), book)
+            self._asked_for(
+                fork.run_id,
+                Advance(
+                    run_id=fork.run_id,
+                    epoch=0,
+                    position=0,
+                    now_ns=0,
+                    consumed=(),
+                    commands=kept.commands,
+                ),
+                book,
+            )
         book.position = plan.position + len(plan.kept)
         book.timers = dict(fork.timers)
         for checkpoint in plan.checkpoints:

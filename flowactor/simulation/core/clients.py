@@ -204,7 +204,15 @@ class CoreClient:
         self._queued.append(request)
         if len(self._queued) == 1:
             self._requests += 1
-            self._send(_Request(self._requests, None, self._heap.now_ns, 0, ""))
+            self._send(
+                _Request(
+                    number=self._requests,
+                    act=None,
+                    asked_ns=self._heap.now_ns,
+                    sequence=0,
+                    run_id="",
+                )
+            )
 
     def _send(self, request: _Request) -> None:
         """Start the next attempt; repeated attempts choose a random node."""

@@ -233,7 +233,7 @@ def _names(ink: Ink, places: Sequence[LanePlace], top: int, bottom: int) -> None
         x = EDGE
         if kind == NODE:
             middle, x = place.bar_y + place.size.bar / 2, EDGE + 17
-            ink.bar(f"swatch c{node}", EDGE, middle - 5, 10, 10, 3)
+            ink.bar(f"swatch c{node}", EDGE, middle - 5, width=10, height=10, radius=3)
         room = NAMES_WIDTH - 16 - x
         title = "Faults" if kind == FAULTS else cut(place.lane.title, room * 0.66, 12.5)
         ink.write("title", x, middle, title)

@@ -230,7 +230,12 @@ class _Builder:
         meanings: dict[str, tuple[str, Any]] = {}
         if not field.is_required:
             is_empty = empty is not MISSING and shape.default == empty
-            default = "None" if shape.default is None else label if is_empty else "the default"
+            if shape.default is None:
+                default = "None"
+            elif is_empty:
+                default = label
+            else:
+                default = "the default"
             meanings["default"] = (default, MISSING)
         if shape.is_nullable and (field.is_required or shape.default is not None):
             meanings["none"] = ("None", None)

@@ -46,7 +46,7 @@ def frames_of(error: BaseException) -> tuple[Frame, ...]:
         return tuple(_recorded(frame, line) for frame, line in passed)
     return (
         *(_recorded(frame, line) for frame, line in passed[:FRAMES_OUTER_MAX]),
-        Frame("", missing, "", ""),
+        Frame(file="", line=missing, function="", text=""),
         *(_recorded(frame, line) for frame, line in passed[-FRAMES_INNER_MAX:]),
     )
 
@@ -126,7 +126,9 @@ def frame_lines(frames: Iterable[Frame]) -> Iterator[str]:
 
 
 def _named(frame: Frame) -> Frame:
-    return frame if frame.file else Frame("...", 0, f"{frame.line} more frames", "")
+    if frame.file:
+        return frame
+    return Frame(file="...", line=0, function=f"{frame.line} more frames", text="")
 
 
 def attach(

@@ -121,7 +121,9 @@ def _use(
         return Use.AWAITED
     if first.opname.startswith("STORE_FAST"):
         is_awaited = variables.get(_names(first)[0])
-        return Use.UNREAD if is_awaited is None else Use.AWAITED_LATER if is_awaited else None
+        if is_awaited is None:
+            return Use.UNREAD
+        return Use.AWAITED_LATER if is_awaited else None
     if first.opname not in _COLLECTORS:
         return None
     if code.co_name in _COMPREHENSIONS:

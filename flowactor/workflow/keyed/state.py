@@ -96,6 +96,11 @@ def _attribute(definition: ActorDefinition, name: str, initial: object = None) -
     types = typing.get_args(hint) if declared in (Map, Log, dict, list) else ()
     key_type, in_init = key_type_of(hint), key_type_of(definition.init_hints.get(name))
     depends = not in_init.is_plain if in_init else not has_source_of_init(definition.cls)
+    plain: type[Any] | None = None
+    if declared is Map:
+        plain = dict
+    elif declared is Log:
+        plain = list
     return _Attribute(
         name=name,
         where=f"{definition.name}.{name}",
@@ -106,7 +111,7 @@ def _attribute(definition: ActorDefinition, name: str, initial: object = None) -
         needs_source=key_type is None and depends,
         entry_hint=types[-1] if types else Any,
         declared=declared,
-        plain=dict if declared is Map else list if declared is Log else None,
+        plain=plain,
         **_keys_of(name),
     )
 

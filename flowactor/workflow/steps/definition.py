@@ -496,7 +496,8 @@ class Step(Generic[P, R]):
         if slots is not None:
             changes["slots"] = _slots(where, slots)
         if on_cancel is not None or cancel_timeout is not None:
-            choice = ("wait" if plan.cleanup_ns else "abandon") if on_cancel is None else on_cancel
+            current_choice = "wait" if plan.cleanup_ns else "abandon"
+            choice = current_choice if on_cancel is None else on_cancel
             changes["cleanup_ns"] = _cleanup_ns(where, choice, cancel_timeout, plan.cleanup_ns)
         if (queue, key, priority) != (None, None, None):
             changes["place"] = _place(where, plan.place, queue, key, priority)

@@ -483,7 +483,9 @@ class ConsensusChecker:
         for entry in entries:
             if entry.kind is EntryKind.CONFIGURATION:
                 before = self._members.current
-                self._members.written(LogWrite(0, None, 0, (entry,)))
+                self._members.written(
+                    LogWrite(number=0, hard_state=None, truncate_from=0, entries=(entry,))
+                )
                 apart = disjoint_quorums(before, self._members.current)
                 if apart is not None:
                     raise CheckFailed(
