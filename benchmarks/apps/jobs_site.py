@@ -70,9 +70,8 @@ def receipt(order: int) -> None:
 if CONTENDER == "celery":
     from celery import Celery
 
-    os.environ["DJANGO_SETTINGS_MODULE"] = (
-        "apps.jobs_site"  # Celery then manages Django's connections
-    )
+    # With this setting, Celery manages Django's connections.
+    os.environ["DJANGO_SETTINGS_MODULE"] = "apps.jobs_site"
     app = Celery(broker=f"redis://127.0.0.1:{BROKER}")
     app.conf.update(CELERY_ACKS_LATE=True, CELERY_IGNORE_RESULT=True, CELERY_DB_REUSE_MAX=100_000)
     task = app.task(receipt, name="receipt")
