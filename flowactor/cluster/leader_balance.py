@@ -21,12 +21,14 @@ _RETRY_NS: Final = 10 * NANOSECONDS
 
 
 class LeaderBalance:
-    """The part of one node in spreading the leaders."""
+    """Runs on every node, and gives away the groups that this node leads but another should."""
 
     def __init__(self, topology: Callable[[], Topology], clock: Clock) -> None:
         self._topology: Final = topology
         self._clock: Final = clock
         self._preferred: Mapping[GroupId, NodeId] | None = None
+        # For each group, the ``presence`` (see ``check``) with which its preferred node last led
+        # it.
         self._has_led: Final[dict[GroupId, tuple[NodeId, str, int]]] = {}
         self._retry_ns: Final[dict[GroupId, int]] = {}
 
@@ -48,6 +50,8 @@ class LeaderBalance:
         process = group.machine.nodes.get(node)
         if process is None or not process.alive or process.draining:
             return False
+        # This changes if another node is preferred, or the node restarts or returns after a
+        # silence.
         presence = (node, process.incarnation, topology.nodes[node].liveness_epoch)
         if group.leader == node:
             self._has_led[group.group] = presence

@@ -40,11 +40,17 @@ class FullDisks:
 
     def report(self, report: ReportDisk) -> None:
         """Record a report. If it is outdated, its node sends another."""
-        (self.full.add if report.is_full else self.full.discard)(report.node)
+        if report.is_full:
+            self.full.add(report.node)
+        else:
+            self.full.discard(report.node)
+        # The row consists only of its key. None deletes it.
         self._rows.put(FULL_NODES.name, (report.node,), () if report.is_full else None)
 
     def blocking(self) -> tuple[NodeId, ...]:
-        """The voters with full disks, unless a majority of the voters is alive and has space."""
+        """Return the voters whose full disks stop the group. There are none while a majority of the
+        voters is alive and has space.
+        """
         if not self.full:
             return ()
         voters = set(self._ownership.voters)

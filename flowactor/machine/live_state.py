@@ -1,9 +1,18 @@
-"""The runs that a group keeps in memory, and the subjects that hold the rest of their state.
+"""The part of a group's replicated state that is in memory: its open runs and what they wait for.
 
-``LiveState`` tracks which runs are open, and coordinates the changes that concern every subject:
-opening, closing, freezing and restoring a run. Each subject changes its own state and remembers
-which of its rows changed. Values are read only in ``take_writes``, so whatever is created and
-deleted between two calls never becomes a row.
+Each kind of state has a class of its own, such as ``Inboxes``, ``PendingSteps`` and ``Timers``.
+``LiveState`` creates these objects, and coordinates the changes that affect all of them. For
+example, ``close_run`` empties the run's inbox, drops its steps and timers, and tells its queue.
+
+An open run is in one of three places:
+
+- *Loaded* (``open``): it is in memory, and the rules of the state machine can change it.
+- *Dormant* (``dormant``): it is waiting and is kept only on disk, until something wakes it.
+- *Frozen* (``frozen``): its hash slot is moving to or from another group, so it must not change.
+
+Changes do not become rows at once. Each object only remembers which of its rows have changed, and
+``take_writes`` reads their values later. So a step that begins and ends between two calls of
+``take_writes`` never gets a row in the table of pending steps.
 """
 
 from collections import Counter
@@ -118,9 +127,9 @@ class LiveState:
         self.open_by_type: Counter[str] = Counter()
         self.parked: dict[RunId, RunState] = {}
         self.frozen: dict[RunId, RunState] = {}
-        self._closed: dict[RunId, RunState] = {}
+        self._closed: dict[RunId, RunState] = {}  # closed or unloaded since take_writes
         self._by_workflow: dict[str, RunId] = {}
-        self._opened: set[RunId] = set()
+        self._opened: set[RunId] = set()  # these have no row in OPEN_RUNS yet
         self._changed_runs: dict[RunId, None] = {}
 
         chained = ChainedRows(rows, journal)
@@ -222,6 +231,7 @@ class LiveState:
         return tables.run_from_values(run_id, values)
 
     def _attach(self, table: str, row: tuple[Any, ...]) -> None:
+        """Load a row into the run that its first column names, if that run is in memory."""
         run = self.open.get(row[0]) or self.frozen.get(row[0])
         if run is not None:  # otherwise it is closed or dormant, or its hash slot is away
             self._load_row(run, table, row)
@@ -291,7 +301,7 @@ class LiveState:
         return run_id
 
     def _find_other(self, run_id: RunId) -> RunSummary | None:
-        """A run that is not loaded."""
+        """Find a run that is not loaded. Memory comes first, because its row may be outdated."""
         run = self._closed.get(run_id) or self.frozen.get(run_id)
         if run is not None:
             return run.summary()
@@ -333,6 +343,7 @@ class LiveState:
         self._changed_runs[run.run_id] = self.load.changed[run.run_id] = None
 
     def open_run(self, run: RunState) -> None:
+        """Add a new run, write the first row of its history, and announce it with a notice."""
         self._add_open(run)
         self._opened.add(run.run_id)
         if run.owner:
@@ -543,7 +554,11 @@ class LiveState:
     def record(
         self, run: RunState, entry: HistoryRecord, ordinals: int = 1, kept: bytes | None = None
     ) -> None:
-        """Add a row to the run's history and mark the run as changed."""
+        """Add a row to the run's history and mark the run as changed.
+
+        ``kept`` is the stored form of ``entry``, if the caller already has it. See
+        ``HistoryJournal``.
+        """
         if kept and run.version == ACTOR_VERSION and outlives_base(kept, run.history_length + 1):
             kept = None
         self.journal.append(run, entry, ordinals, kept)
@@ -567,6 +582,7 @@ class LiveState:
     # -- reporting --------------------------------------------------------------------------------
 
     def refuse(self, run_id: str, operation: str, reason: str, *, stale: bool = True) -> None:
+        """Report with a notice that an operation was not applied."""
         self.notices.append(OperationRefused(run_id, operation, reason, stale))
 
     def take_notices(self) -> list[Notice]:
@@ -586,6 +602,9 @@ class LiveState:
     # -- rows and digest --------------------------------------------------------------------------
 
     def take_writes(self) -> Iterator[RowWrite]:
+        """Yield the rows that have changed since the last call. The caller must read all of them,
+        because the changes are forgotten only at the end.
+        """
         yield from self.nodes.take_writes()
         for run_id in self._changed_runs:
             yield from self._run_writes(run_id)

@@ -185,6 +185,9 @@ class Machine:
         self._expose_state()
 
     def _find_deadlines(self) -> Deadlines:
+        """List the collections that may hold timed work, so that most entries can skip ``_sweep``
+        after one cheap check.
+        """
         live, actors = self._live, self.actors
         return Deadlines(
             alarms=(
@@ -273,7 +276,8 @@ class Machine:
                 apply_advance(self._live, operation, kept)
             if self.outbox.new:
                 self._exchange.handle_new()
-        # What an entry adds raises only its own quota for sweeping.
+        # An entry that adds expiring rows may delete more old ones. It must sweep even if nothing
+        # is due, so that this extra quota does not carry over to the next entry.
         added = self.retention.added or self._live.signal_ids.added or self._cleared.added
         if added or self._deadlines.is_due(self._clock_ns):
             self._sweep(batch, before_ns)
@@ -286,7 +290,9 @@ class Machine:
         return Applied(tuple(replies), tuple(self._take_notices()))
 
     def _sweep(self, batch: Batch, before_ns: int) -> None:
-        """End an entry. Everything that gives these calls work must be in ``_find_deadlines``."""
+        """Do the timed work and the cleanup at the end of an entry. If you add a call here, add the
+        collection that holds its work to ``_find_deadlines``, or the call may be skipped.
+        """
         # An activation that was recorded late may have set timers that are already due. The leader
         # relies on a batch to fire everything up to its timestamp.
         self._fire_due(batch)
@@ -320,6 +326,8 @@ class Machine:
     def _fire_due(self, batch: Batch) -> None:
         if self.dormant.totals:
             self.dormancy.wake_due()
+        # Operations must see everything that was due before them. So only an entry without
+        # operations may leave a part of a backlog to the next one.
         left = math.inf if batch.operations or self.level < DUE_IN_PORTIONS else DUE_AT_ONCE_MAX
         while left and (due := self._live.due.pop(self._clock_ns)):
             left -= 1
@@ -332,7 +340,7 @@ class Machine:
         run = self._live.open[run_id]
         if kind is DueKind.DELAY:
             end_delay(self._live, run)
-        elif not key:
+        elif not key:  # it names no timer or step, so it is the deadline of the run itself
             self._live.time_out(run)
         elif kind is DueKind.TIMER:
             self._live.fire_timer(run, key, due_ns)
@@ -423,6 +431,9 @@ class Machine:
         self.declarations.pass_on(away)
 
     def _apply_client_operation(self, operation: ClientOperation) -> None:
+        """Apply a client's request at most once. For a repeated request, its session returns the
+        earlier reply instead of admitting it.
+        """
         admitted = self._sessions.admit(operation, self._clock_ns)
         reply: Reply
         if not isinstance(admitted, SessionState):

@@ -1,7 +1,12 @@
 """The copies that a node keeps for backups in progress.
 
 A copy is a file with the state of one group at a committed log index. The node also keeps its log
-from that index on. Both stay valid when the node stops leading the group.
+from that index on. Both stay valid when the node stops leading the group. A backup uses a copy
+through these requests:
+
+- ``CopyGroup`` starts to write the file, and ``KeepCopy`` waits until it is complete.
+- ``ReadCopy`` downloads the file in chunks, and ``ReadEntries`` the log entries that follow it.
+- ``DropCopy`` deletes it. If the client disappears, the copy expires after ``BACKUP_IDLE_SECONDS``.
 """
 
 from collections.abc import Callable
@@ -150,6 +155,7 @@ class _Copy:
             with trio.move_on_after(RESEND_SECONDS):  # an older state only needs more entries
                 await group.next_flush()
         store, made = self._states.current, Promise[SnapshotFile | WorldError]()
+        # Hold back log compaction first, so that the entries after the copy stay available.
         group.kept_logs[self._backup] = store.applied_index
 
         def done(outcome: SnapshotFile | WorldError) -> None:

@@ -1,8 +1,14 @@
 """Merges the events of all groups into one stream for a client.
 
-The client has a place in each group, and each group is asked for the events after it. If there are
-none, the feed waits for all groups at once and returns with the first events. A group that cannot
-answer does not delay the others; the client's place in it does not change.
+Each group has its own log, so no single number can say how far a client has read. The client keeps
+a cursor for each group, called its *place*, and sends all of them with each request:
+
+1. The feed asks every group for the events after the client's place, without waiting.
+2. If there are none, it asks them all to wait, and stops as soon as one has events.
+3. It merges the events by time, and returns them with the new places.
+
+If a group does not answer in time, or its events do not fit into the reply, the client's place in
+it stays the same. A later request gets those events, so none is lost.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -110,6 +116,8 @@ def _merged(asked: FollowEvents, answers: dict[GroupId, Answer]) -> Answer:
     for answer in sorted(followed, key=_first_stamp):
         room -= sum(map(event_bytes, answer.events))
         left -= len(answer.events)
+        # A group's page is taken whole or not at all, because its place refers to its end. The
+        # first page with events is always taken, so that the client makes progress.
         if not any(pages) or (room >= 0 and left >= 0):
             pages.append(answer.events)
             places.update((place.group, place) for place in answer.places)

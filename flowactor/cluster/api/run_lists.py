@@ -1,4 +1,9 @@
-"""Joins the lists of runs of all groups."""
+"""Joins the lists of runs of all groups.
+
+Each group knows only the runs of its own hash slots. So a node asks every group, sorts the answers
+together, and cuts out the requested page. For ``ListRuns``, which pages by offset, runs 100 to 120
+require the first 120 runs of every group, because any group could have all of them.
+"""
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -38,6 +43,7 @@ async def select_everywhere(
 def has_each_slot_once(groups: Iterable[Iterable[tuple[int, int]]]) -> bool:
     """Whether the slot ranges that the groups have named cover all slots without overlapping."""
     ranges = sorted(each for slots in groups for each in slots)
+    # The first range must begin at 0, each next one right after it, and the last end the slots.
     return [*(first for first, _ in ranges), SLOTS] == [0, *(last + 1 for _, last in ranges)]
 
 
@@ -80,6 +86,7 @@ async def join_pages(body: ListRuns, parts: Sequence[Request], serve: Serve) -> 
             found.update((run.run_id, run) for run in answer.runs)
             offset += len(answer.runs)
             is_last = len(answer.runs) < limit or offset >= wanted
-            total += answer.total * is_last
+            if is_last:  # every page repeats the total of its list
+                total += answer.total
     runs = sorted(found.values(), key=Criteria().order)
     return RunPage(tuple(runs[body.offset : wanted]), total)

@@ -1,4 +1,10 @@
-"""Reads the checkpoints of a running step from this node's replica, a page at a time."""
+"""Reads the checkpoints of a running step from this node's replica, a page at a time.
+
+A *checkpoint* is the result of an ``fa.compute`` call inside a step. If the step is retried, the
+new attempt reads these results instead of computing them again. Each is a row of the run's history,
+and has the number of the step's previous checkpoint. Reading follows that chain backwards, for
+example through rows 12, 9 and 7, until the number is 0.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -71,6 +77,7 @@ class RecordedCheckpoints:
             sealed_size += value_size if is_sealed(checkpoint.value) else 0
             if checkpoint.arguments and not self._digest:
                 sealed_size += plain_size(self._call.arguments)
+        # Opening large values takes time, so their size decides where that is done.
         self._run_by_size(sealed_size, lambda: self._opened(found, row), done)
 
     def _opened(self, found: list[Checkpoint], cursor: int) -> CheckpointPage | UnsealError:

@@ -1,8 +1,13 @@
 """Finds what needs an operator's attention in one replica of an execution group.
 
+A ``Finding`` has a cause, the name of what is affected, a count and a detail: for example, that the
+queue "mail" is paused while 40 runs wait in it. ``flowactor status`` shows findings as problems.
+Each kind has a generator below, which ``findings_of`` lists.
+
 The cost depends on the number of queues and failing schedules, not on the number of runs. Queues
 and schedules are read from the rows of their actors (``flowactor.library``), so this works without
-a leader, and also when the actor itself is stuck.
+a leader, and also when the actor itself is stuck. Strings such as "recent" and "arrivals" below are
+the names of those actors' attributes.
 """
 
 from collections import Counter
@@ -123,7 +128,9 @@ def _failing_runs(machine: Machine, label: FailingWith, count: int) -> FailingRu
 
 
 def _missing_code(machine: Machine) -> Iterator[Finding]:
-    """Loaded runs without code are parked, but dormant runs do not notice until they wake."""
+    """The versions that dormant runs need and no node has. A loaded run would be parked and
+    reported for that, but a dormant run does not notice until it wakes.
+    """
     counts = Counter[str]()
     for label, count in machine.dormant.counts(OfVersion).items():
         if not machine.nodes_with_code(label.workflow_type, label.version):
@@ -138,6 +145,7 @@ def _full_disks(machine: Machine) -> Iterator[Finding]:
 
 
 def _parked_runs(machine: Machine) -> Iterator[Finding]:
+    """One finding for all parked runs, with the first of them as an example."""
     for run in islice(machine.parked.values(), 1):
         reason = run.reason.partition("\n")[0] if doubtful_call(run.reason) else run.reason
         example = shortened(f"{run.workflow_id}: {reason}", _DETAIL_BYTES_MAX)
@@ -241,7 +249,7 @@ def _active_schedule(machine: Machine, actor: str, sealer: Sealer) -> Schedule |
 
 
 def _recent_events(rows: ActorRows, schedule: RunId) -> Iterator[ScheduleEvent]:
-    """The newest event comes first."""
+    """Yield a schedule's recent events, newest first."""
     head = _read(rows, schedule, HEAD + b"recent", dict[str, int]) or {}
     first = head.get("first", 0)
     for index in reversed(range(first, first + head.get("entries", 0))):
@@ -306,6 +314,7 @@ def _deadlocked_parent(rows: ActorRows, shard: RunId) -> str:
 
 
 def _prefix(collection: str) -> bytes:
+    """The prefix of the rows that hold the entries of one of an actor's collections."""
     return ENTRY + collection.encode() + b"\x00"
 
 

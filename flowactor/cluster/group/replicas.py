@@ -1,5 +1,10 @@
 """The replicas of one node: the files and actors of each group it is a member of.
 
+A *replica* is this node's copy of one Raft group: a ``GroupActor`` with its Raft core and its state
+machine, and the group's state files. All replicas of a node share one log store. The *founders* of
+a group are its first voters. Any other node begins without voters, and learns the membership from
+the leader.
+
 At start the node opens a replica for every group in its log. Later the node controller opens and
 closes replicas as the management group adds this node to groups or removes it. Each replica has its
 own cancel scope in the node's nursery.
@@ -128,7 +133,7 @@ class Replica(Tasks):
     def start_soon(
         self, async_fn: Callable[[*Ts], Awaitable[object]], /, *args: *Ts, name: object = None
     ) -> None:
-        """See ``Tasks``."""
+        """Start a task that is cancelled when the replica ends."""
         scope = trio.CancelScope()
         self._scopes[scope] = None
         self._nursery.start_soon(self._live, scope, async_fn, args, name=name)
@@ -188,7 +193,9 @@ class Replicas:
         self.replicas: Final[Mapping[GroupId, Replica]] = MappingProxyType(self._replicas)
         self._groups: Mapping[GroupId, ExecutionGroup] = {}  # replaced, never changed
         self._opening: Final[set[GroupId]] = set()
-        self._left: Final[set[GroupId]] = set()  # has voted there: no founder again
+        # The groups whose data this node has deleted. It has forgotten its votes there, so it must
+        # never open one of them as a founder again.
+        self._left: Final[set[GroupId]] = set()
         self._started = False
         self._converts_log = False
         self._is_closing = False
@@ -380,6 +387,7 @@ class Replicas:
             self._nursery.start_soon(self._drop, replica, name=f"end of {replica.group.name}")
 
     async def _drop(self, replica: Replica) -> None:
+        """Stop a replica, delete its log, and only then delete its state."""
         await replica.end()
         if replica.probe is not None:
             replica.probe.closed()
@@ -407,6 +415,7 @@ class Replicas:
     def close_files(self) -> None:
         """Write pending data and close all files. Blocks."""
         self._is_closing = True
+        # The callbacks run in reverse order, and all of them run even if one fails.
         with ExitStack() as closing:
             closing.callback(self.writer.close)
             for replica in self._replicas.values():
@@ -428,7 +437,6 @@ def machine_factory(restored: Restored, level: int) -> Callable[[RowReader], Mac
     """
     initial = decode(restored.configuration.context) if restored.configuration.context else None
     assert initial is None or isinstance(initial, _InitialState)
-    founders, slots = (
-        ((), ()) if initial is None else (initial.founders, ALL_SLOTS * initial.all_slots)
-    )
+    founders = () if initial is None else initial.founders
+    slots = ALL_SLOTS if initial is not None and initial.all_slots else ()
     return lambda rows: Machine(founders, rows, slots, known=level)

@@ -161,7 +161,7 @@ class PeerConnections:
         self._last_sent: GroupMessage | None = None
         self._last_encoded = b""
 
-    # -- doors ------------------------------------------------------------------------------------
+    # -- sending ----------------------------------------------------------------------------------
 
     def send(self, peer: NodeId, envelope: GroupMessage) -> None:
         """Queue a message. Without a connection it is dropped."""
@@ -170,6 +170,7 @@ class PeerConnections:
             # The same message often goes to several peers in turn, and is then encoded once.
             if envelope is not self._last_sent:
                 self._last_sent, self._last_encoded = envelope, encode(envelope)
+            # During a turn of the engine, collect the messages and send them together at its end.
             if TURN.depth:
                 link.outbox.add(self._last_encoded)
                 TURN.then(link.outbox.flush)
@@ -333,6 +334,7 @@ class PeerConnections:
         is not the side that should dial or probe, or the hello itself is refused.
         """
         link = self._links.get(NodeId(theirs.node))
+        # A lower id must come as a peer, and a higher id only to probe.
         dials = theirs.node < self._node
         if link is None or not link.is_member or dials is not (theirs.role == PEER):
             return f"node {theirs.node} is not a member that connects to node {self._node}"
@@ -371,6 +373,7 @@ class PeerConnections:
                         continue
                     answers += 1
                     await connection.aclose()
+                    # The peer has been up for a whole interval, and still has not dialled.
                     if answers > 1 and not self.connected(link.peer):
                         self._report_down(link, f"node {link.peer} answers, {_UNREACHED}")
                 await link.disconnected.park()
@@ -443,13 +446,18 @@ class PeerConnections:
                     self._disconnected(link)
 
     def _receiving(self, link: PeerConnection) -> None:
-        """A large frame may take longer than an election timeout, but its sender is alive."""
+        """Count a part of a large frame as a sign of life. The whole frame may take longer than an
+        election timeout, and heartbeats cannot overtake it.
+        """
         if trio.current_time() >= link.receiving_at + TICK_SECONDS:
             link.receiving_at = trio.current_time()
             self._failure_detector.on_message(link.peer)
             self._on_receiving(link.peer)
 
     def _disconnected(self, link: PeerConnection) -> None:
+        """Drop the queued messages, and fail the relayed requests, which the peer may have
+        applied.
+        """
         link.connection = None
         if not link.is_member:
             link.dialling.cancel()

@@ -1,5 +1,8 @@
 """Decides which runs have an actor in this node's memory.
 
+One node *owns* a run and executes its code. Other nodes may *follow* it as standbys: they repeat
+each activation, so that they can take over without a replay. Both need a ``RunActor``.
+
 ``IdleRuns`` evicts idle runs, which wait for a signal, a timer or a retry. The actor and suspended
 code of such a run take 14 KB, plus the objects that the code holds, and all of it can be rebuilt
 from the history. Beyond a limit, the node evicts first the runs that it only follows and then the
@@ -131,6 +134,7 @@ class YoungRuns:
         self._clock: Final = clock
         self._young_ns: Final = round(seconds * NANOSECONDS)
         self._until_ns: Final[dict[RunId, int]] = {}  # earliest first
+        # The runs whose latest activation has scheduled no step.
         self._waiting: Final[set[RunId]] = set()
         self._renewals: Final[dict[RunId, int]] = {}
 

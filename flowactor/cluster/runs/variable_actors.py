@@ -226,7 +226,9 @@ class VariableActor:
         self._has_timer = False
 
     def _end_if_idle(self) -> None:
-        """While updaters wait or have a turn, the timer is running."""
+        """Remove this actor if it has no work. Updaters need no check of their own, because the
+        timer is running as long as any of them waits or has a turn.
+        """
         if not (self._writes or self._readers or self._has_timer or self.mailbox.waiting):
             self.mailbox.close()
             del self._living[self.name]
@@ -324,6 +326,7 @@ class VariableActor:
                 assert_never(message)
 
     def _answer_all(self) -> None:
+        """Wake all readers and updaters, because the variable has moved to another group."""
         current = self._current()
         for reader in self._readers:
             reader.set(current)
@@ -368,6 +371,7 @@ class VariableActor:
     # -- updates ----------------------------------------------------------------------------------
 
     def _admit(self, turns: UpdateTurns) -> None:
+        """Let the next updaters proceed, and keep a timer running for the end of their turn."""
         now = trio.current_time()
         is_writing = now >= turns.deadline and any(
             isinstance(body := write.operation.body, CompareAndSetVariable)

@@ -1,5 +1,8 @@
 """Handles requests to keyed actors: signals, updates, queries, and reads of their stored state.
 
+A *keyed actor* has an id such as ``Cart/alice``, and handles one message at a time. Its state is
+stored in replicated rows. Queues, schedules and debounces are built-in keyed actors.
+
 Any node with an actor's code can validate a message or answer a query, so these requests are not
 relayed to the actor's owner.
 """
@@ -220,8 +223,11 @@ def _without_arguments(result: bytes, key_id: str) -> bytes:
 
 
 async def _wait_until_current(context: RequestContext, request: Request, actor_id: str) -> None:
-    """Wait until the actor's state on this node reflects the acknowledged messages. Signals that
-    are stuck behind a handler in progress are not awaited.
+    """Wait until the actor's state on this node reflects the acknowledged messages.
+
+    A signal is acknowledged as soon as it is in the inbox. Without this wait, a client could signal
+    "add an item", query the cart, and find it empty. Signals that are stuck behind a handler in
+    progress are not awaited, since that handler may take arbitrarily long.
     """
     await context.barrier(request)
     run = _if_ready(context.group.machine, actor_id)

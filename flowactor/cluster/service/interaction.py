@@ -1,5 +1,18 @@
 """Handles requests about the updates, promises and streams of runs.
 
+An *update* is a call to a run that returns an answer. It takes these steps:
+
+1. If the run already knows the update's id, the request is a repeat and gets the same outcome.
+2. The arguments are checked, and the run's validators may refuse the update before it costs a log
+   entry.
+3. The update is committed to the run's inbox.
+4. The request waits briefly for the answer. If that takes longer, the client polls with
+   ``GetUpdate``.
+
+This node's replica may lag behind. A *barrier* (``context.barrier``) waits until it has caught up,
+at the cost of asking a quorum. So the handlers return a final answer without one, but use one
+before they say that an update or a promise does not exist.
+
 A request that the run's code must check first is relayed to the run's owner. Answers and stream
 values are replicated state, so any node with a replica can wait for them.
 """
@@ -256,6 +269,9 @@ async def _call_validators(
 async def _outcome(
     context: RequestContext, request: Request, body: UpdateRun | UpdateRunJson, reply: Answer
 ) -> Answer:
+    """Turn the reply to a submitted update into the client's answer: a refusal stays as it is, and
+    an accepted update is awaited briefly.
+    """
     if not isinstance(reply, Done):
         return reply
     body = evolve(body, run_id=reply.run_id)
@@ -263,6 +279,7 @@ async def _outcome(
     try:
         return await _wait_for_answer(context, request, body, min(_ANSWER_SECONDS, left / 2))
     except Unavailable as error:
+        # The update was accepted, so the client must not conclude that nothing has happened.
         error.outcome_unknown = True
         raise
 
@@ -273,7 +290,11 @@ async def _wait_for_answer(
     body: UpdateRun | UpdateRunJson | GetUpdate,
     wait_seconds: float,
 ) -> UpdateState:
-    """An answer is final until it expires, so returning it needs no barrier."""
+    """Wait up to ``wait_seconds`` for an update's answer, and return the update's state.
+
+    An answer is final until it expires, so returning it needs no barrier. ``is_current`` becomes
+    true after a barrier, so there is at most one here.
+    """
     deadline, is_current = trio.current_time() + wait_seconds, False
     while True:
         run = await context.locate(request, body.workflow_id, body.run_id)
@@ -323,6 +344,7 @@ async def settle_promise(
         return await context.change(request, body)
     run = await context.locate(request, body.workflow_id, body.run_id)
 
+    # The promise may be settled during any await below, so this is asked again after each.
     def is_open() -> bool:
         return context.has_promise(run, body.key)
 

@@ -1,5 +1,9 @@
 """Computes ``RunStatistics`` from the state file of a group, outside the engine's thread.
 
+A request names a period and divides it into *buckets*, for example a day into 24 hours. The answer
+counts the runs that started and ended in each bucket. "The page" below is the inspector's page that
+shows these numbers.
+
 Nothing is stored for this purpose. SQLite counts ranges of the indexes that lists use, one *cell*
 (the runs of a type and status) at a time. The cost grows with the runs in the period, not with the
 runs before it.
@@ -142,6 +146,9 @@ class _Reader:
         )
 
     def _series(self, cell: str, column: str, name: str, status: RunStatus) -> list[int]:
+        """Count the runs of one type and status whose ``column`` lies in each bucket, oldest
+        first.
+        """
         count = f"SELECT count(*) {cell} AND {column} >= low AND {column} < high {self._listed}"
         sql = f"{_BUCKETS} SELECT json_group_array(({count})) FROM buckets"
         ((counts,),) = self._rows(sql, name, status)
@@ -164,6 +171,7 @@ class _Reader:
         if self._listed:
             run = f"SELECT 1 FROM runs WHERE runs.run_id = errors.run_id {self._listed}"
             with_error += f" AND EXISTS ({run})"
+        # The empty error type stands for the runs that timed out.
         for error in ("", *self._error_types(name)):
             rows = with_error if error else f"{_BY_END} {self._listed}"
             rows += " AND closed_ns >= :since_ns"

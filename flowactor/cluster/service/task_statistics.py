@@ -4,6 +4,12 @@ All tasks have one workflow type, and the attribute ``task`` has the name. Count
 attribute's index is fast, whereas looking up something else about each run is about twenty times
 slower. A backlog can be huge, so its runs are never looked up. The queries find the exceptions
 instead, such as the tasks that are executing or belong to a smaller queue, and subtract them.
+
+For example, the index shows 100,000 open runs of a task. Eight are found to be executing and two to
+be parked, so 99,990 are waiting, and only ten runs were looked up.
+
+In SQLite, ``CROSS JOIN`` fixes the order of a join, and a ``+`` before a column keeps its index
+from being used. Both make a query start from the small set of runs.
 """
 
 import json

@@ -1,4 +1,9 @@
-"""The interpreter of one keyed actor on the workflow side. Only its owner has one."""
+"""Runs the code of one keyed actor on the node that owns it.
+
+``_HostedActor`` answers the same requests as the ``HostedRun`` of a workflow. The difference is
+that an actor keeps its state in rows. A replay brings the first page of those rows, and further
+pages are read when the code needs them. A query needs only the rows (``query_rows``).
+"""
 
 from collections.abc import Generator
 
@@ -31,7 +36,7 @@ from flowactor.workflow.keyed.rows import StateRows
 
 
 def hosted(source: CodeSource) -> HostedRun:
-    """The code of a run or of an actor."""
+    """Create the object that runs this code, which may be a workflow or a keyed actor."""
     is_actor = isinstance(source.definition, ActorDefinition)
     return _HostedActor(source) if is_actor else HostedRun(source)
 
@@ -41,14 +46,15 @@ def query_rows(
 ) -> bytes:
     """Answer a query of an actor. Raises like ``query_history``."""
     try:
-        definition, rows = _parts(source, first)
+        definition, rows = _definition_and_rows(source, first)
         return source.call(query_actor, definition, source.info, rows, now_ns, name, arguments)
     except (Exception, SystemExit) as error:  # noqa: BLE001  # the query is user code: its caller gets any error
         sendable = sendable_error(name, error)
     raise sendable
 
 
-def _parts(source: CodeSource, first: StatePage) -> tuple[ActorDefinition, StateRows]:
+def _definition_and_rows(source: CodeSource, first: StatePage) -> tuple[ActorDefinition, StateRows]:
+    """Return the actor's definition, and a reader of its state that opens sealed values."""
     assert isinstance(source.definition, ActorDefinition)
     read_stored, conversion = source.read_state, opening(source.sealer)
     assert read_stored is not None
@@ -68,7 +74,8 @@ class _HostedActor(HostedRun):
         self._open(StatePage())
 
     def _open(self, first: StatePage) -> None:
-        definition, rows = _parts(self._source, first)
+        """Create a new interpreter, given the first page of the actor's state."""
+        definition, rows = _definition_and_rows(self._source, first)
         self._actor = ActorInterpreter(definition, self._source.info, rows, self._source.call)
         if self._source.receivers and definition.name not in BUILT_IN_TYPES:
             self._actor.searchable = self._source.receivers.searchable

@@ -1,5 +1,14 @@
 """The interpreter of one run on the workflow side. Turns the engine's requests into answers.
 
+An *activation* gives the run's code some events, and runs it until it has to wait again. Its record
+in the log is an ``Advance``. The main requests are:
+
+- ``Replay`` rebuilds the interpreter from the run's history.
+- ``Activate`` runs a new activation on the owner. A long one pauses, and ``Proceed`` continues it.
+- ``Follow`` repeats a committed activation on a standby, and compares the commands.
+
+If the code does not match the history, the answer is ``Diverged`` and the interpreter is discarded.
+
 Workflow code may block, loop or exit, so it runs outside the engine's thread (see the docstring of
 this package). The run's actor sends the events of an activation, and gets back the ``Advance``,
 already encoded. Encrypted values are opened here before the interpreter gets them, and the values
@@ -92,6 +101,7 @@ def opened_rows(rows: Iterable[bytes], sealer: Sealer) -> Iterator[HistoryRecord
     """Decode the rows of a history, and open their values. Raises ``UnsealError``."""
     for row in rows:
         record: HistoryRecord = records.decode(row)
+        # Every sealed value begins with HEAD, so a row without these bytes has nothing to open.
         yield opened(record, sealer) if HEAD in row else record
 
 
@@ -203,6 +213,7 @@ class HostedRun:
             interpreter.close()
 
     def _opened(self) -> Interpreter:
+        """Return the interpreter, and create it first if there is none."""
         if self._interpreter is None:
             source = self._source
             self._interpreter = Interpreter(source.definition, source.info, source.call)
@@ -248,6 +259,9 @@ class HostedRun:
         self.close()
 
     def _diverge(self, mismatch: object, advice: str = "") -> Diverged:
+        """Discard the interpreter, and describe the mismatch both with and without users'
+        values.
+        """
         self.close()
         code = unordered_code(self._source.definition.cls)
         if code and not advice and isinstance(mismatch, Mismatch | DeterminismViolation):
@@ -330,6 +344,7 @@ class HostedRun:
         return advance, encode_kept(advance)
 
     def _proceed(self) -> Answer:
+        """Run the next slice of the current activation."""
         assert self._activating is not None, "only a paused activation proceeds"
         try:
             next(self._activating)

@@ -1,5 +1,9 @@
 """Completes the arguments of calls for which workflow code has no signature.
 
+Suppose that a workflow starts the child "ship" by name, and passes a dict for an ``Order`` whose
+``id`` defaults to a random UUID. If the dict were stored as it is, each replay of the child would
+generate another id.
+
 Code that names a child or a handler with a string, or starts a stored ``Call``, does not know the
 receiver's parameters. The owner of the run adds their names before it proposes the activation, and
 fills in defaults that would differ in each replay of the receiver. A node does the same for the
@@ -51,6 +55,7 @@ class Receivers:
         self._code_of: Final[Callable[[str], WorkflowDefinition | None]] = in_engine(self._find)
 
     def _find(self, workflow_id: str) -> WorkflowDefinition | None:
+        """Return the code of the run with this workflow id, if this node has both."""
         runs = (machine.find(workflow_id, "") for machine in self._machines())
         run = next(filter(None, runs), None)
         return self._app.find(run.workflow_type, run.version) if run else None
@@ -72,7 +77,9 @@ class Receivers:
 
 
 def completed(commands: Iterable[Command], receivers: Receivers | None) -> tuple[Command, ...]:
-    """The commands as they are recorded. This calls the classes of users."""
+    """Return the commands as they will be recorded, with the arguments of untyped calls completed.
+    This decodes the arguments, so it runs code of the users' classes.
+    """
     room, result = FILLED_BYTES_MAX, []
     for command in commands:
         if not (isinstance(command, Send) and command.given):
@@ -93,6 +100,9 @@ def completed(commands: Iterable[Command], receivers: Receivers | None) -> tuple
 
 
 def _filled(data: bytes, signature: Signature) -> bytes | None:
+    """Decode the arguments as the receiver would, and return them with the missing defaults filled
+    in. Return None if that is unnecessary or fails.
+    """
     with suppress(Exception):  # user code may raise anything, and the receiver reports it
         with noting_differences() as found:
             signature.decode(data)

@@ -1,5 +1,10 @@
 """Checks the values and errors that workers send, and converts values to and from JSON.
 
+A *worker* is a separate process that executes steps for a node. It may have other code than the
+node, or be written in another language. What it sends ends up in a history that every replay must
+be able to read, so the node checks it first. Here, a value of type ``bytes`` is an encoded payload,
+and a ``str`` is JSON text.
+
 The functions that take a ``StepCall`` use the node's declaration of the step, so they may call
 users' classes. They belong on the workflow side unless ``is_quick`` allows otherwise.
 """
@@ -193,6 +198,7 @@ def _read_members(plain: tuple[Any, ...]) -> None:
 
 
 def _checked_chain(failure: Failure, level: int, depth: int) -> Failure:
+    """Check the limits of an error and its causes, and remove the fields that ``level`` lacks."""
     times = (failure.retry_after_ns or 0, failure.retry_at_ns)
     if (
         depth > _CAUSES_MAX

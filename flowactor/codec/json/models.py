@@ -1,7 +1,9 @@
 """The JSON and the JSON Schema that Pydantic gives a model, as FastAPI would show them.
 
 Aliases, serializers, computed fields and ``exclude`` all apply. The exceptions are the fields that
-Pydantic cannot write and read back, such as binary data: see ``fields_in_own_form``.
+Pydantic cannot write and read back. These keep flowactor's JSON, called their *own form* here. For
+example, Pydantic writes ``bytes`` as UTF-8 and fails on an image. So ``dump`` lets Pydantic write
+the other fields, and then adds that one in Base64.
 """
 
 import datetime as dt
@@ -50,6 +52,9 @@ def fields_in_own_form(cls: Any) -> frozenset[str]:
 
 @functools.cache
 def _fields_in_own_form(cls: Any, _converters: int) -> frozenset[str]:
+    """``_converters`` is only a part of the cache's key, because a new converter changes the
+    result.
+    """
     fields, decorators = declared_fields(cls), cls.__pydantic_decorators__
     serialized = {name for x in decorators.field_serializers.values() for name in x.info.fields}
     if decorators.model_serializers or "*" in serialized:

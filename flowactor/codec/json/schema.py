@@ -1,5 +1,10 @@
 """JSON Schemas (draft 2020-12, as in OpenAPI 3.1) for type hints. They describe ``json.api``.
 
+For example, ``Schemas().of_input(list[Item])`` returns
+``{"type": "array", "items": {"$ref": "#/$defs/Item"}}``, and adds the schema of ``Item`` to
+``definitions``. If a class's output differs from its input, it gets a second definition, named
+``Item-Output``. The empty schema ``{}`` allows any value.
+
 Nothing here knows about HTTP, so the same schemas can drive forms or tool definitions.
 """
 
@@ -198,6 +203,7 @@ class _Walk:
         return _constrained(found, marks) if self.is_validated else found
 
     def _of_bare(self, hint: Any) -> Schema:
+        """The schema of a hint from which wrappers such as ``Annotated`` have been removed."""
         cls = origin_of(hint)
         if is_any(hint):
             return {}
@@ -218,6 +224,7 @@ class _Walk:
         return self._single(cls) or self._collection(hint)
 
     def _single(self, cls: Any) -> Schema | None:
+        """The schema of a scalar class, or None if ``cls`` is not one."""
         number = {"type": ["number", "null"] if self.is_output else "number"}
         if cls is float:
             return number
@@ -327,7 +334,9 @@ def _object(properties: Schema, required: Collection[str], *, is_open: bool = Fa
 
 
 def _instance(cls: type, properties: Schema, required: Collection[str]) -> Schema:
-    """An object that may name its class. An instance of a subclass does, and has more fields."""
+    """The schema of an instance, which may name its class in ``$type``. If the class has
+    subclasses, any name and further fields are allowed.
+    """
     has_subclasses = bool(type.__subclasses__(cls))
     name = _STRING if has_subclasses else {**_STRING, "const": type_name(cls)}
     return _object({**properties, "$type": name}, required, is_open=has_subclasses)
@@ -344,6 +353,7 @@ def _json_of(value: Any, hint: Any) -> Any:
 
 
 def _one_of(values: Collection[Any], hint: Any) -> Schema:
+    """The schema that allows exactly these values, for an enum or a ``Literal``."""
     try:
         choices = [_json_of(value, hint) for value in values]
     except InvalidInput:

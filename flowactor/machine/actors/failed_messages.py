@@ -207,16 +207,19 @@ class FailedMessages:
                 self._backlogs.delete(run.run_id, name)
 
     def _begin(self, run: RunState, name: str) -> None:
+        """Start to discard or redeliver all messages that have failed so far."""
         self._backlogs.put(run.run_id, name, Backlog(self._count(run.run_id).last))
         self.sweep(run, _FIRST_BATCHES * self._live.batch_rows)
 
     def _next(
         self, run: RunState, after: int, backlog: Backlog, count: int
     ) -> list[tuple[int, bytes]]:
+        """Return up to ``count`` rows of a backlog that follow the message number ``after``."""
         rows = islice(self._batch(run.run_id, after, PAGE_BYTES_MAX), count)
         return [row for row in rows if row[0] <= backlog.last]
 
     def _enqueue(self, run: RunState, kept: KeptMessage) -> None:
+        """Move a message from its row to the inbox. The caller must lower the count."""
         event = kept.event
         self._rows.put(KEPT_MESSAGES.name, (run.run_id, kept.number), None)
         if isinstance(event, Reminder):

@@ -1,5 +1,8 @@
 """What a group stores about its dormant runs, so that it never has to read them all.
 
+A *dormant* run is open, but is waiting and has left memory. The group must still wake it on time,
+and answer questions such as "how many runs of version 2 are open?".
+
 Each run has a ``DormantRun`` record, and a wake-up time if anything in it can fall due.
 
 Counts and reports use *labels*. A dormant run always has the label of its workflow version. It has
@@ -169,6 +172,9 @@ class DormantRuns:
             self._change_list(run_id, dormant.slot, listing, -listing.weight)
 
     def _change_list(self, run_id: RunId, slot: Slot, listing: Listing, change: int) -> None:
+        """Add a run to a label's list if ``change`` is positive, or else remove it. Update the
+        total.
+        """
         label = listing.label
         by_slot = self.totals.setdefault(label, {})
         total = by_slot.pop(slot, 0) + change

@@ -1,6 +1,12 @@
-"""The reason with which a retry is parked at a doubtful call. Since level 9.
+"""Writes and parses the question with which a retry is parked. Since level 9.
 
-The reason is the only record of the question, so the state machine reads it to check an answer.
+A retry reuses the results of the failed run's calls. A call is *doubtful* if the retry cannot tell
+whether the failed run has already made it. Guessing could repeat or skip a payment, so the run is
+parked, and an operator chooses "reuse" or "rerun". Its reason then begins with a line such as
+``the retry needs a decision about pay#1``.
+
+That text is the only record of the question, and the state machine parses it to check the answer.
+So the constants below are a stored format: rewording them would break runs that are already parked.
 """
 
 import re
@@ -11,6 +17,7 @@ _OFFERS: Final = "Choose reuse to give it the result of "
 _ACCEPTS: Final = "Choose reuse to accept that and let the retry complete."
 END: Final = "its end"
 """Takes the place of a call's key in the question whether a retry may complete. Since level 10."""
+# An optional task path, a name and an optional count, as in "1.2/pay#3".
 _KEY: Final = re.compile(r"(?:(-?\d+(?:\.-?\d+)*)/)?(.*?)(?:#\d+)?", re.DOTALL)
 
 

@@ -89,8 +89,12 @@ class Imports:
         batch: Sequence[ImportedRow],
         short: Sequence[tuple[int, int, bytes]],
     ) -> None:
-        """Write the next history rows, and the effects of their commands that clients can read. A
-        ``short`` form is ignored if the rows that it refers to were imported again meanwhile.
+        """Write the next history rows, and rebuild what clients can read: variables, streams and
+        the answers to updates.
+
+        ``short`` offers compact forms that refer to values in earlier rows, each as a row number, a
+        checksum and the data. A form is used only if it expands to bytes with that checksum,
+        because the earlier rows may have been imported again meanwhile.
         """
         number, forms = self.rows_of(run_id), {each[0]: each[1:] for each in short}
         queue = self.unfinished[run_id].queue if number else ""
@@ -165,5 +169,6 @@ class Imports:
             self._deletion.discard(run_id)
 
     def _forget(self, run_id: RunId) -> int:
+        """Remove the record of an unfinished import, and return how many rows it had."""
         self._rows.put(UNFINISHED_IMPORTS.name, (run_id,), None)
         return self.unfinished.pop(run_id).rows

@@ -1,4 +1,9 @@
-"""Gives a fork the outcome of a call that its origin has already made. Since level 8."""
+"""Gives a fork the outcome of a call that its origin has already made. Since level 8.
+
+If the failed run has charged a card, its retry must not charge it again. The retry's call is
+therefore matched with an ``EarlierCall``. If that has an outcome, these functions put it into the
+inbox at once, as if the step had run or the receiver had answered.
+"""
 
 from flowactor.identity import RunId
 from flowactor.machine.commands import ScheduleStep, Send
@@ -10,7 +15,9 @@ from flowactor.machine.state import RunState
 
 
 def reuse_step(live: LiveState, run: RunState, call: ScheduleStep, earlier: EarlierCall) -> bool:
-    """Returns False if the step has to run. It then keeps its original key."""
+    """Complete a step with its earlier result, or return False if there is none and it has to run.
+    If it has the same step key as the earlier call, it then keeps its idempotency key.
+    """
     if earlier.outcome is not None:
         live.enqueue(run, StepCompleted(call.step, 0, earlier.outcome.result))
     elif earlier.first_key and earlier.key == call.step:
@@ -19,7 +26,7 @@ def reuse_step(live: LiveState, run: RunState, call: ScheduleStep, earlier: Earl
 
 
 def reuse_message(live: LiveState, run: RunState, send: Send, earlier: EarlierCall) -> bool:
-    """Returns False if the message has to be sent."""
+    """Answer a message with its earlier outcome, or return False if it has to be sent."""
     if earlier.outcome is None:
         return False
     if send.wanted is Wanted.ANY:

@@ -1,5 +1,8 @@
 """The ids of recently accepted signals, which make a signal safe to repeat. Since level 6.
 
+Suppose that a webhook sends a signal with the id "evt-7", times out, and sends it again. The first
+signal has stored that id here, so the second is acknowledged without reaching the run.
+
 An id is stored under its workflow id and hash slot, not among the rows of a run. A signal with
 ``start=`` is therefore recognized even after its run has been replaced or deleted. Ids take no
 memory. They expire after ``SIGNAL_ID_SECONDS``, and later log entries delete their rows, so an idle
@@ -105,7 +108,7 @@ class SignalIds:
         return found.run_id if found is not None and now_ns < found.expires_ns else None
 
     def add_cancellation(self, workflow_id: str, key: str, run_id: str, now_ns: int) -> None:
-        """See ``find_cancellation``."""
+        """Remember which run the cancellation with this id has reached."""
         accepted = AcceptedSignal(RunId(run_id), "", _expiry(now_ns))
         self._put(workflow_id, _key(workflow_id, key, _CANCEL), accepted)
 
@@ -173,6 +176,9 @@ class SignalIds:
 
 
 def _deleted_ns(accepted: AcceptedSignal | AcceptedStart) -> int:
+    """When the row is deleted. If it counts the uses of its id, that is later than the id's
+    expiry.
+    """
     if isinstance(accepted, AcceptedSignal) and accepted.uses:
         return min(accepted.expires_ns + ID_USES_SECONDS * NANOSECONDS, INTEGER_MAX)
     return accepted.expires_ns

@@ -5,8 +5,9 @@ parent's table from the ``Send`` until its start is refused or its outcome arriv
 it applies ``on_parent_close`` to each child in the table. It addresses them by run id, so it never
 hits another run with the same workflow id.
 
-A request for a result replaces the requests from the sender's earlier histories, or from an actor's
-earlier messages.
+A *watcher* is another run that has asked for this run's result. Each request has an *era*, which
+grows when the watcher continues as new or, for an actor, with each message. A request replaces
+those from the watcher's earlier eras, so that they do not pile up.
 """
 
 from operator import attrgetter
@@ -69,7 +70,7 @@ WATCHERS: Final = declare_table(
 
 
 class Related(NamedTuple):
-    """A row of ``relations``. A run that has never had to do with another one has none.
+    """A row of ``relations``. A run that has never interacted with another run has no row.
 
     Attributes:
         sent: the number of its last message, to any target.
@@ -129,7 +130,9 @@ class Relations:
         self._rows.put(CHILDREN.name, (*run, child), (number, workflow_id, policy.value))
 
     def remove_child(self, run: RunKey, child: RunId, *, existed: bool = True) -> None:
-        """The run no longer has to end this child. The latest ones are kept, to be shown."""
+        """Remove a child that has ended, or whose start was refused (``existed`` is False). The
+        latest children that existed are kept for display.
+        """
         values = self._rows.get(CHILDREN.name, (*run, child))
         if values is None:
             return
@@ -137,11 +140,14 @@ class Relations:
         self._put(run, related._replace(children=related.children - 1))
         self._rows.put(CHILDREN.name, (*run, child), None)
         if existed:
+            # The child's number chooses a place in a ring, where it overwrites an older child.
             place = values[0] % CHILDREN_SHOWN_MAX
             self._rows.put(PAST_CHILDREN.name, (*run, place), (child, *values))
 
     def is_abandoned(self, run: RunKey, child: RunId) -> bool:
-        """True unless the run has this child, and ends it when it ends itself."""
+        """True if the end of the run leaves this child alone: its policy is ``ABANDON``, or it is
+        not among the run's open children.
+        """
         values = self._rows.get(CHILDREN.name, (*run, child))
         return values is None or values[2] == ParentClose.ABANDON.value
 

@@ -1,5 +1,9 @@
 """Moves hash slots between two groups. Each group applies its own side of the protocol.
 
+Every workflow id hashes to a *slot*, and one group serves each slot. To move slots, the *source*
+group freezes them, the *target* group imports their rows and activates them, and the source deletes
+its copy. The groups share no log, so a *coordinator* proposes each transition:
+
 ```
 source   SERVED --freeze--> LEAVING --forget--> AWAY        (rows are deleted in batches)
                             LEAVING --release--> SERVED     (the move was aborted)
@@ -138,7 +142,8 @@ class SlotMigration:
 
 
 class SlotMigrations:
-    """Unfinished moves.
+    """The unfinished moves of one group. The method for each operation returns the reason for
+    refusing it, or an empty string.
 
     Args:
         prepare: makes all applied changes readable through ``rows``.
@@ -170,6 +175,7 @@ class SlotMigrations:
         self._variables = variables
         self._prepare = prepare
         self._moves: dict[int, SlotMigration] = {}
+        # The moves that have changed since ``take_writes``, and whether each had a row then.
         self._touched: dict[int, bool] = {}
         for move, *values in rows.scan(MOVES.name):
             self._moves[move] = _from_values(move, tuple(values))
@@ -215,6 +221,10 @@ class SlotMigrations:
     # -- the source -------------------------------------------------------------------------------
 
     def _freeze(self, operation: FreezeSlots) -> str:
+        """Freeze the slots, unless steps are still executing. In that case the move waits in
+        ``FINISHING``, and a repeated operation freezes them when the steps or the patience have
+        ended.
+        """
         move = self._moves.get(operation.move)
         if move is not None and move.phase is MigrationPhase.FINISHING:
             is_overdue = self._live.clock_ns >= move.clock_ns + operation.patience_ns
@@ -274,6 +284,8 @@ class SlotMigrations:
         """
         start: Place = records.decode_plain(after) if after else ()
         yield from copies(self._rows, move.slots, start)
+        # Sessions use the slot number SLOTS, which sorts after all real slots. If the last page
+        # ended among them, continue from its session and sequence number.
         exported = (start[2], start[4]) if start[:1] == (SLOTS,) else ()
         for session, sequence, values in self._sessions.export(move.clock_ns, exported):
             place = (SLOTS, _SESSIONS, session, 0, sequence)
@@ -332,6 +344,7 @@ class SlotMigrations:
     # -- the end ----------------------------------------------------------------------------------
 
     def _release(self, operation: ReleaseMove) -> str:
+        """Abort a move, by undoing whatever this group has done for it so far."""
         move = self._moves.get(operation.move)
         if move is None:
             self._prevent(operation)
@@ -363,6 +376,9 @@ class SlotMigrations:
                 self._slots.put(slots, evolve(known, move=operation.move))
 
     def _forget(self, move: SlotMigration | None) -> str:
+        """Delete the next batch of rows that this group no longer serves. The last batch ends the
+        move.
+        """
         if move is None:
             return "this group has no rows of it"
         if move.phase is MigrationPhase.ARRIVING:

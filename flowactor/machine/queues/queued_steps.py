@@ -1,5 +1,12 @@
 """Steps whose attempts wait in a queue, and the events that they send to it. Since level 8.
 
+A queue is a keyed actor, possibly in another group, so a step talks to it through messages:
+
+1. ``join`` sends "joined", and the step is waiting.
+2. The queue grants a slot, and ``admitted`` marks the step as running.
+3. ``began`` reports that the body has started, if the queue has asked for that.
+4. ``leave`` sends "left", which frees the slot. A step that was still waiting sends "withdrew".
+
 Each attempt joins the queue like a queued run, under the id ``RUN_ID NAME``, and holds a slot until
 its outcome is recorded or it is cut off. The events travel in the lane of the step's run. The rules
 that decide when an attempt joins and begins are in ``machine.steps``.

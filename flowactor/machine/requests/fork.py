@@ -1,4 +1,19 @@
-"""Fork a run: start one that has a history already. ``client.forks`` decides what is in it."""
+"""Starts a *fork*: a new run that begins with a copy of a part of another run's history.
+
+That other run is the fork's *origin*. Suppose that it reserved an item, charged a card, and then
+failed to ship. A fork from just before the shipping inherits the results of the first two steps.
+Its code replays them, and executes only the third. A retry of a failed run is a fork too.
+
+What to copy has been decided before, and arrives as a ``ForkPlan`` (``machine.forks.plan``).
+``ForkRun.apply`` then:
+
+1. opens a run, as an ordinary start does;
+2. copies the kept activations, which also recreates the pending steps and timers. Their messages to
+   other runs are not sent;
+3. fills the inbox, and copies the checkpoints of unfinished steps;
+4. arms the deadlines and sends the messages that the plan repeats. A queued fork does this when it
+   is admitted.
+"""
 
 from typing import TYPE_CHECKING
 
@@ -102,7 +117,9 @@ class ForkRun:
         return "a fork that waits for the delay of its origin" if self.plan.until_ns else "fork"
 
     def malformed(self) -> Rejected | None:
-        """The refusal of a plan that no interpreter could follow."""
+        """Return a refusal if no interpreter could follow the plan. Among other things, it must
+        have exactly one ``RunStarted``, as its first event, and no command that ends the history.
+        """
         given = self.plan.events
         starts = [at for at, event in enumerate(given) if isinstance(event, events.RunStarted)]
         if (
@@ -127,7 +144,9 @@ class ForkRun:
         current = live.find(self.workflow_id, "")
         if earlier := self.malformed() or self.start.repeated(state) or self.conflict(current):
             return earlier
-        claim = own if (own := self.claim) and own.workflow_id == self.workflow_id else None
+        claim = self.claim
+        if claim and claim.workflow_id != self.workflow_id:
+            claim = None  # the node has already sent it to that workflow id
         if claim and (refusal := claim.refusal(state)):
             return refusal
         delay_ns = max(plan.until_ns - live.clock_ns, 0)
@@ -150,7 +169,7 @@ class ForkRun:
         run.position = plan.position
         values = PlanValues(plan)
         for kept in values.kept():
-            _copy(live, run, kept, values)
+            _copy_activation(live, run, kept, values)
         for event in values.inbox():
             arrive(live, run, event, values)
             if delay_ns and isinstance(event, events.RunStarted):
@@ -160,7 +179,7 @@ class ForkRun:
         _inherit_checkpoints(live, run, values)
         again = dict(plan.again)
         sends = (
-            _again(live, run, command, again.pop(command.key), kept.now_ns)
+            _for_resending(live, run, command, again.pop(command.key), kept.now_ns)
             for kept in plan.kept
             for command in kept.commands
             if isinstance(command, Send) and command.key in again
@@ -173,7 +192,9 @@ class ForkRun:
         return Started(run.workflow_id, run.run_id, run.version, created=True)
 
     def conflict(self, current: RunState | RunSummary | None) -> Rejected | None:
-        """The refusal if the fork cannot have its id, whose run is ``current``."""
+        """Return a refusal if the fork's workflow id is taken by the run ``current``. A fork may
+        take over the id only from its own origin, and only if that has ended.
+        """
         if current is None:
             return None
         origin = (self.plan.origin.run_id, self.start.workflow_type)
@@ -208,13 +229,18 @@ def _note_rerun(live: "LiveState", run: RunState, plan: ForkPlan, *, takes_over:
 
 
 def _note_resumed(live: "LiveState", run: RunState, plan: ForkPlan) -> None:
+    """For each step that the fork resumes, remember the run that first called it. The step then
+    keeps its idempotency key.
+    """
     for event in plan.inbox:
         for step, first_run in event.resumed if isinstance(event, events.Forked) else ():
             live.lineage.resume_step(run.run_id, step, first_run)
 
 
 def _inherit_answers(live: "LiveState", run: RunState, plan: ForkPlan) -> None:
-    """They count as answers of an earlier history, so they expire like those."""
+    """Copy the origin's answers to updates. They are treated like answers from before a
+    continue-as-new, so they expire in the same way.
+    """
     if plan.answers:
         live.old_answers.continued(run.run_id)
         for answer in plan.answers:
@@ -224,6 +250,9 @@ def _inherit_answers(live: "LiveState", run: RunState, plan: ForkPlan) -> None:
 
 
 def _inherit_checkpoints(live: "LiveState", run: RunState, values: PlanValues) -> None:
+    """Copy the checkpoints, and link each one to the previous row of its step in the new
+    history.
+    """
     rows: dict[StepKey, int] = {}
     for checkpoint in values.checkpoints():
         row = evolve(checkpoint, attempt=0, previous=rows.get(checkpoint.step, 0))
@@ -231,7 +260,12 @@ def _inherit_checkpoints(live: "LiveState", run: RunState, values: PlanValues) -
         rows[checkpoint.step] = run.history_length
 
 
-def _copy(live: "LiveState", run: RunState, kept: KeptActivation, values: PlanValues) -> None:
+def _copy_activation(
+    live: "LiveState", run: RunState, kept: KeptActivation, values: PlanValues
+) -> None:
+    """Add one activation of the origin to the fork: its events arrive and are consumed, and its
+    commands take effect, except that no message is sent.
+    """
     consumed = []
     for event in kept.events:
         arrive(live, run, event, values)
@@ -274,7 +308,12 @@ def arrive(live: "LiveState", run: RunState, event: events.RunEvent, values: Pla
     live.record(run, row, kept=values.row(row, run.history_length + 1))
 
 
-def _again(live: "LiveState", run: RunState, send: Send, update_id: str, sent_ns: int) -> Send:
+def _for_resending(
+    live: "LiveState", run: RunState, send: Send, update_id: str, sent_ns: int
+) -> Send:
+    """Adapt a message that the origin sent at ``sent_ns``, so that the fork can send it again. A
+    child gets a new run id and, at newer levels, only the rest of its delay.
+    """
     send = evolve(send, identity=b"")
     if isinstance(start := send.message, StartChild):
         if live.level >= FAITHFUL_FORKS:

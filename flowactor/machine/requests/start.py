@@ -138,7 +138,7 @@ class StartRun:
         existing = None if self._is_malformed else live.find(self.workflow_id, "")
         if existing is not None and state.dormancy.wake_if_overdue(existing.run_id):
             existing = live.find(self.workflow_id, "")  # it may have timed out
-        if existing is not None and (reply := self._instead(state, existing)):
+        if existing is not None and (reply := self._reply_if_taken(state, existing)):
             return reply
         run = self.open(state, existing, stays=bool(cause and self.origin))
         if isinstance(run, Rejected):
@@ -156,7 +156,7 @@ class StartRun:
 
     @property
     def place(self) -> QueuePlace | None:
-        """Its place in a queue, if it has one."""
+        """The run's place in a queue, or None if it starts without a queue."""
         return None if self.policy is None else self.policy.place
 
     def join_queue(
@@ -180,14 +180,18 @@ class StartRun:
         return not self.workflow_id or not self.run_id or min(spans) < 0
 
     def repeated(self, state: MachineState) -> Started | None:
-        """The reply, if this very start was applied before. It must not replace its own run."""
+        """Return the reply if this very start was applied before, which its run id shows. Without
+        this check, a repeated request could replace the run that it has created.
+        """
         run = state.live.find(self.workflow_id, self.run_id) if self.run_id else None
         if run is None:
             return None
         return Started(run.workflow_id, run.run_id, run.version, created=False)
 
-    def _instead(self, state: MachineState, existing: RunState | RunSummary) -> Reply | None:
-        """The reply, unless the existing run is replaced. One of another type never is."""
+    def _reply_if_taken(self, state: MachineState, existing: RunState | RunSummary) -> Reply | None:
+        """Apply the policy for a workflow id that is taken. Return the reply, or None if the
+        existing run is to be replaced. A run of another type is never replaced.
+        """
         choice = (self.policy or _DEFAULT).choice(existing.status)
         if choice is IfTaken.BY_INPUT or existing.workflow_type != self.workflow_type:
             return _same_or_conflict(existing, self, state.live)
@@ -267,6 +271,7 @@ class StartRun:
         live, ownership = state.live, state.ownership
         name = self.workflow_type
         begins_now = not (self.policy and (self.policy.delay_ns or self.policy.place))
+        # ``for_start`` considers how busy the nodes are now, which is no guide for a later start.
         choose = ownership.for_start if begins_now and not stays else ownership.choose
         owner = choose(name, version, self.origin)
         run = RunState(
@@ -280,6 +285,7 @@ class StartRun:
             owner=owner,
             trace=self.trace,
         )
+        # The timeout of a queued run begins only when it is admitted.
         if self.timeout_ns and not self.place:
             begins_ns = live.clock_ns + (self.policy or _DEFAULT).delay_ns
             run.deadline_ns = min(begins_ns + self.timeout_ns, INTEGER_MAX)
@@ -291,7 +297,9 @@ class StartRun:
         if begins_now:
             live.load.add(run)
         place = self.place
-        queue = None if live.level < QUEUE_APART else place.queue if place else ""
+        queue: str | None = None  # older levels do not index the queue separately
+        if live.level >= QUEUE_APART:
+            queue = place.queue if place else ""
         live.retention.opened(run, _with_queue(self.filing, place), live.nodes.values(), queue)
         if run.status is RunStatus.PARKED:
             live.notices.append(rules.notices.RunParked(run.run_id, run.workflow_id, run.reason))
@@ -299,6 +307,7 @@ class StartRun:
 
 
 def _has_same_input(existing: RunState | RunSummary, start: StartRun, live: "LiveState") -> bool:
+    """True if either the stored input or the fingerprint of what the caller sent is the same."""
     if existing.input_digest == input_digest(start.arguments, live.level, start.digest):
         return True
     sent = start.fingerprint

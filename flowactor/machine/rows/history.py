@@ -1,7 +1,15 @@
 """Reads and truncates histories while a log entry is applied.
 
-Row 1, which opened the run, is always kept. The rows that a truncation makes obsolete are hidden
-immediately and deleted in batches.
+A run that continues as new no longer needs its history. Deleting a long history in one log entry
+would block the group, so its rows are hidden at once and deleted in batches. For a history of 5,000
+rows:
+
+1. ``cut`` declares rows 2 to 5,000 *obsolete*. Row 1, which opened the run, is always kept.
+2. It stores 5,001 in ``HISTORY_STARTS``, so readers jump from row 1 to row 5,001.
+3. Later entries call ``sweep``, which deletes the obsolete rows from the oldest on.
+
+A row may refer to a large value in an earlier row instead of repeating it
+(``values.shared_values``). The functions with "whole" in their names put such values back.
 """
 
 from collections.abc import Iterator, Mapping
@@ -101,6 +109,7 @@ class HistoryRows:
         self.old: Final[Mapping[RunId, object]] = self._old.by_run
 
     def _rows(self) -> RowOverlay:
+        """Return a reader that also sees the rows that were just appended to the journal."""
         self._overlay.add(self._journal.take_rows())
         return self._overlay
 
@@ -149,6 +158,7 @@ class HistoryRows:
 
     def delayed_timeout_ns(self, run_id: RunId) -> int:
         """The timeout of a run whose history begins with a delay, or 0 for any other run."""
+        # A delayed run's history begins with Opened, the arrival of RunStarted, and Held.
         rows = [self._rows().get(HISTORY.name, (run_id, number)) for number in (1, 3)]
         opened, held = (records.decode(row[-1]) if row else None for row in rows)
         if opened and isinstance(held, Held) and held.until_ns:

@@ -1,6 +1,10 @@
 """Typed tables of records that belong to a run. Since level 4.
 
-A subject declares a table at module level, and gets a group's records from ``RunRecords``::
+There are two kinds. A ``ResidentTable`` is kept in memory and is emptied when the run closes, which
+suits what a run is waiting for. A ``StoredTable`` is read from disk on demand, and lasts until the
+run is deleted.
+
+A feature declares a table at module level, and gets a group's records from ``RunRecords``::
 
     OPEN: Final = ResidentTable[OpenPromise]("promises")
     promises = records.table(OPEN)
@@ -114,6 +118,7 @@ class ResidentRecords(Generic[_Record]):
 
     def __init__(self, name: str) -> None:
         self._name: Final = name
+        # The records that have changed since ``take_writes``, and whether each had a row then.
         self._had_row: Final[dict[tuple[RunId, str], bool]] = {}
         self.by_run: Final[dict[RunId, dict[str, _Record]]] = {}
 

@@ -5,7 +5,11 @@ Since level 9, a step also stores the time of its first failure, and whether it 
 
 If the app asks for it, a step is reported once when it has been failing for some time. That is
 decided at each failure, and only if the next attempt begins after that time. So a long attempt
-that is going well causes no alert, and a long backoff does not delay one.
+that is going well causes no alert, and a long backoff does not delay one. For example, with a limit
+of 10 minutes:
+
+1. The step fails at minute 0, and its retry is at minute 4. No alert is planned.
+2. It fails at minute 5, and its retry is at minute 13. The alert is planned for minute 10.
 
 Since level 10, a step leaves the index when its attempt reports progress. If it fails again, it has
 still been failing since its first failure.
@@ -65,11 +69,13 @@ class FailingSteps:
         self.alert_after_ns: Callable[[RunState], int] = lambda _: 0
 
     def of(self, run: RunState, step: PendingStep) -> Failing:
-        """For a step that last failed below level 9, the time of its call stands in."""
+        """Return since when a step has been failing. Below level 9 that was not stored, so the time
+        of the step's call is used instead.
+        """
         return self._records.get(run.run_id, _name(step)) or Failing(step.scheduled_ns)
 
     def is_recovering(self, run: RunState, step: PendingStep) -> bool:
-        """See ``Recovering``."""
+        """True if the step has reported progress since its last failure."""
         return self._recovering.get(run.run_id, _name(step)) is not None
 
     def first_by_error(self, run: RunState) -> dict[str, tuple[int, StepKey]]:
@@ -110,15 +116,17 @@ class FailingSteps:
             key = step.command.step
             task = self._tasks.pop((run.run_id, key), "")
             error = (run.workflow_type, step.last_failure.error_type, task)
-            if (steps := self.by_error.get(error)) and steps.pop(
-                (run.run_id, key), None
-            ) is not None:
+            steps = self.by_error.get(error)
+            if steps and steps.pop((run.run_id, key), None) is not None:
                 self._due.discard((self.of(run, step).alert_ns, run.run_id, DueKind.ALERT, key))
                 if not steps:
                     del self.by_error[error]
 
     def failed(self, run: RunState, step: PendingStep, now_ns: int, retry_ns: int) -> None:
-        """Record a failure of a step that has left the index, and has its previous failure."""
+        """Record a failure, and plan the alert if it falls before the retry at ``retry_ns``.
+
+        Call this after ``leave``, and before ``step.last_failure`` is set to the new failure.
+        """
         self._recovering.delete(run.run_id, _name(step))
         failing = Failing(now_ns) if step.last_failure is None else self.of(run, step)
         if not failing.is_reported:
@@ -130,7 +138,9 @@ class FailingSteps:
             self._records.put(run.run_id, _name(step), failing)
 
     def settle(self, run: RunState, step: PendingStep, *, is_reported: bool) -> None:
-        """The step's alert was due. Unless it was sent, the next failure decides again."""
+        """Clear an alert that has fallen due. If it was not sent, the next failure may plan
+        another.
+        """
         failing = evolve(self.of(run, step), alert_ns=0, is_reported=is_reported)
         self._records.put(run.run_id, _name(step), failing)
 

@@ -54,13 +54,16 @@ class Inboxes:
     def __init__(self, rows: RowReader) -> None:
         self._rows: Final = rows
         self.grew: Final[dict[RunId, None]] = {}
+        # The events that have changed since ``take_writes``, and whether each had a row then. An
+        # event that has arrived and been consumed since then needs no write at all.
         self._had_row: Final[dict[tuple[RunId, int], bool]] = {}
 
     def add(self, run: RunState, event: RunEvent, instead_of: int = 0) -> int:
-        """Add an event and return its number. Rules call ``LiveState.enqueue`` instead, which also
-        records the event in the history.
+        """Add an event, or replace the event number ``instead_of``, and return its number. Rules
+        call ``LiveState.enqueue`` instead, which also records the event in the history.
         """
-        run.inbox_last += not instead_of
+        if not instead_of:
+            run.inbox_last += 1
         number = instead_of or run.inbox_last
         self._had_row.setdefault((run.run_id, number), bool(instead_of))
         run.inbox[number] = event
@@ -95,11 +98,12 @@ class Inboxes:
         """Return the rows of all inboxes, reading only a few at a time."""
         start = ""
         while page := self._rows.page(INBOX.name, (), start, _PAGE_ROWS):
+            # The page may end in the middle of this run's inbox, so finish that run first.
             run_id = page[-1][0]
             while page:
                 yield from page
                 page = self._rows.page(INBOX.name, (run_id,), page[-1][1] + 1, _PAGE_ROWS)
-            start = f"{run_id}\0"
+            start = f"{run_id}\0"  # the smallest string after this id
 
     def stored_rows_of(self, run_id: RunId) -> Iterator[tuple[Any, ...]]:
         """Like ``stored_rows``, for one run."""

@@ -1,4 +1,12 @@
-"""The pending steps of runs: those with an attempt in progress, and those that wait for a retry."""
+"""The pending steps of runs: those with an attempt in progress, and those that wait for a retry.
+
+A step is pending from the activation that calls it until it has an outcome. For example, it is
+``RUNNING`` during its first attempt, ``BACKING_OFF`` after that has failed, and ``RUNNING`` again
+when its retry is due. A step that waits for a slot of a queue is ``QUEUED``.
+
+``machine.steps`` has the rules for these changes. This module stores the result: it keeps
+``RunState.steps``, the queue of due times and the table ``steps`` consistent with each other.
+"""
 
 from collections.abc import Iterator
 from typing import Any, Final
@@ -85,6 +93,7 @@ class PendingSteps:
         self._holds: Final = holds
         self._progress: Final = progress
         self._checkpoints: Final = checkpoints
+        # The steps that have changed since ``take_writes``, and whether each had a row then.
         self._had_row: Final[dict[tuple[RunId, StepKey], bool]] = {}
 
     def put(self, run: RunState, step: PendingStep) -> None:
@@ -174,7 +183,9 @@ class PendingSteps:
                 self._due.add((step.due_ns, run.run_id, DueKind.RETRY, key))
 
     def _has_timed_retries(self, run: RunState) -> bool:
-        """A hold suspends retries, unless the run has stepped aside in order to wait for one."""
+        """True if the run's retries may fall due. A hold, such as a pause, suspends them. The
+        exception is a run that has given back its queue slot in order to wait for a retry.
+        """
         hold = self._holds.of(run.run_id)
         return hold is None or hold.is_aside
 
@@ -207,6 +218,7 @@ class PendingSteps:
 
 
 def _is_timed(step: PendingStep) -> bool:
+    """True if something has to happen to the step at its ``due_ns``."""
     return step.due_ns > 0 or step.state is StepState.BACKING_OFF
 
 

@@ -1,6 +1,10 @@
 """The digest by which a repeated start is recognized.
 
-Computing it means parsing the input, which would block the engine of every node for a large one.
+A client may send the same start twice. By default, the second start returns the existing run if its
+input is the same, and is refused otherwise. Each run stores a digest of its input for that
+comparison.
+
+Computing the digest means parsing the input, and a large one would block the engine of every node.
 So whoever proposes a large input computes the digest in advance, away from the engine.
 """
 
@@ -16,8 +20,11 @@ _DIGEST_BYTES: Final = 16
 
 
 def input_digest(arguments: bytes, level: int, given: bytes = b"") -> bytes:
-    """Inputs are compared by their first form, which ignores the order of a dict, and without their
-    context. ``given`` is the result of ``digest_in_advance``.
+    """Return the digest of an input. ``given`` is the result of ``digest_in_advance``, if there is
+    one.
+
+    The context and the order of a dict's keys must not make two inputs differ. So the context is
+    removed, and the rest is normalized with ``first_form``.
     """
     if len(given) == _DIGEST_BYTES and level >= DIGESTS_IN_ADVANCE:
         return given

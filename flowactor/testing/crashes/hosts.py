@@ -1,4 +1,9 @@
-"""Notices the hosts that a test contacts, so that effects are repeated only on this machine."""
+"""Notices the hosts that a test contacts, so that effects are repeated only on this machine.
+
+A crash test repeats a step's effects on purpose, which must not happen to a real payment service.
+While a test runs for the first time, the remote hosts that it contacts are only noted. During a
+repetition, contacting one raises ``ConnectionRefusedError``, unless the user has allowed that host.
+"""
 
 import ipaddress
 import sys
@@ -21,6 +26,7 @@ class _Hosts:
         self.allowed: Collection[str] = ()
         self.remote: Final[set[str]] = set()
         self.is_repetition = False
+        # For each IP address, the host names that were resolved to it.
         self.names: Final[dict[str, set[str]]] = {}
 
     def contact(self, host: object, name: str = "") -> None:
@@ -63,7 +69,9 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
 
 
 def _remembering(resolve: Callable[..., Any]) -> Callable[..., Any]:
-    """A connection has only an address, but people allow hosts by their names."""
+    """Wrap ``getaddrinfo`` to remember the names of each address. A connection has only an address,
+    but people allow hosts by their names.
+    """
 
     def getaddrinfo(host: Any, *args: Any, **kwargs: Any) -> Any:
         found = resolve(host, *args, **kwargs)

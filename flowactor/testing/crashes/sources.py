@@ -1,4 +1,9 @@
-"""Tells the code of libraries, of the app and of the test suite apart, and reads call sites."""
+"""Tells the code of libraries, of the app and of the test suite apart, and reads call sites.
+
+The crash test needs this to point at the user's own line in a report, and to recognize the fakes
+that a test suite defines. It goes by file names: ``site-packages/stripe/api.py`` is a library,
+``tests/fakes.py`` belongs to the suite, and ``shop/billing.py`` is the app.
+"""
 
 import ast
 import linecache
@@ -60,13 +65,17 @@ def called_name(frame: FrameType) -> str:
 
 @cache
 def _called_name(code: CodeType, file: str, offset: int) -> str:
+    # Find where the current instruction ends in the source. There is one position for every two
+    # bytes of bytecode.
     _, line, _, column = next(islice(code.co_positions(), max(offset, 0) // 2, None))
     return _calls_in(file).get((line, column), "")
 
 
 @cache
 def _calls_in(file: str) -> dict[tuple[int | None, int | None], str]:
-    """The calls by where they end, which is also where an ``await`` of them ends."""
+    """Map the line and column at which each call in a file ends to the called name. An ``await``
+    ends at the same position as its call, so it is found too.
+    """
     try:
         tree = ast.parse("".join(linecache.getlines(file)))
     except SyntaxError:  # the file has changed

@@ -1,4 +1,17 @@
-"""Limits the time of a repetition, and says where it has waited."""
+"""Keeps a crash test from hanging, and reports where it was waiting.
+
+The crash test repeats a test with a simulated crash in a step. That can cause an endless wait: for
+example, the crashed attempt has taken a lock, and its retry waits for it. A thread watches each
+repetition, and intervenes in two stages:
+
+1. Some time after the crash (``PATIENCE_SECONDS``), it tries to let the test continue. It abandons
+   dead attempts, and releases the locks that would expire by themselves.
+2. At the time limit, it gives up. It notes where the code is waiting, terminates the open runs, and
+   interrupts the test. It repeats this until the test has ended.
+
+To interrupt a blocked test, it sends a signal whose handler raises ``Crash``. That works only if
+the test runs in the main thread.
+"""
 
 import asyncio
 import signal
@@ -23,8 +36,8 @@ WAIT_FACTOR: Final = 5
 """A repetition may take ``WAIT_SECONDS`` plus this many times as long as the test itself."""
 PATIENCE_SECONDS: Final = 1.5
 """An attempt that lasts this much longer after a crash than the whole test is assumed to wait."""
-_INSIST_SECONDS: Final = 5
-_LOOK_SECONDS: Final = 0.25
+_GIVE_UP_AGAIN_SECONDS: Final = 5
+_POLL_SECONDS: Final = 0.25
 _SIGNAL: Final = getattr(signal, "SIGURG", None)  # pytest-timeout has SIGALRM
 _PHASES: Final = ("pytest_runtest_setup", "pytest_runtest_call", "pytest_runtest_teardown")
 
@@ -37,8 +50,8 @@ class Watchdog:
         self._patience: Final = PATIENCE_SECONDS + seconds
         self._limit: Final = WAIT_SECONDS + WAIT_FACTOR * seconds
         self._deadline = monotonic() + self._limit
-        self._calm_at = monotonic()
-        self._rounds = 0
+        self._waiting_since = monotonic()
+        self._times_given_up = 0
         self._thread: Final = threading.current_thread()
         self._has_signal: Final = _SIGNAL is not None and self._thread is threading.main_thread()
         self._done: Final = threading.Event()
@@ -55,14 +68,17 @@ class Watchdog:
             yield
 
     def _watch(self) -> None:
-        while not self._done.wait(_LOOK_SECONDS):
+        while not self._done.wait(_POLL_SECONDS):
             if monotonic() > self._deadline:
-                self._deadline, self._rounds = monotonic() + _INSIST_SECONDS, self._rounds + 1
+                self._deadline, self._times_given_up = (
+                    monotonic() + _GIVE_UP_AGAIN_SECONDS,
+                    self._times_given_up + 1,
+                )
                 self._give_up()
             elif not self._trial.struck:
-                self._calm_at = monotonic()
-            elif monotonic() - self._calm_at > self._patience:
-                self._calm_at = monotonic()
+                self._waiting_since = monotonic()
+            elif monotonic() - self._waiting_since > self._patience:
+                self._waiting_since = monotonic()
                 self._end_waits()
 
     def _end_waits(self) -> None:
@@ -87,9 +103,9 @@ class Watchdog:
         for name in open_runs_terminated(list(trial.clients)):
             trial.stuck = trial.stuck or f"a run of `{name}` {waiting}"
         trial.stuck = trial.stuck or f"the test {waiting}{where}"
-        if self._rounds > 1 or not trial.is_on_node:
+        if self._times_given_up > 1 or not trial.is_on_node:
             self._interrupt()
-        if self._rounds == 3 and sys.__stderr__:  # native code may ignore signals
+        if self._times_given_up == 3 and sys.__stderr__:  # native code may ignore signals
             sys.__stderr__.write(f"\nthe crash test cannot end a repetition: {trial.stuck}\n")
 
     def _interrupt(self) -> None:
@@ -97,14 +113,18 @@ class Watchdog:
             signal.pthread_kill(self._thread.ident, signal.SIGURG)
 
     def _on_signal(self, *_: object) -> None:
+        """Raise ``Crash`` in the test or its fixtures, but not while pytest is between them."""
         __tracebackhide__ = True
         attempt = current_attempt()
         is_dead = attempt is not None and attempt.is_dead and not attempt.is_awaited
-        if (is_dead or self._rounds) and any(x.f_code.co_name in _PHASES for x in callers()):
+        if (is_dead or self._times_given_up) and any(
+            x.f_code.co_name in _PHASES for x in callers()
+        ):
             raise Crash
 
 
 def _where(thread: int) -> str:
+    """Describe the innermost line of the user's code that a thread is executing."""
     frame = current_frames().get(thread)
     stack = traceback.extract_stack(frame) if frame else []
     own = [each for each in stack if is_users_file(each.filename) and each.name != "<module>"]

@@ -1,7 +1,13 @@
-"""Django's email backends, its cache in memory, and the transaction of a ``TestCase``.
+"""Lets the crash test observe Django's emails, its in-memory cache and its test transactions.
 
-In that transaction, steps never really commit. A write outside ``atomic`` counts as a commit there,
-and so does the end of the step's outermost ``atomic`` block.
+- Sending an email is an effect, which a retry after a crash may repeat.
+- ``cache.add`` is often used as a lock, which a crashed attempt leaves behind.
+- A ``TestCase`` wraps the whole test in a transaction, so steps never really commit. What would
+  commit in production counts as a commit there: a write outside ``atomic``, and the end of the
+  step's outermost ``atomic`` block.
+
+``install`` puts the context managers below around Django's methods. Each gets the current attempt
+and then the method's arguments, and the method runs at its ``yield``.
 """
 
 import inspect
@@ -24,8 +30,8 @@ _CACHES: Final = "django.core.cache.backends.locmem"
 
 @contextmanager
 def _sending(attempt: ObservedAttempt, _backend: Any, *args: Any, **kwargs: Any) -> Iterator[None]:
-    """Any backend sends email, unless it has observed effects of its own, such as SMTP traffic or a
-    row in a queue.
+    """Record the emails that a backend sends as effects. If the backend causes effects that are
+    observed anyway, such as SMTP traffic or a row in a queue, only those count.
     """
     attempt.check()
     with (call := StandInCall(attempt, None, "service")).opened():
@@ -61,6 +67,8 @@ def _emails(messages: Any, *_: Any) -> list[Effect]:
 
 
 def _observe_backends(module: Any) -> None:
+    """Patch the direct subclasses of Django's base backend, and all that are defined later."""
+
     def observe(cls: Any) -> None:
         if inspect.isfunction(send := vars(cls).get("send_messages")):
             name = cls.__module__.removeprefix("django.core.mail.backends.")
@@ -78,6 +86,7 @@ def _is_in_test_case(connection: Any) -> bool:
 
 @contextmanager
 def _using(attempt: ObservedAttempt, connection: Any) -> Iterator[None]:
+    """Tell the SQL observer if this connection is inside the transaction of a ``TestCase``."""
     raw = id(connection.connection)
     if raw not in sql.IN_TEST_CASE and _is_in_test_case(connection):
         sql.IN_TEST_CASE.add(raw)
@@ -87,7 +96,9 @@ def _using(attempt: ObservedAttempt, connection: Any) -> Iterator[None]:
 
 @contextmanager
 def _entering(attempt: ObservedAttempt, block: Any) -> Iterator[None]:
-    """Without a savepoint, the block could neither be seen nor be rolled back."""
+    """Make an ``atomic`` block in a ``TestCase`` use a savepoint, without which it could neither be
+    seen nor be rolled back. Also arrange for the block to be closed after a crash.
+    """
     wanted = block.savepoint
     connection = import_module("django.db.transaction").get_connection(block.using)
     block.savepoint |= _is_in_test_case(connection)

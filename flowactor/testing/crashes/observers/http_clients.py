@@ -1,4 +1,12 @@
-"""HTTP clients, with any transport, and the libraries that answer their requests in tests."""
+"""Lets the crash test observe the HTTP requests of a step.
+
+Two kinds of libraries are patched:
+
+- Clients, such as requests and httpx. They are patched above their transports, so a request is seen
+  even if a mock answers it. ``http.request`` decides whether it is an effect or only a read.
+- Mocking libraries, such as responses and respx. Their patches report whether a response is *fixed*
+  (prepared in advance) or computed by a callback of the test.
+"""
 
 import copy
 import inspect
@@ -43,7 +51,9 @@ def _of_urllib(
 
 
 def _duplicate(response: Any) -> Any:
-    """A streamed response of requests can be read only once."""
+    """Copy a response so that it can be returned again. The stream of a response of requests can be
+    read only once, so both copies get a new one.
+    """
     if not hasattr(response, "raw"):
         return response
     content, other = response.content, copy.copy(response)
@@ -52,6 +62,9 @@ def _duplicate(response: Any) -> Any:
 
 
 def _begin(attempt: ObservedAttempt, request: Request) -> tuple[StandInCall, Any]:
+    """Return the call for a request, and the context manager in which to send it. A repeated
+    request is recognized by its method, its URL, and its idempotency key or else its body.
+    """
     method, url, _, body = request
     effect = http.request(*request)
     has_key = effect is not None and isinstance(effect.key, str)
@@ -82,7 +95,9 @@ def _sending(describe: Callable[..., Request], send: Callable[..., Any]) -> Call
 
 
 def _playing(play: Callable[..., Any]) -> Callable[..., Any]:
-    """VCR replaces the observed functions of the other clients. Its cassette is rewound instead."""
+    """Observe a request that VCR answers, since VCR replaces the functions that are patched
+    otherwise. After a crash, rewind the cassette so that the retry gets the same response.
+    """
 
     def played(cassette: Any, request: Any) -> Any:
         answered_by(is_fixed=True)
@@ -101,7 +116,9 @@ def _playing(play: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _choosing(choose: Callable[..., Any]) -> Callable[..., Any]:
-    """pytest-httpx turns each prepared response into a callback of its own."""
+    """Report whether pytest-httpx gives a fixed response. It wraps those in callbacks too, so the
+    callback's file has to show who wrote it.
+    """
 
     def chosen(*args: Any, **kwargs: Any) -> Any:
         code = getattr(callback := choose(*args, **kwargs), "__code__", None)

@@ -1,5 +1,8 @@
 """Keeps a crash from damaging what a step shares with its test: connections and sessions.
 
+A real crash ends the process, and the retry gets new connections. A simulated crash only raises
+``Crash``, a ``BaseException``, and the test goes on with the same objects.
+
 SQLAlchemy closes a connection after a ``BaseException``, which would lose a database in memory, and
 a session may roll back the whole transaction of the test. Neither is needed, because the driver's
 observer rolls back what the step did.
@@ -45,7 +48,11 @@ def _rolling_back(rollback: Callable[..., None]) -> Callable[..., None]:
 
 
 def _share_sessions(attempt: ObservedAttempt) -> None:
-    """The retry of a direct call must not inherit the unsaved changes of the dead attempt."""
+    """Prepare the sessions for a step that the test calls directly.
+
+    The retry must not inherit the unsaved changes of the crashed attempt, so those are discarded
+    after the crash. The test's own changes are flushed first, so that they survive.
+    """
     if not (attempt.is_direct and attempt.may_repeat):
         return
     registry = getattr(sys.modules.get("sqlalchemy.orm.session"), "_sessions", {})
@@ -67,7 +74,9 @@ def _share_sessions(attempt: ObservedAttempt) -> None:
 
 
 def _forget_changes(session: Any, *, reloads: bool = False) -> None:
-    """Async code cannot load an expired attribute by reading it, so it needs ``reloads``."""
+    """Discard a session's unsaved additions, deletions and changes. ``reloads`` also refreshes its
+    objects, because async code cannot load an expired attribute by reading it.
+    """
     for each in list(session.new):
         session.expunge(each)
     session.add_all(list(session.deleted))

@@ -1,4 +1,11 @@
-"""``sqlite3``. Its classes cannot be patched, so ``connect`` creates subclasses."""
+"""Lets the crash test observe ``sqlite3``: the statements of a step, and the resulting tables.
+
+Statements are passed to ``sql``, which decides which of them commit. The tables are read so that
+the data after a crash and a retry can be compared with the data without a crash.
+
+The classes of ``sqlite3`` are written in C and cannot be patched, so ``connect`` is replaced by a
+function that creates subclasses.
+"""
 
 import functools
 import re
@@ -34,7 +41,9 @@ def _query(db: sqlite3.Connection, text: str, *values: object) -> list[Any]:
 
 
 def _tables(db: sqlite3.Connection) -> dict[str, Any]:
-    """Serial keys, and the foreign keys that refer to them, are left out."""
+    """Read the user's tables for comparison. Serial keys, and the foreign keys that refer to them,
+    are masked, because a harmless retry may give the same row another id.
+    """
     listed = _query(db, "SELECT name, rootpage FROM sqlite_master WHERE type = 'table'")
     virtual = [name for name, page in listed if not page]
     shadows = {f"{name}_{suffix}" for name in virtual for suffix in _SHADOWS}
@@ -75,6 +84,9 @@ def _read_files(paths: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _store(db: sqlite3.Connection, is_private: bool) -> Store:
+    """Describe how to read this database: from its files if possible, and otherwise through this
+    connection.
+    """
     paths = {name: path for _, name, path in _query(db, "PRAGMA database_list") if path}
     if "main" in paths and not is_private:
         return Store(tuple(paths.values()), functools.partial(_read_files, paths))

@@ -1,4 +1,10 @@
-"""Follows an attempt into the threads that it starts, and into thread pools."""
+"""Follows an attempt into the threads that it starts, and into thread pools.
+
+If a step calls ``pool.submit(send_email)``, the email is an effect of that step, and a real crash
+would end the pool's thread too. So each patch here takes the current attempt in the calling thread,
+and wraps the function: in the other thread, its effects are recorded for that attempt, and it is
+stopped when the attempt crashes.
+"""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
@@ -32,7 +38,9 @@ def _submitting(submit: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _applying(apply: Callable[..., Any]) -> Callable[..., Any]:
-    """A thread of ``multiprocessing``'s pool survives only an ``Exception``."""
+    """Like ``_submitting``, for the thread pool of ``multiprocessing``. ``Crash`` is not an
+    ``Exception`` and would kill the pool's thread, so it becomes a ``RuntimeError``.
+    """
 
     def observed(pool: Any, func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         if (attempt := current_attempt()) is None:
