@@ -176,7 +176,7 @@ async def measure_signals(client: fa.Client, total: int) -> None:
 async def measure_storms(nodes: Nodes, client: fa.Client, total: int) -> None:
     """A bulk signal gives all runs a timer for the same moment, at which they execute a step."""
     waiting = client.select(type=Trial, status="running")
-    moment = time.time() + 30 + total * len(nodes.addresses) / 700
+    moment = time.time() + 30 + total * len(nodes.addresses) / 500
     async with watched("a bulk signal", nodes, client):
         await waiting.signal(Trial.end_at, moment)
     await trio.sleep(max(moment - time.time() - 1, 0))

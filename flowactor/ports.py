@@ -271,10 +271,12 @@ def merged_page(
         lowest: ``prefix`` and ``start``.
         limit: the number of rows.
     """
-    prefix, width = lowest[:-1], len(lowest) - 1
+    prefix = lowest[:-1]
+    width = len(lowest) - 1
     changed = {key: values for key, values in newer if key >= lowest and key[:width] == prefix}
     if not changed:
         return older(limit)
-    cut, deleted = len(next(iter(changed))), list(changed.values()).count(None)
+    cut = len(next(iter(changed)))
+    deleted = list(changed.values()).count(None)
     merged = {row[:cut]: row[cut:] for row in older(limit + deleted)} | changed
     return [(*key, *values) for key, values in sorted(merged.items()) if values is not None][:limit]

@@ -314,7 +314,8 @@ class _ScriptCall:
         if finished is None or not journal.is_delivered(finished):
             with self._node() as client:
                 if finished is None:
-                    own_id, foreign_ids = begun.match.workflow_id, begun.foreign_ids
+                    own_id = begun.match.workflow_id
+                    foreign_ids = begun.foreign_ids
                     name = self._claim(client, start, journal.command, own_id, foreign_ids)
                     journal.claimed(begun, name)
                     finished = self._finish(client, start, name)
@@ -394,7 +395,8 @@ def _default_id(client: sync.Client, request: Call, keys: Path | None) -> str:
     """The workflow's name and a hash of its arguments. Ids are stored in plain text, so with keys
     the hash is keyed. Otherwise anyone could use it to confirm a guess of the arguments.
     """
-    prefix, arguments = f"{request.name:.200}-", without_context(request.arguments)
+    prefix = f"{request.name:.200}-"
+    arguments = without_context(request.arguments)
     plain = prefix + _digest(arguments)
     if keys is None:
         return plain
@@ -501,7 +503,8 @@ def default_directory(kind: str, file: Path | None) -> Path:
     """A data directory for this file alone, since two files may use the same workflow names."""
     name = "interactive"
     if file:
-        script, here = file.resolve(), Path.cwd().resolve()
+        script = file.resolve()
+        here = Path.cwd().resolve()
         name = script.name
         if script.parent != here:
             name += f"-{_digest(os.fsencode(os.path.relpath(script, here)))}"
@@ -537,7 +540,8 @@ def _parked_runs(client: sync.Client, workflow_id: str) -> Iterator[RunView]:
     """The parked runs among a run and the children and actors that it is waiting for."""
     if not client.list(status=RunStatus.PARKED, limit=1).runs:
         return
-    waiting, seen = [workflow_id], {workflow_id}
+    waiting = [workflow_id]
+    seen = {workflow_id}
     while waiting:
         try:
             view = client.get_handle(waiting.pop()).describe()

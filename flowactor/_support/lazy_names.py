@@ -67,7 +67,8 @@ class _Package:
         """
         import dis
 
-        sources, module = {}, ""
+        sources = {}
+        module = ""
         for instruction in dis.get_instructions(self._code):
             if instruction.opname == "IMPORT_NAME":
                 module = instruction.argval
@@ -137,7 +138,8 @@ def import_on_first_use(*, public: bool = False, extra: Extra | None = None) -> 
 
 def hide_subpackage(package_name: str, name: str) -> None:
     """Keep a subpackage from replacing the package's attribute with the same name."""
-    package, subpackage = sys.modules[package_name], f"{package_name}.{name}"
+    package = sys.modules[package_name]
+    subpackage = f"{package_name}.{name}"
     is_requested = subpackage in getattr(sys, "lazy_modules", ())
     # Importing a subpackage sets that attribute. Python does it only once, so get it over with.
     import_module(subpackage)

@@ -36,5 +36,6 @@ class UnflushedRows(dict[_Key, V]):
             for key in islice(reversed(self), len(self) - self._indexed):
                 self._by_first.setdefault(key[0], []).append(key)
             self._indexed = len(self)
-        start, keys = tuple(prefix), self._by_first.get(prefix[0], ())
+        start = tuple(prefix)
+        keys = self._by_first.get(prefix[0], ())
         return [(key, self[key]) for key in keys if key[: len(start)] == start]

@@ -192,7 +192,8 @@ class BlobCollector:
 
         An object that sorts after them proves that the listing is complete, and tells the time.
         """
-        store, key = self._backups, f"{_LAST_FOLDER}/{self._token}"
+        store = self._backups
+        key = f"{_LAST_FOLDER}/{self._token}"
         store.put(key, b"")
         try:
             objects = store.list()

@@ -173,7 +173,9 @@ def _folders(store: Store) -> dict[str, list[StoredObject]]:
 
 
 def _catalog(store: Store, folders: dict[str, list[StoredObject]]) -> Catalog:
-    backups, incomplete, vanished = [], [], []
+    backups = []
+    incomplete = []
+    vanished = []
     unreadable: dict[str, StorageCorrupt | ConfigurationError] = {}
     for name, objects in folders.items():
         key = f"{name}/{MANIFEST}"

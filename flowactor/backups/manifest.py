@@ -195,7 +195,8 @@ def decode_manifest(name: str, data: bytes, where: str) -> Backup:
         document = json.loads(data)
         is_intact = document.pop("sha256") == _digest(document)
     except (ValueError, KeyError, TypeError, AttributeError):
-        document, is_intact = {}, False
+        document = {}
+        is_intact = False
     if not is_intact:
         raise StorageCorrupt(f"{where} is damaged: use another backup")
     if document["format"] > FORMAT:

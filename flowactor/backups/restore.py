@@ -85,7 +85,8 @@ def restore_backup(
         )
     _check_empty(disk)
     reader = _PartReader(store, backup, progress)
-    cluster, disk_id = ClusterId(entropy.token_hex(_ID_BYTES)), entropy.token_hex(_ID_BYTES)
+    cluster = ClusterId(entropy.token_hex(_ID_BYTES))
+    disk_id = entropy.token_hex(_ID_BYTES)
     try:
         begin_directory(disk, now_ns)
         for copy in backup.groups:

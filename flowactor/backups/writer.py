@@ -210,7 +210,8 @@ class GroupWriter:
         """Yield the ids of the keys that the group's values need, after ``finish``. This blocks. It
         reads the group back from the store, but only if it has seen a trace of an envelope.
         """
-        store, name = self._folder.store, self._folder.name
+        store = self._folder.store
+        name = self._folder.name
         if self._entries.may_have_envelopes:
             for part in self.copy.entries:  # a part has only whole entries
                 yield from key_ids_in(parts.read_part(store, name, part))
@@ -240,7 +241,8 @@ class GroupWriter:
             raise AssertionError(f"group {self._group}: another copy")
         if last_index != self._last_index:
             raise AssertionError(f"group {self._group}: entries are missing")
-        state, entries = await self._state.finish(), await self._entries.finish()
+        state = await self._state.finish()
+        entries = await self._entries.finish()
         if self._state.digest.digest() != image.digest:
             raise Unavailable(
                 f"the state of group {self._group} was corrupted in transit from the leader: try"

@@ -254,7 +254,8 @@ class Blobs:
 
     def _upload(self, method: str, kind: ContentKind) -> Upload:
         simulated = simulated_blobs()
-        store, step = self._current(method), STEP_INFO.get(None)
+        store = self._current(method)
+        step = STEP_INFO.get(None)
         author = author_tag(*step.cluster) if step and step.cluster else ""
         return Upload(store, kind, simulated.random_hex if simulated else random_hex, author)
 

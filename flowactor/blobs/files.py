@@ -147,7 +147,8 @@ class AsyncBlobWriter:
             if len(self._waiting) < bytes_min:  # a thread for each small write would be slow
                 await checkpoint()
                 return
-            data, self._waiting = memoryview(self._waiting), bytearray()
+            data = memoryview(self._waiting)
+            self._waiting = bytearray()
             await without_blocking(self._upload.store, lambda: self._upload.write(data))
         except BaseException:
             self._upload.abort()  # the caller cannot know how much was written

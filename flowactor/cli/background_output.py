@@ -105,7 +105,8 @@ class BackgroundFile(io.RawIOBase):
                 self._is_writing = False
                 self._changed.notify_all()
                 self._changed.wait_for(lambda: self._waiting)
-                data, self._waiting = b"".join(self._waiting), []
+                data = b"".join(self._waiting)
+                self._waiting = []
                 self._is_writing = True
             try:
                 self._write_all(data if self._convert is None else self._converted(data))

@@ -47,7 +47,8 @@ def reset_signals_in_forks() -> None:
     """Give forked children Python's default handlers. With the node's handlers they would ignore
     SIGTERM, so ``terminate()`` and ``join()`` of ``multiprocessing`` would hang.
     """
-    forking, depth = threading.local(), FORKS.depth
+    forking = threading.local()
+    depth = FORKS.depth
 
     def before() -> None:  # a signal that arrives before the child is ready must wait
         forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)

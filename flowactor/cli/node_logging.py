@@ -36,7 +36,8 @@ class NodeFormatter(logging.Formatter):
         self._as_json: Final = as_json
 
     def format(self, record: logging.LogRecord) -> str:
-        when, level = time(int(record.created * 1e9)), record.levelname.lower()
+        when = time(int(record.created * 1e9))
+        level = record.levelname.lower()
         event: Any = getattr(record, "event", None)
         is_event = attrs.has(type(event))
         context = {name: getattr(record, name) for name in _CONTEXT if hasattr(record, name)}
@@ -110,7 +111,8 @@ def keep_logging(handler: logging.Handler, level: int) -> None:
     then get the records of users. The node's records go to stderr as before, unless users have
     configured the logger ``flowactor``.
     """
-    root, engine = logging.getLogger(), logging.getLogger(_ENGINE)
+    root = logging.getLogger()
+    engine = logging.getLogger(_ENGINE)
     others = [each for each in root.handlers if each is not handler]
     for each in others:
         each.addFilter(_add_context)

@@ -235,7 +235,8 @@ def client_command(function: Callable[..., Awaitable[Exit | None]]) -> Callable[
     @json_option
     @functools.wraps(function)
     def command(addresses: str, as_json: bool, security: Security, **given: Any) -> None:
-        output, options = Output(as_json), check_texts(given)
+        output = Output(as_json)
+        options = check_texts(given)
 
         async def body() -> Exit:
             async with connect(addresses, connect_timeout=CONNECT_SECONDS, **security) as client:

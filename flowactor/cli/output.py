@@ -59,7 +59,8 @@ class Output:
         """Print a table: with borders on a terminal that is wide enough, otherwise with aligned
         columns. Ids and addresses are never cut or broken, so that they can be copied.
         """
-        title, cells = escaped(title), [[escaped(str(cell)) for cell in row] for row in rows]
+        title = escaped(title)
+        cells = [[escaped(str(cell)) for cell in row] for row in rows]
         if self.on_terminal and _draw(title, columns, cells):
             return
         widths = [

@@ -93,7 +93,8 @@ class OwnNode:
 @step(name="flowactor.list_runs", retry=_RETRY)
 async def list_runs(order: bytes, after: _Listed | None) -> list[_Listed]:
     """The next page of the selection."""
-    criteria, sender = records.decode(order).criteria, RequestSender(OwnNode(), SystemEntropy())
+    criteria = records.decode(order).criteria
+    sender = RequestSender(OwnNode(), SystemEntropy())
     while True:
         body = SelectRuns(criteria, PAGE_ITEMS_MAX, 0, None if after is None else ListPlace(*after))
         runs = expect(await sender.send_read(body, 0), SelectedRuns).runs
@@ -108,8 +109,10 @@ async def list_runs(order: bytes, after: _Listed | None) -> list[_Listed]:
 async def act_on_runs(order: bytes, first: int, now_ns: int, runs: list[_Listed]) -> list[str]:
     """For each run the name of a counter of the report, or its error."""
     bulk: StartBulk = records.decode(order)
-    sender, outcomes = RequestSender(OwnNode(), SystemEntropy()), ["unchanged"] * len(runs)
-    session, forks = SessionId(BULK_SESSION + bulk.run_id), BulkForks(bulk, sender, now_ns)
+    sender = RequestSender(OwnNode(), SystemEntropy())
+    outcomes = ["unchanged"] * len(runs)
+    session = SessionId(BULK_SESSION + bulk.run_id)
+    forks = BulkForks(bulk, sender, now_ns)
 
     async def act(at: int, workflow_id: str, run_id: str) -> None:
         try:

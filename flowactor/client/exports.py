@@ -178,7 +178,9 @@ def _read(first: int, block: Sequence[bytes]) -> ExportedHistory | MalformedData
 
 
 def _history(block: Sequence[bytes]) -> ExportedHistory:
-    header, rows, end = _header(block[0]), block[1:-1], _value(block[-1])
+    header = _header(block[0])
+    rows = block[1:-1]
+    end = _value(block[-1])
     if not isinstance(end, dict) or _END not in end:
         raise MalformedDataError(
             f"{_name(header)} is truncated or out of order: expected {header.get('rows')} rows and"

@@ -21,7 +21,8 @@ async def read_tree(client: Client, run: RunView, widest: int | None = None) -> 
     descendant are left out if it has more than ``widest``.
     """
     tree: list[Branch] = []
-    parents, room = [(run, tree)], _RUNS_MAX
+    parents = [(run, tree)]
+    room = _RUNS_MAX
     while parents and run.family.children:
         generation: list[Branch] = []
         for parent, branches in parents:

@@ -33,7 +33,9 @@ class ImportPlan:
 
     def __init__(self, given: object) -> None:
         history = _closed_history(given)
-        info, start, past = history.info, _start_of(history), history.activations()
+        info = history.info
+        start = _start_of(history)
+        past = history.activations()
         stamps = history.stamps or tuple(_estimated_stamps(history))
         details = history.details or _estimated_details(history, stamps[-1][0])
         self._rows: Final = tuple(
@@ -68,7 +70,8 @@ class ImportPlan:
         """The request for a group that has so many rows. The first has only one, as the group may
         have the run already, or a part of it.
         """
-        last, room = after + 1, IMPORT_PIECE_BYTES - sum(self._sizes[after : after + 1])
+        last = after + 1
+        room = IMPORT_PIECE_BYTES - sum(self._sizes[after : after + 1])
         for size in self._sizes[last : after + IMPORT_PIECE_ROWS] if after else ():
             if (room := room - size) < 0:
                 break
@@ -109,7 +112,8 @@ def _start_of(history: ExportedHistory) -> RunStarted:
 
 def _estimated_stamps(history: ExportedHistory) -> Iterator[tuple[int, NodeId]]:
     """For an export from below level 5: each row gets the time of the latest activation."""
-    stamp_ns, node = history.started_ns, NodeId(0)
+    stamp_ns = history.started_ns
+    node = NodeId(0)
     for row in history.rows:
         if isinstance(row, Advance):
             stamp_ns = max(stamp_ns, row.now_ns)
@@ -121,7 +125,8 @@ def _estimated_stamps(history: ExportedHistory) -> Iterator[tuple[int, NodeId]]:
 def _estimated_details(history: ExportedHistory, closed_ns: int) -> RunDetails:
     """For an export from below level 5: as much as its rows tell."""
     attributes: dict[str, str] = {}
-    epoch, origin = 1, None
+    epoch = 1
+    origin = None
     for row in history.rows:
         match row:
             case Advance():

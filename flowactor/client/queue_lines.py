@@ -53,7 +53,8 @@ async def lines_of(client: Client, run: RunView) -> dict[str, Line]:
     """The lines in which a run waits, by the key of the step, or "" for the run itself. Those whose
     queue cannot be read are left out, because the rest of the run is still worth showing.
     """
-    keys, found = defaultdict[str, list[str]](list), dict[tuple[str, str], Line]()
+    keys = defaultdict[str, list[str]](list)
+    found = dict[tuple[str, str], Line]()
     for shard, key in list(dict.fromkeys(each[1:] for each in run.in_line))[:_LINES_MAX]:
         keys[shard].append(key)
     with anyio.move_on_after(RELATIVES_SECONDS), suppress(FlowactorError):

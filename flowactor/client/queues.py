@@ -83,7 +83,8 @@ class Queues:
         """The first ``limit`` keys with this prefix that have their own limits or are held back by
         a ``RetryAfter``, in sorted order.
         """
-        view, found = await self.describe(queue), dict[str, QueueKeyView]()
+        view = await self.describe(queue)
+        found = dict[str, QueueKeyView]()
         args = (checked_key(prefix), checked_count("limit", limit, 1, QUEUE_KEYS_MAX))
         for shard in range(view.actors if view.has_key_limits else 0):
             for each in await self._actors.query(shard_id(view.name, shard), "view_keys", *args):

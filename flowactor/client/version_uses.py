@@ -41,7 +41,8 @@ def version_uses(counts: Iterable[VersionCount]) -> tuple[VersionUse, ...]:
             owners[count.node] += count.runs
         oldest_ns = min((count.oldest_ns for count in same if count.runs), default=0)
         nodes = tuple(sorted({count.node for count in same if not count.runs}))
-        total, parked = owners.total(), sum(count.parked for count in same)
+        total = owners.total()
+        parked = sum(count.parked for count in same)
         owned = {node: runs for node, runs in sorted(owners.items()) if node and runs}
         uses.append(VersionUse(*key, total, parked, oldest_ns, owned, nodes))
     return tuple(uses)

@@ -140,7 +140,8 @@ class ConnectionAcceptor:
         """Serve a connection until its token is revoked or changed. After a change, the other side
         connects again and repeats its requests, so the new rights decide.
         """
-        account, reason = self._token_of(theirs), REVOKED
+        account = self._token_of(theirs)
+        reason = REVOKED
         if self._tokens is not None and account and not _why_no_worker(account, theirs):
             unanswered: dict[int, bool] = {}
             with self._tokens.guarded(connection, facts_of(theirs)["token"], account) as guarded:

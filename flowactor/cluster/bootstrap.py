@@ -286,7 +286,8 @@ class Bootstrap:
     def on_report(self, node: NodeId, disks: Mapping[NodeId, str]) -> None:
         """Handle the directories that a peer has stored; none if it does not take part yet."""
         membership = self._membership
-        own, founders = membership.node, membership.founders
+        own = membership.node
+        founders = membership.founders
         if self.done.done or node not in founders or disks.get(own) != membership.disk:
             return
         known = {founder: disks[founder] for founder in founders if founder in disks}

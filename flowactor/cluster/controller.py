@@ -373,7 +373,8 @@ class NodeController:
 
     def _propose(self, operation: object) -> None:
         """Propose an operation to the management group, at most once per ``RESEND_SECONDS``."""
-        now, key = self._clock.monotonic_ns(), operation
+        now = self._clock.monotonic_ns()
+        key = operation
         if isinstance(operation, ReportGroup):  # its sizes change with every run
             key = evolve(operation, index=0, runs=0, bytes=0)
         proposed_ns = self._proposed_ns.get(key)

@@ -46,7 +46,8 @@ class LeaderBalance:
         """Transfer the leadership if that is due. Return True if the group must be checked again
         soon. ``local`` is None unless this node leads the group.
         """
-        topology, node = self._topology(), self.preferred().get(group.group, NodeId(0))
+        topology = self._topology()
+        node = self.preferred().get(group.group, NodeId(0))
         process = group.machine.nodes.get(node)
         if process is None or not process.alive or process.draining:
             return False

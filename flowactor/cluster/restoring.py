@@ -214,7 +214,8 @@ def old_copies(directories: Sequence[Directory]) -> list[Directory]:
     """Return the directories whose node is known to have run on after they were copied."""
 
     def is_old(directory: Directory) -> bool:
-        own, node = directory.marks.own, directory.identity.node
+        own = directory.marks.own
+        node = directory.identity.node
         known = (other.marks.others.get(node) for other in directories)
         is_known_newer = own is not None and any(mark and mark.count > own.count for mark in known)
         return is_known_newer or OUTDATED in directory.identity.facts
@@ -309,7 +310,8 @@ def inspect(disk: Disk) -> Directory:
 
 def _replica(store: LogStore, group: GroupId) -> StoredReplica:
     end = end_of(store, group)
-    state, voters = end.hard_state, end.configuration.voters
+    state = end.hard_state
+    voters = end.configuration.voters
     return StoredReplica(state.term, end.previous_term, end.previous_index, state.commit, voters)
 
 

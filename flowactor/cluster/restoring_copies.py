@@ -80,7 +80,8 @@ def _slices(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
         total_bytes += size_bytes(entry)
         if total_bytes >= SLICE_BYTES:
             yield some
-            some, total_bytes = [], 0
+            some = []
+            total_bytes = 0
     if some:
         yield some
 

@@ -170,7 +170,8 @@ async def hand_over(
         connected: returns whether there is a connection to a node.
         drain: the drain that came first. Its time counts toward the limit.
     """
-    replicas, now = list(runs), trio.current_time()
+    replicas = list(runs)
+    now = trio.current_time()
     drain = drain or DrainPeriod(now, now)
     deadline = max(drain.began + HAND_OVER_SECONDS, now + _AFTER_DRAIN_SECONDS)
     with trio.move_on_at(deadline):

@@ -104,7 +104,8 @@ class _Source:
             items = {f"{name}_{index}": hint for index, hint in enumerate(hints)}
             checks = [line for item, hint in items.items() for line in self.read(item, hint)]
             return [f"{', '.join(items)}, = {name}", *checks]
-        item, converted = f"{name}_item", f"{name}_items"
+        item = f"{name}_item"
+        converted = f"{name}_items"
         loop = [f"for {item} in {name}:", *_indented(self.read(item, hints[0]))]
         if _is_plain(hints[0]):
             return loop
@@ -172,7 +173,8 @@ def _encoder(cls: type) -> Function:
     which excludes trailing ``since`` fields that have their defaults.
     """
     layout = BY_CLASS[cls]
-    source, total = _Source(layout), len(layout.names)
+    source = _Source(layout)
+    total = len(layout.names)
     first_added = total - len(layout.added)
     body = [f"f{index} = value.{name}" for index, name in enumerate(layout.names)]
     body.append(f"count = {total}")
@@ -192,7 +194,8 @@ def _decoder(tag: int) -> Function:
     defaults.
     """
     layout = BY_TAG[tag]
-    source, count = _Source(layout), len(layout.names)
+    source = _Source(layout)
+    count = len(layout.names)
     body = [f"if len(plain) > {count + 1}: raise TypeError"]
     for index, hint in enumerate(layout.hints()):
         if index >= layout.required:

@@ -240,7 +240,8 @@ def _tuple_shape(arguments: tuple[Any, ...]) -> _Shape:
     plain = all(shape.encode is shape.decode for shape in shapes)
     assert variadic or plain, "only plain fixed tuples occur"
     first = shapes[0]
-    encode_item, decode_item = first.encode, first.decode
+    encode_item = first.encode
+    decode_item = first.decode
     checks = [(shape.flat, shape.decode) for shape in shapes]
 
     def check_all(value: Any) -> Any:

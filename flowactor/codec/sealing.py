@@ -304,7 +304,8 @@ class Sealer:
         """
         ring = self.ring
         key_id = (ring and self._key_in_use(ring)) or ""
-        number, at = _version_at(similar)[0] + 1, 0
+        number = _version_at(similar)[0] + 1
+        at = 0
         wanted = base_number(number)
         if wanted is None or not similar or key_id_of(similar) != key_id or is_sealed(data):
             return None
@@ -381,7 +382,9 @@ class Sealer:
         head = _ENVELOPE.match(data)
         if head is None or head[4] != _PARTS:
             return [(range(len(data)), self.open(data))]
-        parts, at, key_id = list[tuple[range, bytes]](), _end(head), head[1].decode()
+        parts = list[tuple[range, bytes]]()
+        at = _end(head)
+        key_id = head[1].decode()
         room = min(int.from_bytes(head[2]), OPERATION_BYTES_MAX)
         while at < len(data):
             found = _ENVELOPE.match(data, at)
@@ -448,7 +451,8 @@ class Sealer:
             return self._open_delta(data, found[1].decode())
         key_id, size, body = self._body(data[: _end(found)] if found[4] == _PARTS else data, found)
         if found[4] == _PARTS:
-            digest, body = body, b"".join(part for _, part in self._parts(data))
+            digest = body
+            body = b"".join(part for _, part in self._parts(data))
             if digest != _digest(body):
                 raise _damaged(key_id)
         elif found[4] == _ZLIB:
@@ -465,14 +469,18 @@ class Sealer:
         """Return the key id, the plain size and the decrypted contents of one envelope."""
         if found is None:
             raise _damaged("")
-        key_id, size, at = found[1].decode(), int.from_bytes(found[2]), found.end()
+        key_id = found[1].decode()
+        size = int.from_bytes(found[2])
+        at = found.end()
         if _end(found) != len(envelope) or size > OPERATION_BYTES_MAX:
             raise _damaged(key_id)
         return key_id, size, self._decrypted(envelope, at, key_id) if key_id else envelope[at:]
 
     def _open_delta(self, data: bytes, key_id: str) -> bytes:
         """Apply the deltas, starting from the newest version that was opened recently."""
-        ring, deltas, at = self.ring, list[bytes](), 0
+        ring = self.ring
+        deltas = list[bytes]()
+        at = 0
         recent = {len(each[1]): each for each in self._opened if each[0] is ring}
         # Collect deltas from the front, until the rest is in the cache or is not a delta.
         while (known := recent.get(len(data) - at)) is None or not data.endswith(known[1]):

@@ -72,12 +72,14 @@ def most_similar(value: bytes, candidates: Sequence[CandidateValue]) -> Candidat
     """
     fitting = [each for each in reversed(candidates) if each.size <= 2 * len(value)]
     closest = sorted(fitting, key=lambda each: abs(each.size - len(value)))[:_SEARCHES_MAX]
-    best, wanted = None, 0
+    best = None
+    wanted = 0
     for each in fitting:
         if min(each.size, len(value)) > wanted:
             shared = each.shared_bytes(value, anywhere=each is fitting[0] or each in closest)
             if shared > wanted:
-                best, wanted = each, shared + shared // (2 * _SAMPLES)
+                best = each
+                wanted = shared + shared // (2 * _SAMPLES)
     return best
 
 
@@ -96,7 +98,10 @@ def split_at_parts(value: bytes, parts: Sequence[tuple[range, bytes]]) -> Iterat
     """
     # ``done`` is the offset in ``value`` after the last match, ``skipped`` is the size of the parts
     # that were not found since then, and ``place`` is the range that has yet to be yielded.
-    done, skipped, searches, place = 0, 0, _PART_SEARCHES_MAX, range(0)
+    done = 0
+    skipped = 0
+    searches = _PART_SEARCHES_MAX
+    place = range(0)
     for own, part in parts:
         near = done + len(part) + _NEAR_PART_BYTES
         at = (
@@ -115,5 +120,6 @@ def split_at_parts(value: bytes, parts: Sequence[tuple[range, bytes]]) -> Iterat
         else:
             yield from filter(None, (place, value[done:at]))
             place = own
-        done, skipped = at + len(part), 0
+        done = at + len(part)
+        skipped = 0
     yield from filter(None, (place, value[done:]))

@@ -42,7 +42,8 @@ def _cgroups(root: Path) -> Iterator[Path]:
             paths["cgroup" if controllers else "cgroup2"] = PurePosixPath(path)
     for line in (root / "proc/self/mountinfo").read_text(errors="replace").splitlines():
         mount, _, source = line.partition(" - ")
-        kind, options = source.partition(" ")[0], source.rpartition(" ")[2].split(",")
+        kind = source.partition(" ")[0]
+        options = source.rpartition(" ")[2].split(",")
         if kind in paths and (kind == "cgroup2" or "cpu" in options):
             top, mount_point = mount.split()[3:5]
             # A container often sees only its own cgroup, mounted at the top.

@@ -113,7 +113,8 @@ class Mailbox(Generic[M]):
         """Return all queued messages, oldest first, without waiting. For readers that are not Trio
         tasks.
         """
-        batch, self._queue = self._queue, []
+        batch = self._queue
+        self._queue = []
         return batch
 
     def close(self) -> None:
@@ -160,5 +161,6 @@ class Mailbox(Generic[M]):
             await trio.lowlevel.wait_task_rescheduled(abort)
         finally:
             if self._error is not None:
-                error, self._error = self._error, None
+                error = self._error
+                self._error = None
                 raise error

@@ -87,7 +87,8 @@ class Promise(Generic[T]):
                 trio.lowlevel.reschedule(task)
             self._waiters = None
         if self._then is not None:
-            settled, self._then = self._then, None
+            settled = self._then
+            self._then = None
             settled()
 
     def _park(self) -> Awaitable[object]:

@@ -88,7 +88,8 @@ def changes(
     """The changes between two snapshots of ``value``, which is in the second state."""
     if before == after:
         return
-    old, new = before.parts, after.parts
+    old = before.parts
+    new = after.parts
     if old is None or new is None or before.cls is not after.cls:
         yield from _assigned(after, value, path)
     elif isinstance(value, list) and len(old) != len(new):
@@ -157,7 +158,8 @@ def _apply(deps: Any, kind: str, path: tuple[Any, ...], value: Any) -> None:
     for key in path[:-1]:
         owner = _part(owner, key)
     if kind == "extend":
-        (start, items), target = value, _part(owner, path[-1]) if path else deps
+        (start, items) = value
+        target = _part(owner, path[-1]) if path else deps
         if target[start : start + len(items)] != items:  # the list may have outlived the attempt
             target.extend(items)
     elif not path:

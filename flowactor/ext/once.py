@@ -155,7 +155,8 @@ class OnceCall:
                 f" {self._once.name} returned, so only some of its writes may exist. Check them,"
                 f" delete the bookkeeping row with the key {self.key}, and fork the run"
             )
-        info, (arguments, attempt) = self._info, _HEADER.unpack_from(data)
+        info = self._info
+        (arguments, attempt) = _HEADER.unpack_from(data)
         is_retry = info.original_key == info.idempotency_key and info.attempt > attempt
         if arguments != self._arguments and not is_retry:
             raise fa.NonRetryableError(

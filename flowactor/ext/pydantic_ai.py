@@ -194,7 +194,8 @@ class _ToolCalls:
             if record["response"] == self._id:
                 before = snapshot(self._deps) if record["unfinished"] else None
                 apply_changes(self._deps, record["changes"])
-                self._count, self._before = record["number"], None
+                self._count = record["number"]
+                self._before = None
                 if before is not None and snapshot(self._deps) != before:  # or deps have lived on
                     self._involved.update(record["unfinished"])
 
@@ -218,7 +219,8 @@ class _ToolCalls:
             raise
         finally:
             self._running.discard(name)
-        before, self._before = self._before, snapshot(self._deps)
+        before = self._before
+        self._before = snapshot(self._deps)
         if not (found := list(changes(before, self._before, self._deps))):
             return result
         self._count += 1
@@ -387,7 +389,8 @@ class Durable(BaseDurabilityCapability[Any]):
             return None
         runs = _runs_here()
         runs.started += 1
-        info, scope = fa.step_info(), checkpoint_scope()
+        info = fa.step_info()
+        scope = checkpoint_scope()
         task = "" if scope is None else scope.task
         return f"{info.idempotency_key}/{task}{runs.started}"
 
@@ -675,11 +678,15 @@ def _chat_class(agent_run: Any, idle_seconds: float) -> Any:
         def __init__(self) -> None:
             super().__init__()
             self.deps: Any = None
-            self.has_begun, self.prompts, self.answers = False, 0, 0
+            self.has_begun = False
+            self.prompts = 0
+            self.answers = 0
             self.one_at_a_time = fa.Lock()
 
         async def run(self, deps: Any = None, messages: str = "") -> None:
-            self.deps, self.conversation, self.has_begun = deps, messages, True
+            self.deps = deps
+            self.conversation = messages
+            self.has_begun = True
             while await fa.wait_condition(partial(self._has_prompt, self.answers), idle_seconds):
                 await fa.wait_condition(lambda: self.answers == self.prompts)
                 if self.answers >= _TURNS_IN_HISTORY:
@@ -743,7 +750,8 @@ async def _run_agent(
         raise
     finally:
         _STEP_LIMITS_ATTEMPTS.reset(token)
-    output, conversation = result.output, result.all_messages_json().decode()
+    output = result.output
+    conversation = result.all_messages_json().decode()
     if not isinstance(output, DeferredToolRequests):
         return output, conversation, []
     if output.calls:

@@ -238,7 +238,8 @@ def fits(given: Any, wanted: Any) -> bool:
         return any(fits(member, wanted) for member in typing.get_args(given))
     if is_union(wanted):
         return any(fits(given, member) for member in typing.get_args(wanted))
-    left, right = typing.get_origin(given) or given, typing.get_origin(wanted) or wanted
+    left = typing.get_origin(given) or given
+    right = typing.get_origin(wanted) or wanted
     if not (isinstance(left, type) and isinstance(right, type)) or _is_structural(left, right):
         return True
     if not _is_subclass(left, right):

@@ -135,7 +135,8 @@ def retry(
 
     @functools.wraps(function, updated=())
     async def call(*args: P.args, **kwargs: P.kwargs) -> R:
-        failed, unrepeatable = 0, list[str]()
+        failed = 0
+        unrepeatable = list[str]()
         while True:
             try:
                 with noting_at_most_once(unrepeatable):

@@ -94,7 +94,8 @@ def _deep_copy(value: Any, memo: dict[int, Any]) -> Any:
 
 def _mark_shared(value: Any, memo: dict[int, Any]) -> list[Any]:
     """Enter the shared parts of a value in ``memo`` as their own copies. Returns the others."""
-    others, seen = [value], {id(value)}
+    others = [value]
+    seen = {id(value)}
     for whole in others:
         for part in gc.get_referents(whole):
             if type(part) in _ATOMS or id(part) in seen or id(part) in memo:

@@ -58,7 +58,8 @@ class Places:
     def after_all(self, positions: Iterable[Position], join: int = 0) -> Position:
         """The place of a join, by its number from 1, that needs the values of these branches."""
         listed = list(positions)
-        low, high = min(listed), max(listed)
+        low = min(listed)
+        high = max(listed)
         if len(listed) == 1:
             differ = max(1, len(low) - 2)
         else:
@@ -145,7 +146,8 @@ class _Ordered:
         index = bisect(updates, update.place, key=lambda each: each.place)
         updates.insert(index, update)
         if index < self._merged:
-            self._value, self._merged = _copied(self._base), 0
+            self._value = _copied(self._base)
+            self._merged = 0
 
     @property
     def value(self) -> Any:
@@ -165,13 +167,15 @@ class _Ordered:
         count = sum(first is None or update.position < first for update in self._updates)
         self._base = _merge(self._base, self._updates[:count], self._rule)
         del self._updates[:count]
-        self._value, self._merged = _copied(self._base), 0
+        self._value = _copied(self._base)
+        self._merged = 0
         self._settles_at = max(_SETTLE_MIN, 2 * len(self._updates))
 
 
 def _merge(value: Any, updates: list[_Update], rule: Rule) -> Any:
     if value is _NOTHING and updates:
-        value, updates = _copied(updates[0].value), updates[1:]
+        value = _copied(updates[0].value)
+        updates = updates[1:]
     lists = [update.value for update in updates]
     if rule is operator.add and type(value) is list and all(type(each) is list for each in lists):
         return list(chain(value, *lists))  # adding one after another would copy all each time

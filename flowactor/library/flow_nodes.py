@@ -110,7 +110,8 @@ def batch(
     async def body(values: list[A]) -> Transition[list[B]]:
         return Next(await call(lambda _: None, values))
 
-    takes, gives = parameter_type(inner, 0), result_type(inner)
+    takes = parameter_type(inner, 0)
+    gives = result_type(inner)
     return NodeFunction(
         name_of(function),
         body,
@@ -145,14 +146,16 @@ def timer(
     """
 
     async def body(_: Any) -> Transition[dt.datetime]:
-        fired, moment = 0, now()
+        fired = 0
+        moment = now()
         while times is None or fired < times:
             due = timetable.next_after(moment)
             if due is None:
                 break
             await sleep_until(due)
             pass_on(Next(due))
-            fired, moment = fired + 1, due
+            fired = fired + 1
+            moment = due
         return Hold()
 
     return NodeFunction(name, body, gives=dt.datetime, form=Form.WAIT)
@@ -219,7 +222,8 @@ def react(
         while times is None or changes < times:
             found = await function(value)
             if [found] != seen:
-                seen, changes = [isolated(found)], changes + 1
+                seen = [isolated(found)]
+                changes = changes + 1
                 pass_on(Next(found))
             if changes != times:
                 due = timetable.next_after(now())

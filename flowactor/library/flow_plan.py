@@ -192,7 +192,8 @@ class FlowPlan:
     # -- checks ---------------------------------------------------------------------------------
 
     def _check_reached(self) -> None:
-        reached, found = {self.start.name}, [self.start]
+        reached = {self.start.name}
+        found = [self.start]
         for node in found:
             for target in (*(way.target for way in node.edges), *node.forward()):
                 if target.name not in reached:
@@ -302,7 +303,9 @@ class FlowPlan:
     def picture(self, prefix: str = "") -> Picture:
         """The drawing of the flow. ``prefix`` makes the ids of its shapes unique."""
         ids = {name: f"{prefix}n{number}" for number, name in enumerate(self.nodes)}
-        shapes, arrows, inner = [], [], []
+        shapes = []
+        arrows = []
+        inner = []
         for name, node in self.nodes.items():
             nested = graph_called_by(getattr(node.function, "inner", None))
             form = getattr(node.function, "form", Form.BOX)
@@ -328,7 +331,8 @@ class FlowPlan:
 
 def _leads_to(node: FlowNode, wanted: FlowNode) -> bool:
     """True if there is a way without an edge that closes a cycle."""
-    reached, found = {node.name}, [node]
+    reached = {node.name}
+    found = [node]
     for each in found:
         if each is wanted:
             return True

@@ -243,7 +243,8 @@ class FlowRun:
             join.busy -= 1
         for join in joins:  # in topological order: an earlier one may keep others waiting
             if join.values and not join.busy:
-                values, join.values = sorted(join.values, key=_place), []
+                values = sorted(join.values, key=_place)
+                join.values = []
                 place = self._place_of(join, values)
                 yield self._begin(join.node, [value for _, _, value in values], place)
                 yield from self._release(join.node.joins_below)

@@ -24,7 +24,9 @@ def draw(name: str, nodes: Sequence[Node], results: tuple[Any, ...], prefix: str
     drawing.shapes.append(Shape(end, "result", Form.EDGE))
     for value in dict.fromkeys(node_of(value).number for value in nodes_in(results)):
         drawing.connect(value, end)
-    shapes, arrows, inner = drawing.shapes, drawing.arrows, drawing.inner
+    shapes = drawing.shapes
+    arrows = drawing.arrows
+    inner = drawing.inner
     return Picture(f"{prefix}graph", name, tuple(shapes), tuple(arrows), tuple(inner))
 
 
@@ -43,11 +45,13 @@ class _Drawing:
         if nested is None:
             label = node.name if node.number else shown(node.result)
             self.shapes.append(Shape(id, label, node.form))
-            entry, exits = id, [] if node.form is Form.CHOICE else [id]
+            entry = id
+            exits = [] if node.form is Form.CHOICE else [id]
         else:
             picture = nested.__flowactor_graph__.picture(f"{id}_")
             self.inner.append(picture)
-            entry, exits = f"{id}_n0", [f"{id}_result"]
+            entry = f"{id}_n0"
+            exits = [f"{id}_result"]
         for number in node.after:
             self.connect(number, entry)
         for count, way in enumerate(node.ways, 1):

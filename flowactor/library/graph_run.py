@@ -138,7 +138,8 @@ class GraphRun:
                 nursery.start_soon(self._follow, other)
 
     async def _perform(self, node: Node) -> Any:
-        values, number = self.values, node.number
+        values = self.values
+        number = node.number
         direct = node.direct
         arguments = (
             [fill(argument, values) for argument in node.arguments]
@@ -229,7 +230,8 @@ class GraphRun:
 
     def _ready_after(self, number: int) -> list[int]:
         """The nodes whose last argument comes from ``number``."""
-        missing, ready = self._missing, []
+        missing = self._missing
+        ready = []
         for follower in self._plan.followers[number]:
             missing[follower] -= 1
             if not missing[follower]:

@@ -149,7 +149,8 @@ class QueueActor:
         if release != self.release or self.is_withdrawn:
             self.release, self.actors = release, max(self.actors, queue.shards)
             if release > self.changed_in or self.is_withdrawn:
-                self.changed, self.changed_in = "", -1
+                self.changed = ""
+                self.changed_in = -1
             self.is_withdrawn = False
             with suppress(InvalidInput):  # a changed limit is too small for this many shards
                 queue = _with_limits(queue, self.queue or queue, self.changed.split())
@@ -206,7 +207,8 @@ class QueueActor:
     @update
     async def pause(self, note: str | None) -> bool:
         """Pause, or with None resume. Returns False if it was so before."""
-        before, self.pause_note = self.pause_note, note
+        before = self.pause_note
+        self.pause_note = note
         await self.admit()
         return (before is None) != (note is None)
 
@@ -263,7 +265,8 @@ class QueueActor:
         )
 
     def _reached_by(self, view: QueueKeyView) -> dict[str, str]:
-        reached, rate = {}, view.rate_per_key
+        reached = {}
+        rate = view.rate_per_key
         if view.per_key and view.running >= view.per_key:
             reached["per_key"] = f"the key has reached its per_key limit of {view.per_key:,}"
         if rate and self.tokens.get(_window(view.key, rate), 0) >= rate.count:
@@ -273,7 +276,8 @@ class QueueActor:
         return reached
 
     async def _configure(self, queue: Queue) -> None:
-        before, self.queue = self.queue, queue
+        before = self.queue
+        self.queue = queue
         self._watch()
         frees_keys = before and before != _with_limits(before, queue, ["per_key", "rate_per_key"])
         await (self.review("") if frees_keys else self.admit())

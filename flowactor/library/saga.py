@@ -95,8 +95,10 @@ class Saga:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        marks, self._open = self._open, None
-        registered, self._undo[:] = self._undo[::-1], []
+        marks = self._open
+        self._open = None
+        registered = self._undo[::-1]
+        self._undo[:] = []
         if registered and isinstance(error, ContinuedAsNew):
             logger.warning(
                 "continue_as_new inside a saga drops its compensations (%s): they will not run if"
@@ -163,7 +165,8 @@ async def _until_done(
         The error of a compensation that must not be repeated: the call is wrong, or it has called
         an at-most-once step.
     """
-    seconds, unrepeatable = _PAUSE_SECONDS_MIN, list[str]()
+    seconds = _PAUSE_SECONDS_MIN
+    unrepeatable = list[str]()
     while True:
         try:
             with noting_at_most_once(unrepeatable):

@@ -108,7 +108,8 @@ class ScheduleActor:
         if release > self.changed_in or self.is_withdrawn:
             self.changed_in = -1
             self._replace(schedule, paused)
-        self.release, self.is_withdrawn = release, False
+        self.release = release
+        self.is_withdrawn = False
 
     @signal
     def withdraw(self) -> None:
@@ -161,7 +162,9 @@ class ScheduleActor:
     def pause(self, paused: bool, note: str) -> bool:
         if paused:
             self._save_due_times()
-        before, self.paused, self.note = self.paused, paused, note
+        before = self.paused
+        self.paused = paused
+        self.note = note
         self._plan()
         return before != paused
 
@@ -173,7 +176,8 @@ class ScheduleActor:
 
     @update
     def backfill(self, start: dt.datetime, end: dt.datetime) -> int:
-        room, end = BUFFERED_MAX - len(self.backlog), min(end, now())
+        room = BUFFERED_MAX - len(self.backlog)
+        end = min(end, now())
         after = self._schedule.times_after(start - dt.timedelta.resolution)
         times = list(islice(takewhile(lambda time: time <= end, after), room + 1))
         if len(times) > room:
@@ -185,8 +189,14 @@ class ScheduleActor:
 
     @update
     def remove(self) -> bool:
-        before, self.schedule, self.next, self.counted = self.schedule, None, None, 0
-        self.paused, self.note, self.counts, self.overdue = False, "", {}, []
+        before = self.schedule
+        self.schedule = None
+        self.next = None
+        self.counted = 0
+        self.paused = False
+        self.note = ""
+        self.counts = {}
+        self.overdue = []
         self.buffer, self.backlog, self.recent = Log(), Log(), Log()
         self._note_change()
         remind(self.go_on, after=None)

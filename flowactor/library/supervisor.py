@@ -55,7 +55,8 @@ async def supervise(
         InvalidInput, UnknownWorkflowType: an argument is invalid, or a child cannot be started.
     """
     _check(children, strategy, max_restarts)
-    window, team = _seconds("within", within), _Children(children, _seconds("grace", grace))
+    window = _seconds("within", within)
+    team = _Children(children, _seconds("grace", grace))
     times: list[dt.datetime] = []
     try:
         async with Branches() as branches:

@@ -110,7 +110,8 @@ def whole_advance(live: LiveState, shared: SharedAdvance, kept: bytes | None) ->
 def commit_advance(live: LiveState, run: RunState, advance: Advance, kept: bytes | None) -> int:
     """Like ``apply_advance``, for an activation that is known to be valid."""
     if advance.now_ns < run.now_ns:
-        advance, kept = attrs.evolve(advance, now_ns=run.now_ns), None
+        advance = attrs.evolve(advance, now_ns=run.now_ns)
+        kept = None
     run.now_ns = advance.now_ns
     run.position += 1
     if run.refused_ends or run.suspicion:
@@ -120,7 +121,8 @@ def commit_advance(live: LiveState, run: RunState, advance: Advance, kept: bytes
     live.record(run, advance, 1 + len(events) + len(advance.commands), kept)
     live.notices.append(Advanced(run.run_id, run.position, advance, events, run.history_length))
     live.queued.advanced(run)
-    row, is_actor = run.history_length, run.version == ACTOR_VERSION
+    row = run.history_length
+    is_actor = run.version == ACTOR_VERSION
     for command in traced_commands(live, advance, events) if is_actor else advance.commands:
         perform_command(live, run, command)
     return row

@@ -130,7 +130,8 @@ class Alerts:
         self.note_parked()
 
     def declare(self, operation: DeclareHandler) -> None:
-        node, handler = operation.node, operation.handler
+        node = operation.node
+        handler = operation.handler
         self.handlers.pop(node, None)
         if handler is not None:
             self.handlers[node] = handler
@@ -172,7 +173,8 @@ class Alerts:
         An alert covers all steps of the run that are already failing with the same type of error. A
         step that begins to fail later is reported only after ``ALERT_REPEAT_SECONDS``.
         """
-        live, handler = self._live, self._handler_of(run)
+        live = self._live
+        handler = self._handler_of(run)
         hold = live.hold_of(run.run_id)
         is_held = hold is not None and (hold.paused or not run.is_task_in_backoff)
         is_retried = run.status is RunStatus.RUNNING and not is_held
@@ -327,7 +329,8 @@ class Alerts:
 
     def start(self, state: "MachineState", send: Send, alert: Alert) -> Reply:
         """Start the handler. Its stored input has only what needs no encryption."""
-        level, handler = self._live.level, self._handler()
+        level = self._live.level
+        handler = self._handler()
         key = alert.task or alert.workflow_type
         place = QueuePlace(ALERT_QUEUE, key[: QUEUE_KEY_BYTES_MAX // 4], 0)
         needed = FAILING_STEPS if alert.step else FAILURE_HANDLERS
@@ -338,7 +341,8 @@ class Alerts:
         names += ("task",) if alert.task else ()
         shown = {name: getattr(alert, name) for name in names} | {"status": alert.status.value}
         arguments = payloads.encode_payload([shown], Any, "alert", level=level, described=False)
-        run_id, code = RunId(send.run_id), (handler.workflow_type, handler.version)
+        run_id = RunId(send.run_id)
+        code = (handler.workflow_type, handler.version)
         start = StartRun(send.target, run_id, *code, arguments, NodeId(0))
         start = evolve(start, filing=Filing(send.attributes), policy=StartPolicy(place=place))
         reply = start.apply(state, alert=alert)

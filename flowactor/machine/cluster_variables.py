@@ -34,7 +34,8 @@ class Variables:
 
     def read(self, name: str) -> VariableState:
         if name in self._unsaved:
-            value, version = self._unsaved[name], self._versions[name]
+            value = self._unsaved[name]
+            version = self._versions[name]
         else:
             value, version = self._rows.get(VARIABLES.name, (slot_of(name), name)) or (None, 0)
         return VariableState(value, max(version, 0))

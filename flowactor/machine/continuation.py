@@ -72,7 +72,8 @@ def _unread(live: LiveState, run: RunState, consumed: int) -> list[RunEvent]:
     always unread, or it would have ended the run.
     """
     count = consumed + sum(isinstance(event, _Message) for event in run.inbox.values())
-    lacks_cancel, unread = run.cancel_requested, list[RunEvent]()
+    lacks_cancel = run.cancel_requested
+    unread = list[RunEvent]()
     for row in live.history.newest_first(run):
         if not count and not lacks_cancel:
             break

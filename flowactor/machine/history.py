@@ -255,5 +255,6 @@ class HistoryJournal:
             self._unchained.clear()
 
     def take_rows(self) -> list[RowWrite]:
-        rows, self._rows = self._rows, []
+        rows = self._rows
+        self._rows = []
         return rows

@@ -102,7 +102,8 @@ def wait_in_queue(live: LiveState, run: RunState, queued: QueuedRun) -> None:
 
 def admit(live: LiveState, run: RunState, message: Admit) -> bool:
     """Let a run and its timeout begin. Returns False if it has left the line meanwhile."""
-    hold, queued = live.hold_of(run.run_id) or _NONE, live.queued.of(run)
+    hold = live.hold_of(run.run_id) or _NONE
+    queued = live.queued.of(run)
     if queued is None or not hold.is_in_line or queued.ticket != message.ticket:
         return False
     if run.status is RunStatus.PARKED and live.level >= PARKED_JOBS_STEP_ASIDE:
@@ -138,7 +139,8 @@ def step_aside_if_parked(live: LiveState, run: RunState) -> None:
     """
     if run.status is not RunStatus.PARKED or live.level < PARKED_JOBS_STEP_ASIDE:
         return
-    queued, hold = live.queued.of(run), live.hold_of(run.run_id) or _NONE
+    queued = live.queued.of(run)
+    hold = live.hold_of(run.run_id) or _NONE
     if queued is None or hold.queue:
         return
     inherits_job = any(step.command.is_job for step in run.steps.values())  # as a fork does
@@ -220,7 +222,8 @@ def keep_result(live: LiveState, operation: KeepResult) -> None:
     """Move the result of an attempt to the inbox of a run that is held, or that is about to be
     parked at a doubtful call. Only its owner knows the latter.
     """
-    run, result = live.open.get(operation.run_id), operation.result
+    run = live.open.get(operation.run_id)
+    result = operation.result
     may_keep = live.level >= CHECKED_RETRIES or live.hold_of(operation.run_id)
     if run is not None and run.epoch == operation.epoch and may_keep:
         step = run.steps.get(result.step)

@@ -561,7 +561,8 @@ class Level:
                 f"the group is at level {level}, but this flowactor supports only level"
                 f" {self._known}: install {wanted}"
             )
-        self.number, self._version = level, version
+        self.number = level
+        self._version = version
 
     def take_writes(self) -> Iterator[RowWrite]:
         if self._changed:

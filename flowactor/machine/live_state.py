@@ -587,8 +587,10 @@ class LiveState:
 
     def take_notices(self) -> list[Notice]:
         """Return all notices of this log entry. Hints about a run are merged and come last."""
-        notices, self.notices = self.notices, []
-        grew, became_due = self.inbox.grew, self.steps.became_due
+        notices = self.notices
+        self.notices = []
+        grew = self.inbox.grew
+        became_due = self.steps.became_due
         if grew:
             notices += [InboxGrew(run_id) for run_id in grew if run_id in self.open]
         for run_id, steps in became_due.items():

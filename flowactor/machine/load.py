@@ -50,9 +50,11 @@ class Load:
 
     def take_woken(self) -> list[RunState]:
         """End a log entry. Return the runs that have become busy, which the caller must ``add``."""
-        woken, owners = [], self._owners
+        woken = []
+        owners = self._owners
         for run_id in self.changed:
-            run, counted = self._open.get(run_id), owners.get(run_id)
+            run = self._open.get(run_id)
+            counted = owners.get(run_id)
             if run is None or not self._is_busy(run):
                 if counted is not None:
                     self.busy[owners.pop(run_id)].remove(run_id)

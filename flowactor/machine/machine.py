@@ -188,7 +188,8 @@ class Machine:
         """List the collections that may hold timed work, so that most entries can skip ``_sweep``
         after one cheap check.
         """
-        live, actors = self._live, self.actors
+        live = self._live
+        actors = self.actors
         return Deadlines(
             alarms=(
                 live.due.heap,
@@ -256,7 +257,8 @@ class Machine:
         its timestamp fires, then its operations are applied in order, then everything that they
         made due fires. An entry without operations may fire only a portion of what is due.
         """
-        before_ns, self._clock_ns = self._clock_ns, max(self._clock_ns, batch.stamp_ns)
+        before_ns = self._clock_ns
+        self._clock_ns = max(self._clock_ns, batch.stamp_ns)
         self._live.clock_ns = self._clock_ns
         self._journal.begin(index, self._clock_ns)
         self._changed = True
@@ -286,7 +288,8 @@ class Machine:
         if self.alerts.handlers:
             self.alerts.note_parked()
         self._journal.end()
-        replies, self._replies = self._replies, []
+        replies = self._replies
+        self._replies = []
         return Applied(tuple(replies), tuple(self._take_notices()))
 
     def _sweep(self, batch: Batch, before_ns: int) -> None:

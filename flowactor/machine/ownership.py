@@ -366,7 +366,8 @@ class Ownership:
         suspicion, so that their steps no longer run one at a time. If there is a second culprit
         among them, its next crash raises it again.
         """
-        live, parked_before = self._live, len(self._live.parked)
+        live = self._live
+        parked_before = len(self._live.parked)
         for suspect in suspects:
             self._suspect(suspect)
         if len(live.parked) > parked_before and live.level >= SOLE_SUSPECTS:

@@ -120,7 +120,8 @@ class Sessions:
 
     def open(self, operation: OpenSession, clock_ns: int) -> Reply:
         """Open a session, or reuse an existing one."""
-        session_id, asked_ns = operation.session, operation.asked_ns
+        session_id = operation.session
+        asked_ns = operation.asked_ns
         session = self._live.get(session_id)
         if session is not None:
             self._touch(session, clock_ns)

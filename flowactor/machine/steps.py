@@ -286,7 +286,8 @@ def join_queue(live: LiveState, queues: "Declarations", run: RunState, key: Step
     """Let a queued step that is due join its queue. Ends the step instead if its time is up, or if
     there is no such queue.
     """
-    step, queued = run.steps[key], live.queued_steps.of(run, key)
+    step = run.steps[key]
+    queued = live.queued_steps.of(run, key)
     place = step.command.place
     assert place is not None, "only a step with a place is queued"
     if step.deadline_ns and live.clock_ns >= step.deadline_ns:

@@ -79,7 +79,9 @@ class DueQueue:
         """True if more than ``DUE_AT_ONCE_MAX`` entries are due. It walks down the heap's tree, and
         skips each subtree whose root is not due.
         """
-        heap, places, left = self.heap, [0], DUE_AT_ONCE_MAX
+        heap = self.heap
+        places = [0]
+        left = DUE_AT_ONCE_MAX
         while places and len(self._live) > DUE_AT_ONCE_MAX:
             place = places.pop()
             if place < len(heap) and heap[place][0] <= now_ns:

@@ -94,7 +94,8 @@ def histogram_lines(metric: Metric, histograms: Mapping[Labels, Histogram]) -> I
     yield from metric.head()
     names = (*metric.labels, "le")
     for labels, histogram in sorted(series, key=lambda item: item[0]):
-        total, count = histogram.total, 0
+        total = histogram.total
+        count = 0
         for bound, number in zip(
             (*map(_number, histogram.bounds), "+Inf"), list(histogram.counts), strict=True
         ):

@@ -100,7 +100,8 @@ class GroupMetrics:
             self._committed(effects.committed[-1].index)
 
     def _committed(self, index: int) -> None:
-        proposed, now_ns = self._proposed, self._clock.monotonic_ns()
+        proposed = self._proposed
+        now_ns = self._clock.monotonic_ns()
         while proposed and proposed[0][0] <= index:
             self._totals.commits.add((now_ns - proposed.popleft()[1]) / NANOSECONDS)
 
@@ -162,7 +163,8 @@ class GroupMetrics:
         self._types = {run_id: run.workflow_type for run_id, run in runs.items()}
 
     def _run_changed(self, notice: Any, *, is_new: bool) -> None:
-        run_id, kind = notice.run_id, type(notice)
+        run_id = notice.run_id
+        kind = type(notice)
         if kind in (notices.RunOpened, notices.RunArrived, notices.ActorWoke, notices.RunWoke):
             run = self._find(run_id)
             workflow_type = self._types[run_id] = "" if run is None else run.workflow_type

@@ -217,7 +217,8 @@ class NodeMetrics:
         library ``prometheus_client``. For any thread. Reads the size of the data directory, so it
         may block for a moment.
         """
-        numbers, others = dict(readings), _metrics_of_the_program()
+        numbers = dict(readings)
+        others = _metrics_of_the_program()
         for name, counted in self._counters().items():
             numbers[name] = {**readings.get(name, {}), **counted}
         process = () if "\nprocess_" in others else process_readings()
@@ -237,7 +238,8 @@ class NodeMetrics:
         return "\n".join((*lines, others))
 
     def _counters(self) -> dict[str, Sample]:
-        groups, steps = self._groups, self._steps
+        groups = self._groups
+        steps = self._steps
         return {
             "flowactor_runs_started_total": groups.started.values,
             "flowactor_runs_closed_total": groups.closed.values,
@@ -274,7 +276,8 @@ class NodeMetrics:
     # -- in the event loop of the node ------------------------------------------------------------
 
     async def _read(self, parts: _Parts) -> Readings:
-        identity, slots = parts.identity, parts.steps.slots
+        identity = parts.identity
+        slots = parts.steps.slots
         replicas = list(parts.replicas.replicas.values())
         single = {
             "flowactor_step_slots_taken": slots.taken,
@@ -435,7 +438,8 @@ def _metrics_of_the_program() -> str:
 
 
 def _group_readings(replica: Replica) -> Iterator[tuple[str, tuple[str, ...], float]]:
-    group, name = replica.group, str(replica.group.group)
+    group = replica.group
+    name = str(replica.group.group)
     status = group.progress()
     yield "flowactor_group_has_leader", (name,), int(status.leader != 0)
     yield "flowactor_group_is_leader", (name,), int(group.is_leader)
@@ -468,7 +472,8 @@ def zero_series(replicas: Iterable[Replica]) -> dict[str, Sample]:
     """By metric, all series whose labels are known in advance. Every node reports them, because any
     node may become the one that counts.
     """
-    groups, schedules = [], set[str]()
+    groups = []
+    schedules = set[str]()
     registered = set(BUILT_IN_TYPES.items())
     for replica in replicas:
         groups.append(str(replica.group.group))

@@ -86,7 +86,8 @@ class MeasuredSteps:
         self, call: StepCall, info: StepInfo, seconds: float | None, ended: Callable[[], None]
     ) -> Outcome | None:
         """See ``StepExecutor``."""
-        begun_ns, name = self._clock.monotonic_ns(), "cancelled"
+        begun_ns = self._clock.monotonic_ns()
+        name = "cancelled"
         try:
             outcome = await self._inner.run(call, info, seconds, ended)
             name = _OUTCOMES[type(outcome)]

@@ -170,7 +170,9 @@ class Assembly:
             host: the event loop of the surrounding program, if steps may run there.
             resources: receives the value of the app's lifespan; None if that is open already.
         """
-        config, world, observe = self._config, self._world, self._observe
+        config = self._config
+        world = self._world
+        observe = self._observe
         self.sealer = open_sealer(config, world, observe)
         disk = world.disk(config.data)
         with ExitStack() as closing:
@@ -201,7 +203,8 @@ class Assembly:
                 if self.sealer.is_on:
                     nursery.start_soon(self._watch_sealing, marker, name="keys")
                 nursery.start_soon(self.failure.wait, name="failure of the node")
-                self.is_running, self.metrics.is_stopping = True, False
+                self.is_running = True
+                self.metrics.is_stopping = False
                 observe(NodeStarted(self.node_id, self.membership.identity.cluster, self.address))
                 if not self._is_simulated:
                     report_hash_seed(self._app, observe)
@@ -297,7 +300,8 @@ class Assembly:
 
     async def _identify(self, disk: Disk, marker: EncryptionMarker) -> None:
         """Find out which member of which cluster this node is."""
-        config, world = self._config, self._world
+        config = self._config
+        world = self._world
         self.membership = Membership(
             disk,
             await identify_node(disk, config, world, self.address, self._observe, self.sealer.ring),
@@ -316,7 +320,9 @@ class Assembly:
         self, nursery: trio.Nursery, host: EventLoop | None, closing: ExitStack
     ) -> None:
         """Create the part that runs step bodies."""
-        config, clock, observe = self._config, self._world.clock, self._observe
+        config = self._config
+        clock = self._world.clock
+        observe = self._observe
         if not config.gil_watch:
             closing.enter_context(GIL_WATCH.switched_off())
         slots: int | SharedSlots = config.slots
@@ -338,7 +344,8 @@ class Assembly:
 
     def _open_code(self, nursery: trio.Nursery, closing: ExitStack) -> None:
         """Create the parts that run workflow code, and that offer steps to workers."""
-        config, observe = self._config, self._observe
+        config = self._config
+        observe = self._observe
         code = self._world.code(nursery, self._world.clock, config.code_limits, observe)
         self._code = closing.enter_context(code)
         self._logs = RecentLogs(self.node_id)
@@ -353,7 +360,8 @@ class Assembly:
 
     def _assemble(self, nursery: trio.Nursery, closing: ExitStack) -> LoopPortal:
         """Recover from disk, connect all parts, and start their tasks."""
-        world, membership = self._world, self.membership
+        world = self._world
+        membership = self.membership
         identity = membership.identity
         detector = FailureDetector(
             world.clock,
@@ -408,12 +416,14 @@ class Assembly:
     def _start_schedule_failover(self, nursery: trio.Nursery) -> None:
         for schedule in self._app.schedules:
             if schedule.is_polling:
-                client, clock = without_waiting(self.client), self._world.clock
+                client = without_waiting(self.client)
+                clock = self._world.clock
                 run = partial(take_over, schedule, self.node_id, client, self._reachability, clock)
                 nursery.start_soon(run, name=f"failover of {schedule.name}")
 
     def _connect_peers(self, detector: FailureDetector, closing: ExitStack) -> PeerConnections:
-        world, membership = self._world, self.membership
+        world = self._world
+        membership = self.membership
         links = PeerConnections(
             node=self.node_id,
             hello=membership.hello,
@@ -459,7 +469,8 @@ class Assembly:
         )
 
     def _create_controller(self, nursery: trio.Nursery) -> NodeController:
-        identity, replicas = self.membership.identity, self.replicas
+        identity = self.membership.identity
+        replicas = self.replicas
         controller: NodeController = NodeController(
             node=identity.node,
             disk=identity.disk,
@@ -488,8 +499,11 @@ class Assembly:
         return controller
 
     def _create_router(self, closing: ExitStack) -> Router:
-        membership, replicas, links = self.membership, self.replicas, self._links
-        controller, release = self.controller, _version()
+        membership = self.membership
+        replicas = self.replicas
+        links = self._links
+        controller = self.controller
+        release = _version()
 
         def groups() -> dict[GroupId, GroupActor[Any]]:
             return {key: replica.group for key, replica in replicas.replicas.items()}

@@ -98,7 +98,8 @@ def check_directories(data: Path) -> None:
             raise ConfigurationError(
                 f"{nested.parent} is one level too deep: move its files to {outer}"
             )
-    further, first = core_directories(data), _identity(data)
+    further = core_directories(data)
+    first = _identity(data)
     if first is None:
         if further:
             raise ConfigurationError(

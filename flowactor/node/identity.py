@@ -79,7 +79,8 @@ async def identify_node(
             " (--peers) or of this node alone with bootstrap (--bootstrap), or join an existing"
             " one with join (--join)"
         )
-    now_ns, fields = world.clock.now_ns(), identity_facts(identity)
+    now_ns = world.clock.now_ns()
+    fields = identity_facts(identity)
     open_identity(disk, identity.cluster, identity.node, now_ns, fields)
     forget_disk_id(disk)
     return identity
@@ -117,7 +118,8 @@ async def _join_machine(
     meanwhile, so the others can be started or upgraded.
     """
     assert config.core is not None
-    index, reported = config.core.index, ""
+    index = config.core.index
+    reported = ""
     quiet_until = trio.current_time() + 2 * RESEND_SECONDS  # the first process has just started
     while True:
         try:
@@ -186,7 +188,8 @@ async def _seed(config: NodeConfig, world: World, ring: KeyRing | None) -> Async
 
 async def _ask_seed(client: Client, request: AdmitNode) -> NodeIdentity:
     """Ask a seed node to admit this node. The disk id belongs to this directory permanently."""
-    own, disk_id = request.address, request.disk
+    own = request.address
+    disk_id = request.disk
     admitted = await client.manage(request)
     assert isinstance(admitted, Admitted)
     view = await client.cluster.view()

@@ -125,7 +125,8 @@ class PeerKeys:
 
     def on_greeted(self, theirs: Hello, own_id: int) -> None:
         """Must be called before any message is sent to this peer."""
-        facts, ring = facts_of(theirs), self._sealer.ring
+        facts = facts_of(theirs)
+        ring = self._sealer.ring
         self._forget(theirs.node)
         family, *seen = facts.get(_SEEN_FACT, "").split(":")
         for node, key in zip(seen[::2], seen[1::2], strict=False):

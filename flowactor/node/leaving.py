@@ -80,7 +80,8 @@ async def _while_possible(parts: Assembly, lease_seconds: float, waits: Callable
 
 def _can_hand_over(parts: Assembly, lease_seconds: float) -> bool:
     """True if a running node stays in the cluster, and the groups of this machine can change."""
-    replicas, topology = parts.replicas, parts.controller.topology
+    replicas = parts.replicas
+    topology = parts.controller.topology
     processes = topology.processes_of(parts.node_id)
     return (
         any(node.is_available for node in topology.nodes.values())
@@ -102,7 +103,8 @@ def _can_change(topology: Topology, group: GroupRecord) -> bool:
     """True if the group has a majority, and may still get its planned members. A silent one is
     awaited until it is declared dead, unless the settings never allow that.
     """
-    voters, nodes = topology.actual_members(group).voters, topology.nodes.values()
+    voters = topology.actual_members(group).voters
+    nodes = topology.nodes.values()
     silent = {node.id for node in nodes if node.liveness is not Liveness.ALIVE}
     lost = silent.intersection(group.members)
     if topology.settings.replace_after_seconds:

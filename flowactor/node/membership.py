@@ -168,7 +168,9 @@ class Membership:
     def founding(self) -> FoundCluster | None:
         """Return the operation that founds the cluster, or None until all founders are known."""
         identity = self.identity
-        nodes, disks, greetings = identity.founders, identity.disks, identity.greetings
+        nodes = identity.founders
+        disks = identity.disks
+        greetings = identity.greetings
         if not (nodes and self._bootstrap.done.done and disks.keys() >= {*nodes}):
             return None
         founders = tuple((node, disks[node], identity.addresses[node]) for node in nodes)
@@ -177,7 +179,8 @@ class Membership:
 
     def _store_founders(self, disks: Mapping[NodeId, str]) -> bool:
         """Store the disk ids and greetings of the founders. Returns whether they are durable."""
-        nodes, met = self.identity.founders, self._greetings
+        nodes = self.identity.founders
+        met = self._greetings
         greetings = tuple(met[node] for node in nodes) if met.keys() >= {*nodes} else ()
         identity = evolve(self.identity, disks=dict(disks), greetings=greetings)
         if is_stored := self._store(identity):
@@ -245,7 +248,8 @@ class Membership:
                 self.disk_marks.on_own_mark(mark)
             return
         self.gone = next((state for state in NodeState if state.value == how), NodeState.REMOVED)
-        node, others = self.identity.node, {**self.identity.addresses}
+        node = self.identity.node
+        others = {**self.identity.addresses}
         others.pop(node, None)
         self._store(evolve(self.identity, addresses=others))
         if self.leaving is not None and self.gone is NodeState.LEFT:

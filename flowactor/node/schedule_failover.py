@@ -36,7 +36,8 @@ async def take_over(
     began = trio.current_time()
     while True:
         await trio.sleep_until(began + max(_LOOK_SECONDS, schedule.every or 0))
-        began, known = trio.current_time(), reachability.topology
+        began = trio.current_time()
+        known = reachability.topology
         stopped = set(filter(reachability.seems_stopped, known.groups))
         if stopped and node == min(filter(reachability.is_up, known.nodes), default=0):
             ids = (f"{schedule.name}@stand-in-{clock.now_ns() + number}" for number in range(SLOTS))

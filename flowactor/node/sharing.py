@@ -243,7 +243,8 @@ class SharedNode:
                 lock = FileLock(self._folder / "lock")
         except Locked:
             return
-        self._has_lock, self._obstacle = True, ""
+        self._has_lock = True
+        self._obstacle = ""
         try:
             with closing(lock):
                 await self._hold()
@@ -254,7 +255,8 @@ class SharedNode:
         # A killed holder leaves its socket behind. The system closes its files one by one, so its
         # port and its other locks may be in use for a moment longer than this lock.
         patience = SHARED_RELEASE_SECONDS if self._socket.exists() else 0
-        deadline, has_started = trio.current_time() + patience, False
+        deadline = trio.current_time() + patience
+        has_started = False
         while True:
             try:
                 with single_error():

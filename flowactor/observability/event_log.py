@@ -188,7 +188,8 @@ class EventLog:
 
     def __call__(self, event: ObservedEvent) -> None:
         """Log the event if the logger is enabled for its level. Never blocks."""
-        level, logger = level_of(event), _logger_of(event)
+        level = level_of(event)
+        logger = _logger_of(event)
         if logger.isEnabledFor(level):
             self._queues[logger].put(_record(logger, level, event_text(event), event))
 

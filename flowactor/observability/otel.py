@@ -125,7 +125,8 @@ def _kind(plan: SpanPlan) -> trace.SpanKind:
 
 def _context(span: SpanPlan | TraceContext) -> Context:
     """The context for the children of a span that does not exist in this process, or not yet."""
-    ids, tracer = _ids(span), _tracer()
+    ids = _ids(span)
+    tracer = _tracer()
     if isinstance(span, SpanPlan):
         parent = _context(span.parent)
         if not _takes_ids(tracer):

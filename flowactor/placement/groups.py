@@ -95,7 +95,8 @@ def _create_group(
 ) -> GroupId:
     """Create a group. The first group of the cluster gets every slot."""
     topology.last_group += 1
-    group, chosen = GroupId(topology.last_group), tuple(sorted(members))
+    group = GroupId(topology.last_group)
+    chosen = tuple(sorted(members))
     first = NOBODY in topology.slots
     topology.groups[group] = GroupRecord(
         group, chosen, chosen, kept=kept, placed=placed, first=first

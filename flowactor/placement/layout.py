@@ -115,7 +115,8 @@ class MemberLayout:
 
     def _repair(self, members: list[NodeId], *, trim: bool) -> None:
         """Give a group the right number of members, on different machines and in enough zones."""
-        before, kept = list(members), list[NodeId]()
+        before = list(members)
+        kept = list[NodeId]()
         for node in sorted(self._staying.intersection(members), key=self._rank):
             is_full = len(kept) == self._replicas and (trim or self._per_zone)
             if not is_full and self._fits(kept, node):

@@ -29,7 +29,8 @@ def preferred_leaders(topology: Topology) -> dict[GroupId, NodeId]:
     if len(choices) <= 1:
         return {}
     led: dict[NodeId, list[GroupId]] = {node: [] for node in able}
-    nodes, machines = topology.nodes, Counter[NodeId]()
+    nodes = topology.nodes
+    machines = Counter[NodeId]()
     for group in choices:
         ways = _ways_to_lead(group, choices, led)
         node = min(ways, key=lambda each: (len(led[each]), machines[nodes[each].machine]))

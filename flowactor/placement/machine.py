@@ -135,8 +135,10 @@ class ManagementMachine:
         if self._current_state() != before or is_overdue:
             self._follow_up()
         self._note_changes(before)
-        replies, self._replies = self._replies, []
-        notices, self._notices = self._notices, []
+        replies = self._replies
+        self._replies = []
+        notices = self._notices
+        self._notices = []
         return ManagementApplied(tuple(replies), tuple(notices))
 
     def configured(self, index: int, voters: tuple[NodeId, ...]) -> ManagementApplied:  # noqa: ARG002
@@ -203,7 +205,8 @@ class ManagementMachine:
         changed = change_settings(topology.settings, changes, topology.feature_level)
         if isinstance(changed, str):
             return Rejected("InvalidInput", changed)
-        before, topology.settings = topology.settings, changed
+        before = topology.settings
+        topology.settings = changed
         if plans_by_machines(topology) and dict(changes).keys() & {"failures", "group_size_target"}:
             follow_plan(topology, trim=True)
         return Done(changed=changed != before)
@@ -278,7 +281,8 @@ class ManagementMachine:
         if not self._changed:
             return []
         self._changed = False
-        before, self._written = self._written, self._rows()
+        before = self._written
+        self._written = self._rows()
         writes = [RowWrite(*key, None) for key in before if key not in self._written]
         writes += [
             RowWrite(*key, values)

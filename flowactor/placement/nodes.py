@@ -201,7 +201,8 @@ def _pin_failures(topology: Topology) -> None:
     """Keep an upgraded cluster from copying its groups to more machines. A new cluster is not
     affected, because it reaches its level with the first announcement of a founder.
     """
-    settings, planned = topology.settings, max(1, planned_failures(topology))
+    settings = topology.settings
+    planned = max(1, planned_failures(topology))
     if not settings.has_own_target and planned < wanted_failures(topology):
         topology.settings = evolve(settings, failures=planned)
 

@@ -101,7 +101,8 @@ def _groups(topology: Topology) -> Iterator[tuple[GroupId, Nodes, Nodes, Nodes]]
                 for node in topology.nodes.values()
                 if not node.state.is_gone and topology.may_be_in(group, node.id)
             )
-            planned, report = frozenset(group.members), topology.reports.get(group.id)
+            planned = frozenset(group.members)
+            report = topology.reports.get(group.id)
             is_behind = report is not None and report.version < group.version
             if is_behind and topology.feature_level >= MACHINES:
                 planned -= set(group.dismissed)  # one step may have swapped them all out

@@ -74,7 +74,8 @@ def replace_members(
     }
     if not topology.groups:
         topology.last_group += 1
-        new, founders = GroupId(topology.last_group), (sources[MANAGEMENT_GROUP],)
+        new = GroupId(topology.last_group)
+        founders = (sources[MANAGEMENT_GROUP],)
         topology.groups[new] = GroupRecord(new, founders, founders, first=True)
         assign_slots(topology, range(SLOTS), new)
 

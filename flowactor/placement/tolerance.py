@@ -45,7 +45,8 @@ def tolerated(topology: Topology, voters: Collection[NodeId]) -> int:
     """Return how many machines these voters can lose without losing their majority."""
     there = _present(topology, voters)
     votes = Counter(topology.nodes[node].machine for node in there)
-    left, lost = len(there), 0
+    left = len(there)
+    lost = 0
     for _, count in votes.most_common():
         left -= count
         if 2 * left <= len(voters):
@@ -85,7 +86,8 @@ def wanted_failures(topology: Topology) -> int:
     The default stays at one if five replicas would give a zone the majority, because growth must
     not take away the tolerance of zones either.
     """
-    settings, machines = topology.settings, machines_of(topology)
+    settings = topology.settings
+    machines = machines_of(topology)
     if settings.failures != AUTOMATIC:
         return settings.failures
     usual = usual_failures(len(machines))
@@ -107,7 +109,8 @@ def replicas_of(topology: Topology) -> int:
     Two machines tolerate no failure either way. They both get a replica, so that the data survives
     the loss of a disk.
     """
-    settings, machines = topology.settings, len(machines_of(topology))
+    settings = topology.settings
+    machines = len(machines_of(topology))
     size = 2 * wanted_failures(topology) + 1
     if settings.failures == AUTOMATIC:
         size = settings.group_size_target if settings.has_own_target else max(size, 3)
@@ -134,7 +137,8 @@ def plans_by_machines(topology: Topology) -> bool:
     an operator has tuned its sizes, they give the wanted tolerance, and no node has cores or a
     zone.
     """
-    settings, nodes = topology.settings, topology.nodes.values()
+    settings = topology.settings
+    nodes = topology.nodes.values()
     if topology.feature_level < MACHINES or not settings.has_own_sizes:
         return topology.feature_level >= MACHINES
     of_target = (settings.group_size_target - 1) // 2

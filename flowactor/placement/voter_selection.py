@@ -17,7 +17,8 @@ def choose_voters(topology: Topology) -> frozenset[NodeId]:
     Nodes pinned as voters come first, then nodes that are not dead, current voters (which keeps the
     set stable), live nodes, and the lowest ids.
     """
-    settings, nodes = topology.settings, topology.nodes.values()
+    settings = topology.settings
+    nodes = topology.nodes.values()
     members = [node for node in nodes if node.state is NodeState.MEMBER and not node.core]
     # The group needs a voter, even if only nodes pinned as learners are left.
     able = [node for node in members if node.pin is not Pin.LEARNER] or members
@@ -43,7 +44,8 @@ def choose_voters(topology: Topology) -> frozenset[NodeId]:
 
 
 def _across_zones(candidates: list[NodeRecord], count: int, limit: int) -> frozenset[NodeId]:
-    chosen, votes = list[NodeId](), Counter[str]()
+    chosen = list[NodeId]()
+    votes = Counter[str]()
     for node in candidates:
         if votes[node.zone] < limit or node.pin is Pin.VOTER:
             votes[node.zone] += 1

@@ -139,7 +139,8 @@ def _part_of(part: HistoryPart, rows: list[HistoryRecord], asked: ExportHistory)
 
 async def _whole_rows(serve: _Serve, request: Request, asked: ExportHistory) -> Answer:
     """The rows after ``asked.after``, none of them cut. A long one is read in several parts."""
-    begun, asked = b"", evolve(asked, offset=0)
+    begun = b""
+    asked = evolve(asked, offset=0)
     while True:
         part = await serve(evolve(request, body=asked))
         if not isinstance(part, HistoryPart) or not part.pieces:
@@ -147,7 +148,8 @@ async def _whole_rows(serve: _Serve, request: Request, asked: ExportHistory) -> 
         pieces = (begun + part.pieces[0], *part.pieces[1:])
         if whole := pieces[: len(pieces) - bool(part.next_offset)]:
             return evolve(part, pieces=whole, next_offset=0)
-        begun, asked = pieces[0], evolve(asked, run_id=part.run_id, offset=part.next_offset)
+        begun = pieces[0]
+        asked = evolve(asked, run_id=part.run_id, offset=part.next_offset)
 
 
 def _at_level(record: T, level: int) -> T:
@@ -193,7 +195,8 @@ async def _fork(serve: _Serve, request: Request, fork: ForkRun) -> Answer:
     first = None if fork.malformed() else fork.plan.events[0]
     if not isinstance(first, RunStarted) or first.level < SCHEDULED_TIMES:
         return await serve(request)
-    plan, origin = fork.plan, fork.plan.origin
+    plan = fork.plan
+    origin = fork.plan.origin
     asked = ExportHistory(origin.workflow_id, origin.run_id, after=1, offset=0, opened=True)
     prefixes: dict[StepKey, RunId] = {}
     inherited: dict[StepKey, RunId] = {}

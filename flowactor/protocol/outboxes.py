@@ -50,7 +50,8 @@ class OutboxView:
 
 def outboxes_in(value: bytes, now_ns: int) -> Iterator[OutboxView]:
     """Decode the value of ``VARIABLE``."""
-    now, reports = now_ns / NANOSECONDS, Reports()
+    now = now_ns / NANOSECONDS
+    reports = Reports()
     with suppress(FlowactorError):  # any operator can overwrite a variable
         reports = payloads.decode_payload(value, Reports, "the reports of the outboxes")
     for name, (at, waiting, oldest, refused, example, trouble, advice) in sorted(reports.items()):

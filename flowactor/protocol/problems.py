@@ -338,7 +338,8 @@ def _running_machines(view: ClusterView) -> set[NodeId]:
 
 def _repair(health: GroupHealth, view: ClusterView) -> str:
     machines = {_machine(each) for each in view.nodes if each.node in health.silent}
-    running, steps = machines & _running_machines(view), []
+    running = machines & _running_machines(view)
+    steps = []
     if health.blocked:
         steps.append(f"Check the disk of {named(health.blocked)}.")
     if running:
@@ -367,7 +368,9 @@ def _combined(view: ClusterView) -> list[Finding]:
 
 
 def _problem(found: Finding) -> Problem:
-    name, count, detail = found.name, found.count, found.detail
+    name = found.name
+    count = found.count
+    detail = found.detail
     word = shlex.quote(name)
     match found.cause:
         case Cause.PARKED:
@@ -422,7 +425,8 @@ def _problem(found: Finding) -> Problem:
             why = "its slots are held by parked runs"
             advice = "Resume or terminate them. See `flowactor list --status parked`."
         case Cause.QUEUE_IDLE:
-            why, term = f"no run has started for {detail}", shlex.quote(f"queue={name}")
+            why = f"no run has started for {detail}"
+            term = shlex.quote(f"queue={name}")
             advice = (
                 f"Find the runs that hold its slots with `flowactor list {term}`. Cancel"
                 f" those that hang, or raise the limit with `flowactor queues change {word}`."
@@ -434,7 +438,8 @@ def _problem(found: Finding) -> Problem:
 
 
 def _of_schedule(found: Finding) -> Problem:
-    name, word = found.name, shlex.quote(found.name)
+    name = found.name
+    word = shlex.quote(found.name)
     if found.cause is Cause.SKIPPING:
         summary = f"schedule {name} keeps skipping its times: {found.detail}"
         advice = (

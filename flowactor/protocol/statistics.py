@@ -197,7 +197,8 @@ def _joined_errors(found: Iterable[ErrorCount]) -> tuple[ErrorCount, ...]:
 
 def _joined_error(first: ErrorCount, second: ErrorCount) -> ErrorCount:
     last_ns = max(first.last_ns, second.last_ns)
-    count, repaired = first.count + second.count, first.repaired + second.repaired
+    count = first.count + second.count
+    repaired = first.repaired + second.repaired
     return evolve(first, count=count, last_ns=last_ns, repaired=repaired)
 
 

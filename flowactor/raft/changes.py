@@ -77,7 +77,8 @@ def _objection(state: RaftState, wanted: Configuration) -> RefusalReason | None:
     earlier leader. This leader can rule that out only once an entry of its own term is committed
     (rule *config_needs_own_term_commit*; Raft's single-server changes lacked it until 2015).
     """
-    role, membership = state.role, state.membership
+    role = state.role
+    membership = state.membership
     if not isinstance(role, Leader):
         return RefusalReason.NOT_LEADER
     if role.transfer is not None:

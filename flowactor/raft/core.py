@@ -122,7 +122,8 @@ class Raft:
         if slept:
             return effects
         self._finish()
-        before, self._landmarks = self._landmarks, self._find_landmarks()
+        before = self._landmarks
+        self._landmarks = self._find_landmarks()
         effects.status_changed = effects.status_changed or before != self._landmarks
         return effects
 
@@ -174,7 +175,8 @@ class Raft:
         """Restart the timeouts for a peer, for a limited time. That confirms no entry and no read
         (rule *large_message_delays_timeouts*).
         """
-        state, role = self._state, self._state.role
+        state = self._state
+        role = self._state.role
         self._excused[peer] = self._excused.get(peer, 0) + 1
         if self._excused[peer] > RECEIVING_TICKS_MAX:
             return
@@ -188,7 +190,9 @@ class Raft:
         """Dispatch a message. Unknown senders are heard too: they may be members of a later
         configuration (thesis 4.1).
         """
-        state, sender, message = self._state, event.sender, event.message
+        state = self._state
+        sender = event.sender
+        message = event.message
         if self._excused and isinstance(message, Append | AppendReply):
             # Not for a vote request: its sender neither leads nor follows this node.
             self._excused.pop(sender, None)
@@ -219,7 +223,8 @@ class Raft:
             election.count_own_vote(state, state.role)
         if type(state.role) is Leader:
             self._settle(state.role)
-        log, durable = state.log, state.durable
+        log = state.log
+        durable = state.durable
         state.effects.write = durable.flush(state.term, state.vote, state.commit, log, state.ticks)
         if state.held:
             self._release_held()
@@ -263,7 +268,8 @@ class Raft:
         if state.restoring is not None:
             if last < state.restoring.index:
                 return
-            state.effects.restored, state.restoring = state.restoring, None
+            state.effects.restored = state.restoring
+            state.restoring = None
             state.emitted = state.effects.restored.index
         if last > state.emitted:
             state.effects.committed.extend(state.log.between(state.emitted + 1, last))
@@ -290,10 +296,12 @@ class Raft:
     def _describe(self) -> Status:
         state = self._state
         peers: tuple[tuple[NodeId, PeerStatus], ...] = ()
-        transferring, leads_from = NOBODY, 0
+        transferring = NOBODY
+        leads_from = 0
         match state.role:
             case Leader() as leader:
-                role, leads_from = Role.LEADER, leader.first_index
+                role = Role.LEADER
+                leads_from = leader.first_index
                 peers = tuple(
                     (peer, self._peer_status(leader, peer, progress))
                     for peer, progress in leader.peers.items()

@@ -46,7 +46,8 @@ def on_install(state: RaftState, sender: NodeId, install: InstallSnapshot) -> No
         state.hold(sender, AppendReply(state.term, False, state.log.last_index, install.round))
         return
     role = _follow_sender(state, sender, install)
-    snapshot, log = install.snapshot, state.log
+    snapshot = install.snapshot
+    log = state.log
     if snapshot.index > role.matched:
         role.matched = snapshot.index
     in_log = log.previous_index <= snapshot.index <= log.last_index
@@ -80,7 +81,8 @@ def _matches(state: RaftState, append: Append) -> bool:
     """True if the log has the entry before the new ones. Below the window everything is committed,
     and so part of every later leader's log (rule *truncate_only_on_conflict*).
     """
-    index, log = append.previous_index, state.log
+    index = append.previous_index
+    log = state.log
     if index > log.last_index:
         return False
     matches = index < log.previous_index or log.term_at(index) == append.previous_term

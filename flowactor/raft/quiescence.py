@@ -102,7 +102,8 @@ def _is_dead(state: RaftState, progress: FollowerProgress) -> bool:
 
 def _is_settled(state: RaftState) -> bool:
     """Whether the whole log is committed and durable here, and no write is in flight."""
-    durable, last = state.durable, state.log.last_index
+    durable = state.durable
+    last = state.log.last_index
     done = state.commit == durable.index == last and not durable.pending
     return done and state.term_is_durable and state.restoring is None
 

@@ -44,7 +44,8 @@ def lead(state: RaftState) -> None:
     Uncommitted entries of earlier terms count against ``uncommitted_bytes_max``. The previous
     leader's silence is carried over; the silence of other members is measured from now.
     """
-    node, log = state.config.node, state.log
+    node = state.config.node
+    log = state.log
     silent = {state.previous_leader: state.leader_ticks_silent}
     peers = {
         peer: FollowerProgress(log.last_index + 1, ticks_silent=silent.get(peer, 0))
@@ -82,7 +83,8 @@ def propose(state: RaftState, event: Propose) -> None:
     ):
         state.effects.refused.append((event.token, RefusalReason.OVERLOADED))
         return
-    term, first = state.term, state.log.last_index + 1
+    term = state.term
+    first = state.log.last_index + 1
     entries = [
         Entry(term, index, EntryKind.PAYLOAD, payload)
         for index, payload in enumerate(event.payloads, first)
@@ -265,7 +267,8 @@ def on_snapshot_staged(state: RaftState, event: SnapshotStaged) -> None:
 
 def settle(state: RaftState, role: Leader) -> None:
     """Commit entries that a quorum has durably, and serve reads that a quorum has confirmed."""
-    node, configuration = state.config.node, state.membership.current
+    node = state.config.node
+    configuration = state.membership.current
     if state.commit < state.log.last_index:
         _advance_commit(state, role)
     reads = role.reads
@@ -298,7 +301,8 @@ def send_appends(state: RaftState, role: Leader) -> None:
     built: dict[tuple[int, int], Batch] = {}
     last = state.log.last_index
     for peer, progress in role.peers.items():
-        sent, told = False, progress.round_sent >= role.round
+        sent = False
+        told = progress.round_sent >= role.round
         while progress.next_index <= last and (room := progress.room_bytes(state.config)) > 0:
             if progress.next_index < state.log.first_index:
                 _load(state, role, peer, progress)
@@ -329,13 +333,15 @@ def _heartbeat(state: RaftState, role: Leader, progress: FollowerProgress) -> Ap
     """An append without entries. It asks for the entry before ``next_index``, so that a lost append
     is noticed. If the term of that entry is unknown, it asks for index 0, which always matches.
     """
-    index, log = progress.next_index - 1, state.log
+    index = progress.next_index - 1
+    log = state.log
     if index >= log.previous_index:
         term = log.term_at(index)
     elif index == progress.previous_entry[0]:
         term = progress.previous_entry[1]
     else:
-        index, term = 0, 0
+        index = 0
+        term = 0
     quiet = role.quiet_round > 0
     return Append(state.term, index, term, state.commit, role.round, (), quiet)
 

@@ -97,7 +97,8 @@ class RaftState:
         """Enter a later term as a follower, without a vote."""
         if term <= self.term:
             raise AssertionError(f"term {self.term} cannot become {term}")
-        self.term, self.vote = term, NOBODY
+        self.term = term
+        self.vote = NOBODY
         self.follow(NOBODY)
 
     def follow(self, leader: NodeId) -> None:
@@ -142,7 +143,8 @@ class RaftState:
         """Start a new random election timeout (paper 5.2). A sole voter needs no random one."""
         self.election_elapsed = 0
         if not self.membership.decides_alone:
-            low, high = self.config.election_ticks_min, self.config.election_ticks_max
+            low = self.config.election_ticks_min
+            high = self.config.election_ticks_max
             self.election_ticks = self.random.randint(low, high)
 
     def commit_to(self, index: int) -> None:

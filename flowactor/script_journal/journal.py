@@ -324,7 +324,8 @@ class ScriptJournal:
             self._failed.add(ended.run_id)
 
     def _report(self, begun: JournaledCall) -> None:
-        match, name = begun.match, begun.call.name
+        match = begun.match
+        name = begun.call.name
         if match.finished:
             self._warn(_RESUMED)
             if begun.loop.period:

@@ -44,7 +44,8 @@ class Loop:
 
     def begin(self, call: Call, signature: Signature, failed: Container[RunId]) -> list[Entry]:
         """Note a call. ``failed`` has the runs that did not complete."""
-        key, index = self._key(call, signature), len(self._keys)
+        key = self._key(call, signature)
+        index = len(self._keys)
         entries: list[Entry] = []
         before = self._indexes.get(key)
         if before in self._runs and self._runs[before] in failed:
@@ -80,7 +81,8 @@ class Loop:
         """The script has moved on to other calls."""
         if self.is_endless or not self._polls:
             return []
-        polls, self._polls = tuple(self._polls), []
+        polls = tuple(self._polls)
+        self._polls = []
         return [CallsPolling(polls, are_polling=False)]
 
     def restart(self) -> list[Entry]:
@@ -93,7 +95,8 @@ class Loop:
 
     def _key(self, call: Call, signature: Signature) -> bytes:
         """Identifies the input and the context. Defaults may give the same input other bytes."""
-        given, key = call.arguments, hashlib.sha256(call.arguments).digest()
+        given = call.arguments
+        key = hashlib.sha256(call.arguments).digest()
         if self._latest is not None:
             latest, its_key = self._latest
             if context_of(latest) == context_of(given) and is_same_input(signature, latest, given):

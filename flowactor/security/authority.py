@@ -220,7 +220,8 @@ class Authority:
         """Add this authority and its revocations to a directory. Other authorities and their
         revocations stay.
         """
-        trusted, own = _content(directory / AUTHORITY_FILE), _encode(self.certificate)
+        trusted = _content(directory / AUTHORITY_FILE)
+        own = _encode(self.certificate)
         if own not in trusted:
             write_file(directory / AUTHORITY_FILE, trusted + own)
         if lines := _content(directory / REVOKED_FILE) + _content(self.directory / REVOKED_FILE):
@@ -260,7 +261,8 @@ class Authority:
         """Add certificates to the list of revoked ones. Each node needs it. Certificates that are
         made later come with it.
         """
-        path, known = self.directory / REVOKED_FILE, read_revoked(self.directory)[0]
+        path = self.directory / REVOKED_FILE
+        known = read_revoked(self.directory)[0]
         note = f"{_one_line(name)}, revoked on {_time(now_ns).date().isoformat()}"
         lines = "".join(f"{serial}  {note}\n" for serial in serials if serial not in known)
         write_file(path, _content(path) + lines.encode())

@@ -179,7 +179,9 @@ class Credentials:
                 )
             _present(server, client)  # it must be good for a server, too
         trusted = frozenset(server.get_ca_certs(binary_form=True))
-        self.own, self.server, self.client = own, server, client
+        self.own = own
+        self.server = server
+        self.client = client
         self.generation += not trusted >= self._trusted
         self._trusted = trusted
 
@@ -243,7 +245,9 @@ def read_revoked(directory: Path) -> tuple[frozenset[str], str]:
     Raises:
         ConfigurationError: it cannot be read.
     """
-    path, serials, problem = directory / REVOKED_FILE, set(), ""
+    path = directory / REVOKED_FILE
+    serials = set()
+    problem = ""
     try:
         lines = text_of(path.read_bytes()).splitlines() if path.exists() else []
     except OSError as error:
@@ -264,7 +268,8 @@ def _present(server: ssl.SSLContext, client: ssl.SSLContext) -> Certificate:
     Raises:
         ssl.SSLError: it cannot be used.
     """
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     sides = [
         client.wrap_bio(to_client, to_server),
         server.wrap_bio(to_server, to_client, server_side=True),

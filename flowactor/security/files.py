@@ -34,7 +34,8 @@ def write_file(path: Path, data: bytes, *, is_secret: bool = False) -> None:
         ConfigurationError: it cannot be written.
     """
     temporary = path.with_name(f".{path.name}.flowactor-new")
-    flags, mode = os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if is_secret else 0o644
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
+    mode = 0o600 if is_secret else 0o644
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         temporary.unlink(missing_ok=True)

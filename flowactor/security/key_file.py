@@ -145,7 +145,8 @@ class KeyFile(Keys):
         if ring != self.ring:
             self.ring = ring
             self._announce()
-        self._state, self.problem = state, ""
+        self._state = state
+        self.problem = ""
 
     def _announce(self) -> None:
         self._loaded(self.ring)
@@ -162,7 +163,8 @@ class KeyFile(Keys):
                 )
 
     def _check_successor(self, ring: KeyRing) -> None:
-        before, active = self.ring, self.ring.active
+        before = self.ring
+        active = self.ring.active
         if ring.hmac_key != before.hmac_key:
             change = "was created separately from the file that this node started with"
         elif active is None:

@@ -78,7 +78,8 @@ class Tokens:
 
     def find(self, token: str) -> Account | None:
         """The account of a token, or None. Takes equally long for every wrong token."""
-        given, found = _digest(token), None
+        given = _digest(token)
+        found = None
         for digest, account in self.known:
             if hmac.compare_digest(digest, given):
                 found = account
@@ -158,7 +159,8 @@ class TokenFile:
         for line in text.splitlines():
             with suppress(ConfigurationError):
                 known.append(_parse_line(line, ""))
-        self._read, self._problem = (state, Tokens(tuple(known))), ""
+        self._read = (state, Tokens(tuple(known)))
+        self._problem = ""
         Tokens.parse(text, str(self.path))
 
     def find(self, token: str) -> Account | None:

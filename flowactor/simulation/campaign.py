@@ -158,8 +158,14 @@ def run_campaign(
     """
     digests: dict[int, str] = {}
     failures: list[FailedSeed] = []
-    marks, events, points, virtual_seconds, real_seconds = Coverage(), 0, 0, 0.0, 0.0
-    runs, waiting, failed = 0, Counter[str](), Counter[str]()
+    marks = Coverage()
+    events = 0
+    points = 0
+    virtual_seconds = 0.0
+    real_seconds = 0.0
+    runs = 0
+    waiting = Counter[str]()
+    failed = Counter[str]()
     begun = now()
     for outcome in outcomes:
         real_seconds += now() - begun

@@ -378,7 +378,8 @@ class Machines(ABC, Generic[M]):
 
     def _set(self, node: int) -> None:
         """Set the disk to the combined effect of all its active faults."""
-        disk, broken = self.machines[node].disk, self._broken[node]
+        disk = self.machines[node].disk
+        broken = self._broken[node]
         disk.pace.slow(sum(fault.seconds for fault in broken if isinstance(fault, DiskSlow)))
         disk.full = any(isinstance(fault, DiskFull) for fault in broken)
         lasting = any(isinstance(fault, SyncError) and fault.lasting for fault in broken)

@@ -44,7 +44,8 @@ class Failure:
         """Describe the exception that ended a run."""
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
-        place, lines = "", ""
+        place = ""
+        lines = ""
         match error:
             case CheckFailed():
                 checker = error.checker
@@ -56,9 +57,11 @@ class Failure:
             case SimulationEscape():
                 checker = ESCAPE
             case AssertionError():
-                checker, place = "assertion", _place(error)
+                checker = "assertion"
+                place = _place(error)
             case _:
-                checker, place = type(error).__name__, _place(error)
+                checker = type(error).__name__
+                place = _place(error)
         message = str(error).removeprefix(f"{checker}: ") + place + lines
         return cls(checker, message, at_seconds, lines)
 

@@ -612,7 +612,8 @@ class WindingDown:
         """``ids`` are the ids of all runs. Returns True after progress that deserves new
         patience.
         """
-        names, before = list(ids), len(self._paused)
+        names = list(ids)
+        before = len(self._paused)
         for actor in names:
             kind, name = actor_of(actor)
             if kind == SCHEDULE_TYPE and (

@@ -137,7 +137,8 @@ class RunContext:
 
     def _begin(self, one: Fault | Change) -> None:
         self._begun += 1
-        number, last = self._begun, self.scenario.seconds
+        number = self._begun
+        last = self.scenario.seconds
         self._tell(one, 1)
         if hasattr(one, "until"):
             self._active[number] = one

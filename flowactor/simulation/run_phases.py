@@ -74,7 +74,9 @@ class SimulationRun:
         Raises:
             CheckFailed: an invariant is violated.
         """
-        context, scenario, healed = self.context, self.context.scenario, trio.Event()
+        context = self.context
+        scenario = self.context.scenario
+        healed = trio.Event()
         self.cluster.open()
         context.enter(self.cluster)
         self.clients.begin(scenario.acts)

@@ -215,7 +215,8 @@ class _Search:
         failure = self._runner(candidate).failure
         same = failure is not None and failure.checker == self._checker
         if failure is not None and same:
-            self.best, self.failure = candidate, failure
+            self.best = candidate
+            self.failure = failure
         self._progress(
             ShrinkProgress(
                 self.executions, self._budget, len(self.best.faults), len(self.best.acts)
@@ -374,7 +375,8 @@ def _simplest(
         for candidate in simpler(items[place]):
             changed = (*items[:place], candidate, *items[place + 1 :])
             if keeps(changed):
-                items, searching = changed, True
+                items = changed
+                searching = True
                 break
 
 

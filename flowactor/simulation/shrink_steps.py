@@ -38,7 +38,8 @@ def rounder(value: float) -> Iterator[float]:
     digits = _decimals(value)
     candidates = [0.0]
     for fewer in range(digits):
-        nearest, unit = round(value, fewer), 10.0**-fewer
+        nearest = round(value, fewer)
+        unit = 10.0**-fewer
         candidates += [nearest, round(nearest + (unit if nearest < value else -unit), fewer)]
     candidates += [round(value * share, digits) for share in SHRINKING]
     if not digits and abs(value) <= 10:

@@ -98,7 +98,8 @@ class Trace:
         return self._hash.hexdigest()
 
     def _fold(self) -> None:
-        chunk, self._chunk = self._chunk, []
+        chunk = self._chunk
+        self._chunk = []
         if self._keep:
             self.lines.extend(chunk)
         self.count += len(chunk)

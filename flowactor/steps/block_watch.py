@@ -128,7 +128,8 @@ class BlockWatch:
         self._loops: Final[dict[WatchedLoop, Enrolled]] = {}
         self._places: Final[set[str]] = set()
         self._wake: Final[TimedQueue[None]] = TimedQueue()
-        self._rests, self._is_closed = True, False
+        self._rests = True
+        self._is_closed = False
         Thread(
             target=keep_running, args=(self._run,), name="flowactor step watch", daemon=True
         ).start()
@@ -166,12 +167,15 @@ class BlockWatch:
                     self._back.flush()
                 looks_without_bodies = 0 if self._slots.taken else looks_without_bodies + 1
                 if looks_without_bodies > _LOOKS_WITHOUT_BODIES_MAX:
-                    self._rests, looks_without_bodies = True, 0
+                    self._rests = True
+                    looks_without_bodies = 0
                     if self._slots.taken:  # a body that began just now wakes nobody
                         self._rests = False
 
     def _look(self, loop: WatchedLoop) -> None:
-        turn, block, now_ns = loop.turn(), loop.block, self._clock.monotonic_ns()
+        turn = loop.turn()
+        block = loop.block
+        now_ns = self._clock.monotonic_ns()
         if block is not None:
             seconds = (now_ns - block.since_ns) / NANOSECONDS
             if seconds >= BLOCKED_REPORT_SECONDS and not block.is_known:

@@ -107,9 +107,11 @@ class _ThisLoop:
         await trio.lowlevel.checkpoint_if_cancelled()  # a node that has stopped begins no body
         if not job.take(self):
             return
-        call, outcome = job.call, None
+        call = job.call
+        outcome = None
         in_asyncio = (call.loop or self._default_loop) == "asyncio" and not call.is_plain
-        real, scope = REAL_STEPS.get(), scope_of(job)
+        real = REAL_STEPS.get()
+        scope = scope_of(job)
         try:
             if real is not None:
                 outcome = await real.perform(call, job.info, scope, _STOPS)

@@ -81,7 +81,8 @@ class Job:
     def deadline(self, now: float) -> float:
         """The earliest time at which the body can exceed its time limit."""
         assert self.seconds is not None, "only for a job with a time limit"
-        since, deadline = self._waiting_since, min(now, self.begun) + self.seconds + self.waited
+        since = self._waiting_since
+        deadline = min(now, self.begun) + self.seconds + self.waited
         if since is None or since >= deadline:
             return deadline
         return now + max(LOOK_SECONDS, min(self.seconds, deadline - since))
@@ -96,7 +97,8 @@ class Job:
         outcome, and runs under the next owner. In the node's event loop.
         """
         if not self.is_taken:
-            ended, self.ended = self.ended, lambda: None
+            ended = self.ended
+            self.ended = lambda: None
             ended()
 
     def settle(self, outcome: Outcome | None) -> None:
@@ -133,7 +135,9 @@ class BegunJob:
     __slots__ = ("_job", "_place", "outcome")
 
     def __init__(self, job: Job, place: BodyRunner) -> None:
-        self._job, self._place, self.outcome = job, place, job.outcome
+        self._job = job
+        self._place = place
+        self.outcome = job.outcome
         _begin(job, place)
 
     def result(self) -> Outcome | None:

@@ -49,7 +49,8 @@ class ReportWriter:
         """Send one message."""
         sender = os.getpid(), next(self._numbers)
         for start in range(0, len(data) or 1, _CHUNK_BYTES):
-            chunk, is_last = data[start : start + _CHUNK_BYTES], start + _CHUNK_BYTES >= len(data)
+            chunk = data[start : start + _CHUNK_BYTES]
+            is_last = start + _CHUNK_BYTES >= len(data)
             head = _HEAD.pack(*sender, kind if is_last else ReportKind.PART, len(chunk))
             os.write(self._descriptor, head + chunk)
 

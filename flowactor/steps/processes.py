@@ -133,7 +133,8 @@ class _Worker:
             reading, writing = os.pipe()
             self._reports, reports = FileIO(reading, "r"), FileIO(writing, "w")
             self._own(ours, self._reports, theirs, reports)
-            self._ours, self._theirs = ours.pop_all(), theirs.pop_all()
+            self._ours = ours.pop_all()
+            self._theirs = theirs.pop_all()
         self._descriptors: Final = lifeline.fileno(), jobs.fileno(), reports.fileno()
         self._reading: Final = trio.CancelScope()
         self._unsent = b""  # the preparation goes before the first job
@@ -206,7 +207,8 @@ class _Worker:
     async def _send(self, call: StepCall, info: StepInfo) -> None:
         job = WorkerJob.of(call, info)
         await self._started.wait()
-        data, self._unsent = memoryview(self._unsent + pickle.dumps(job)), b""
+        data = memoryview(self._unsent + pickle.dumps(job))
+        self._unsent = b""
         with suppress(OSError, trio.ClosedResourceError):  # the worker has ended: ``live`` says how
             while data and self.is_usable:
                 await trio.lowlevel.wait_writable(self._jobs)
@@ -245,7 +247,8 @@ class _Worker:
                 event.set()
 
     async def _start(self) -> trio.Process:
-        interpreter, data = choose_interpreter(), preparation()
+        interpreter = choose_interpreter()
+        data = preparation()
         self._unsent = pickle.dumps(data)
         tracker = await trio.to_thread.run_sync(resource_tracker.getfd)
         assert tracker is not None, "it was started"
@@ -266,7 +269,8 @@ class _Worker:
 
     async def _read(self) -> None:
         """Take reports until the worker has ended. Log handlers may block, so they get a thread."""
-        reader, one_thread = ReportReader(), trio.CapacityLimiter(1)
+        reader = ReportReader()
+        one_thread = trio.CapacityLimiter(1)
         while True:
             await trio.lowlevel.wait_readable(self._reports)
             data = self._reports.read(_READ_BYTES)

@@ -110,7 +110,8 @@ class AttemptReports:
         """See ``Reporter``."""
         self.alive_at = self._now()
         if self.reports_begin:
-            self.reports_begin, self._has_begun = False, True
+            self.reports_begin = False
+            self._has_begun = True
             self._signal()
 
     def set_waiting(self, is_waiting: bool) -> None:
@@ -133,7 +134,8 @@ class AttemptReports:
         self.heartbeats += 1
         if self._counts() and details and self.is_recorded:
             with self._lock:
-                before, self._details = self._details, details
+                before = self._details
+                self._details = details
             if not before or self.alive_at >= self._details_at:
                 self._signal()
 
@@ -145,7 +147,8 @@ class AttemptReports:
 
     def last_lines(self) -> tuple[LogLine, ...]:
         """The newest lines that fit into ``ATTEMPT_LOG_BYTES_MAX``. None gets over half of that."""
-        kept, room = list[LogLine](), ATTEMPT_LOG_BYTES_MAX
+        kept = list[LogLine]()
+        room = ATTEMPT_LOG_BYTES_MAX
         for line in reversed(self._lines):
             text = shortened(line.text, ATTEMPT_LOG_BYTES_MAX // 2)
             room -= len(f"{line.level}{line.step}{text}".encode()) + _LINE_BYTES
@@ -235,7 +238,8 @@ class AttemptReports:
 
     def take_holder(self) -> str:
         """The holder for the next report, if any."""
-        holder, self._holder = self._holder, ""
+        holder = self._holder
+        self._holder = ""
         return holder
 
     def take_begin(self) -> bool:
@@ -286,7 +290,8 @@ class AttemptReports:
             return ()
         with self._lock:
             values_taken = self.values_sent - len(self._values)
-        taken, size = list[tuple[str, bytes]](), 0
+        taken = list[tuple[str, bytes]]()
+        size = 0
         for values_sent, key, value, _ in self._checkpoints:
             if values_sent > values_taken or size >= _REPORT_BYTES:
                 break
@@ -313,21 +318,26 @@ class AttemptReports:
         stay: the result may yet be lost, and the next attempt would repeat these values.
         """
         if not self._values:
-            self._details, self._holder, self._has_begun = b"", "", False
+            self._details = b""
+            self._holder = ""
+            self._has_begun = False
 
     def take(self) -> tuple[bytes, tuple[tuple[str, bytes], ...]]:
         """The details and the values of the next report; both empty if none is due. Details never
         overtake values, so an attempt that continues from them leaves no gap in a stream.
         """
         values: list[tuple[str, bytes]] = []
-        details, now, self._is_signalled = b"", self._now(), False
+        details = b""
+        now = self._now()
+        self._is_signalled = False
         with self._lock:
             rest = self._size - _REPORT_BYTES
             while self._values and self._size > rest:
                 values.append(self._values.popleft())
                 self._size -= size_of_value(*values[-1])
             if not self._values and (values or self.is_over or now >= self._details_at):
-                details, self._details = self._details, b""
+                details = self._details
+                self._details = b""
         if details and not values:
             earliest = now - _DETAILS_BURST * _DETAILS_SECONDS
             self._details_at = max(self._details_at, earliest) + _DETAILS_SECONDS

@@ -128,7 +128,8 @@ class TakenSlots:
 
     def keep(self, count: int) -> None:
         """Return all slots but ``count``, before the body begins."""
-        spare, self.count = self.count - count, count
+        spare = self.count - count
+        self.count = count
         TakenSlots(self._slots, spare).release()
 
     def abandon(self) -> None:

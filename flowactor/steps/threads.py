@@ -44,7 +44,8 @@ class WorkerThreads:
         """See ``BodyRunner``. Nothing can end a thread."""
 
     def _launch(self, job: Job, context: Context, paced: PacedBody) -> None:
-        body, name = partial(context.run, self._live, job, paced), f"flowactor step {job.info.name}"
+        body = partial(context.run, self._live, job, paced)
+        name = f"flowactor step {job.info.name}"
         trio.lowlevel.start_thread_soon(body, lambda ended: ended.unwrap(), name)
 
     def _refuse(self, job: Job, error: RuntimeError) -> None:

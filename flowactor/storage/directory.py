@@ -76,7 +76,8 @@ class DirectoryDisk:
         flags = apsw.SQLITE_OPEN_READONLY
         if not readonly:
             flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE
-        path, vfs = str(self._path / name), self._vfs
+        path = str(self._path / name)
+        vfs = self._vfs
         if vfs is None and self._lock.is_by_range:
             if name == LOG_FILE:
                 vfs = _UNLOCKED_VFS

@@ -78,7 +78,8 @@ def _is_leftover(name: str, names: list[str], generations: Mapping[GroupId, int]
     match = state or _INCOMING.fullmatch(name)
     if match is None:
         return _COPY.fullmatch(name) is not None
-    group, generation = GroupId(int(match[1])), int(match[2] or 0)
+    group = GroupId(int(match[1]))
+    generation = int(match[2] or 0)
     current = generations.get(group)
     if current is None or (state and generation == current):
         return False

@@ -52,7 +52,8 @@ class WritePlan:
             self._cut(group, tail, write.truncate_from)
         if (state := write.hard_state) is not None:
             self._set_hard_state(group, tail, state)
-        term_max, index = tail.hard_state.term, tail.last_index
+        term_max = tail.hard_state.term
+        index = tail.last_index
         if tail.start.term > term_max:
             raise AssertionError(f"group {group}: a snapshot of a term not yet durable")
         for entry in write.entries:
@@ -71,7 +72,8 @@ class WritePlan:
         """Begin the log after ``snapshot``. Rows up to there are marked as doomed and deleted
         later, because that could take long.
         """
-        durable, index = self._tail_of(group), snapshot.index
+        durable = self._tail_of(group)
+        index = snapshot.index
         before = durable.start
         kept = max(tail.hard_state.commit, before.index)
         if kept > index:
@@ -80,14 +82,16 @@ class WritePlan:
             raise AssertionError(f"group {group}: two snapshots in one group commit")
         self._drop_planned(group, tail, 1)
         last = min(durable.last_index, self.cuts.pop(group, durable.last_index + 1) - 1)
-        first, doomed_last = before.doomed_first, before.doomed_last
+        first = before.doomed_first
+        doomed_last = before.doomed_last
         if before.is_clear or doomed_last == before.index:
             first = before.index + 1 if before.is_clear else first
             doomed_last = min(last, index)
         if doomed_last < durable.last_index:
             self.cuts[group] = doomed_last + 1
         if doomed_last < first:
-            first, doomed_last = index + 1, index
+            first = index + 1
+            doomed_last = index
         tail.last_index = index
         tail.start = self.starts[group] = LogStart(
             index=index,

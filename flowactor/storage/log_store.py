@@ -199,7 +199,8 @@ class LogStore:
                 f"{self._where} has group {group} already, which was not created with"
                 f" {configuration}"
             )
-        start, hard_state = evolve(tail.start, configuration=encoded), tail.hard_state
+        start = evolve(tail.start, configuration=encoded)
+        hard_state = tail.hard_state
         with self._guarded(), transaction(self._connection):
             self._connection.execute(_PUT_START, start.row(group))
             self._connection.execute(insert(1), hard_state_row(group, hard_state))
@@ -217,7 +218,8 @@ class LogStore:
         if group not in self._initial_bytes:
             return
         tail = self._tail(group)
-        hard_state, last = tail.hard_state, (tail.start.term, tail.start.index)
+        hard_state = tail.hard_state
+        last = (tail.start.term, tail.start.index)
         with translated(self._where):
             for entry in self._entries(group, tail.last_index, tail.last_index):
                 last = (entry.term, entry.index)
@@ -244,7 +246,8 @@ class LogStore:
         with translated(self._where):
             tail = self._tail(group)
             newest_first: list[Entry] = []
-            previous_term, spare = tail.start.term, cache_bytes_max
+            previous_term = tail.start.term
+            spare = cache_bytes_max
             for entry in self._entries(group, 1, tail.last_index, descending=True):
                 if entry.index <= applied:
                     spare -= size_bytes(entry)
@@ -370,7 +373,8 @@ class LogStore:
         last, slice_bytes = self._next_slice(group, start)
         if (last, start) == (start.doomed_first - 1, before):
             return False
-        first, start = start.doomed_first, evolve(start, doomed_first=last + 1)
+        first = start.doomed_first
+        start = evolve(start, doomed_first=last + 1)
         with self._guarded(), transaction(self._connection):
             self._connection.execute(_PUT_START, start.row(group))
             self._connection.execute(_DELETE, (group, first, last))
@@ -502,10 +506,13 @@ class LogStore:
         def ask(sql: str) -> list[Any]:
             return self._connection.execute(sql, (group,)).fetchall()
 
-        hard_state, start, deleted = HardState(), LogStart(), (0, 0)
+        hard_state = HardState()
+        start = LogStart()
+        deleted = (0, 0)
         for row in ask("SELECT * FROM dropped WHERE grp = ?"):
             dropped = Dropped.from_row(row, self._where)
-            start, hard_state = LogStart(generation=dropped.generation), dropped.hard_state
+            start = LogStart(generation=dropped.generation)
+            hard_state = dropped.hard_state
             deleted = (dropped.last_term, dropped.last_index)
         for row in ask("SELECT * FROM entry WHERE grp = ? AND idx = 0"):
             hard_state = hard_state_of(row, self._where)

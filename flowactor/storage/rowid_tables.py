@@ -96,7 +96,9 @@ class TableConversion:
         yield from self._drop(old)
 
     def _copy(self, new: str) -> Work[None]:
-        execute, table, key = self.connection.execute, self.table, ", ".join(self.key)
+        execute = self.connection.execute
+        table = self.table
+        key = ", ".join(self.key)
         same_key = " AND ".join(f"{column} = OLD.{column}" for column in self.key)
         with self.guard(), transaction(self.connection):
             self.create(new)
@@ -151,10 +153,12 @@ class TableConversion:
         key = ", ".join(self.key)
         sql = f"SELECT {key}, length({self.large}) FROM {table} WHERE {self._beyond(after)}"
         cursor: Any = self.connection.execute(f"{sql} ORDER BY {key}", after)
-        last, size_bytes = (), 0
+        last = ()
+        size_bytes = 0
         with closing(cursor):
             for count, row in enumerate(cursor, 1):
-                last, size_bytes = row[:-1], size_bytes + (row[-1] or 0)
+                last = row[:-1]
+                size_bytes = size_bytes + (row[-1] or 0)
                 if count == SLICE_ROWS or size_bytes >= SLICE_BYTES:
                     return last, False
         return last, True

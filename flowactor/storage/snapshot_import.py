@@ -189,7 +189,9 @@ class IncomingSnapshot:
         return self._offset
 
     def _begun(self) -> tuple[Image, File, File]:
-        image, receipt, state = self._image, self._receipt, self._state
+        image = self._image
+        receipt = self._receipt
+        state = self._state
         assert image is not None, "begin first"
         assert receipt is not None, "begin first"
         assert state is not None, "begin first"

@@ -99,7 +99,8 @@ class StateFiles:
         Raises: like ``StateStore``.
         """
         self.drop_copy()
-        before, self._incoming = self._current, None
+        before = self._current
+        self._incoming = None
         self._generation += 1
         self._current = self._open()
         before.discard(_ignore)

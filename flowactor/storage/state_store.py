@@ -168,7 +168,9 @@ class StateStore:
 
     def scan(self, table: str, prefix: Sequence[Any] = ()) -> list[_Row]:
         """See ``ports.RowReader``."""
-        sql, start, width = self._sql[table], tuple(prefix), len(prefix)
+        sql = self._sql[table]
+        start = tuple(prefix)
+        width = len(prefix)
         if width == sql.key_width:
             values = self.get(table, start)
             return [] if values is None else [(*start, *values)]
@@ -184,7 +186,8 @@ class StateStore:
 
     def page(self, table: str, prefix: Sequence[Any], start: Any, limit: int) -> list[_Row]:
         """See ``ports.RowReader``."""
-        sql, lowest = self._sql[table].page(len(prefix)), (*prefix, start)
+        sql = self._sql[table].page(len(prefix))
+        lowest = (*prefix, start)
         newer = self._newer(table, prefix)
         return merged_page(lambda most: self.select(sql, (*lowest, most)), newer, lowest, limit)
 
@@ -223,12 +226,14 @@ class StateStore:
         if self._discarded:
             done(self._unavailable())
             return
-        worker, connection = self._worker, self._writer
+        worker = self._worker
+        connection = self._writer
         if not self._disk.exclusive():
             if self._background is None:
                 self._background = self._disk.connect(self._name, readonly=True)
                 self._background.set_busy_timeout(BUSY_MILLISECONDS)
-            worker, connection = self._read_worker, self._background
+            worker = self._read_worker
+            connection = self._background
         worker.submit(partial(read_consistently, connection, self._where, job), done)
 
     def _unavailable(self) -> Unavailable:
@@ -389,7 +394,8 @@ class StateStore:
 
     def _begin(self) -> None:
         self._busy = True
-        self._done_now, self._done_next = self._done_next, []
+        self._done_now = self._done_next
+        self._done_next = []
         self._take_waiting()
         self._worker.submit(self._write_out, self._written_out)
 
@@ -406,7 +412,8 @@ class StateStore:
         self._applied_index = self._flushing_index
         for rows in self._flushing.values():
             rows.clear()
-        finished, self._done_now = self._done_now, []
+        finished = self._done_now
+        self._done_now = []
         for done in finished:
             done()
         if outcome:

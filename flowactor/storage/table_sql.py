@@ -48,7 +48,8 @@ class TableSql:
     def page(self, width: int) -> str:
         """Like ``scan``, with the lowest value of the next key column and a limit."""
         equal = "".join(f"{column} = ? AND " for column in self._keys[:width])
-        where, order = f"{equal}{self._keys[width]} >= ?", ", ".join(self._keys)
+        where = f"{equal}{self._keys[width]} >= ?"
+        order = ", ".join(self._keys)
         # With a bare parameter as its limit, SQLite would compile the statement at each use.
         return f"SELECT * FROM {self._table} WHERE {where} ORDER BY {order} LIMIT ? + 0"
 
@@ -190,7 +191,9 @@ def _create_tally(connection: apsw.Connection, table: Table, columns: tuple[str,
     name = "_".join((table.name, "per", *columns))
     if connection.table_exists("main", name):
         return
-    tally, rows, kinds = _name(name), _name(table.name), dict(table.key + table.columns)
+    tally = _name(name)
+    rows = _name(table.name)
+    kinds = dict(table.key + table.columns)
     listed, new, old = (
         ", ".join(row + _name(column) for column in columns) for row in ("", "NEW.", "OLD.")
     )

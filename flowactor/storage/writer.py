@@ -252,7 +252,9 @@ class LogWriter:
         # Clear the flag before emptying the queue: a ``submit`` that still sees it set has added
         # its write already, and this job takes it.
         self._job_queued = False
-        batch, writes, outcome = [], [], _Persisted([], [], False)
+        batch = []
+        writes = []
+        outcome = _Persisted([], [], False)
         for _ in range(len(self._waiting)):
             batch.append(waiting := self._waiting.popleft())
             writes.append(waiting[:2])

@@ -105,7 +105,8 @@ class ObjectStore:
     def _put_chunks(self, key: str, data: Iterable[bytes]) -> int:
         """Returns the size of the object."""
         raised: list[BaseException] = []
-        size, is_abandoned = 0, False
+        size = 0
+        is_abandoned = False
 
         def chunks() -> Iterator[bytes]:
             nonlocal size
@@ -261,7 +262,8 @@ class ObjectStore:
         return obstore.store
 
     def _open(self, obstore: Any, upload_bytes: int) -> Any:
-        settings, options = self._settings(), dict(self._options)
+        settings = self._settings()
+        options = dict(self._options)
         for name, value in settings.items():
             # obstore panics if it has to put such a value into a header.
             if re.search("access_key|token$|region", name.lower()) and not value.isprintable():

@@ -165,7 +165,8 @@ class ActorHandle(Generic[A]):
         """
         if limit is not None and (type(limit) is not int or limit < 1):
             raise InvalidInput(f"limit is {limit!r:.80}, but it must be 1 or more, or None for all")
-        run, found = self._run, list[FailedMessage]()
+        run = self._run
+        found = list[FailedMessage]()
         while wanted := PAGE_ITEMS_MAX if limit is None else limit - len(found):
             body = ReadFailedMessages(run.id, run.run_id, after, wanted)
             page = expect(run._sender.read(body), FailedMessagePage)  # noqa: SLF001

@@ -82,7 +82,8 @@ class ClusterVariable(Generic[T]):
                 with noting_differences() as found:
                     held = versioned(view, self._type)
                 value = function(held.value)
-                where, encode = f"variable {self.name!r}", partial(self._encode, value)
+                where = f"variable {self.name!r}"
+                encode = partial(self._encode, value)
                 stored = view.value or b""
                 data = payloads.replacement_of(stored, encode, self._type, where, found.kept)
                 found.kept.check(where)

@@ -150,7 +150,8 @@ class WorkflowHandle(Generic[R]):
         """
         call = typed_calls.handler_call(HandlerKind.SIGNAL, signal, args)
         first = typed_calls.start_of(start, self.id, self._sender.entropy)
-        run_id, signal_id = "" if first else self.run_id, checked_signal_id(id)
+        run_id = "" if first else self.run_id
+        signal_id = checked_signal_id(id)
         self._sender.change(
             SignalRun(self.id, run_id, call.name, call.arguments, first, id=signal_id)
         )
@@ -207,10 +208,8 @@ class WorkflowHandle(Generic[R]):
         """
         call = typed_calls.handler_call(HandlerKind.UPDATE, update, args)
         entropy = self._sender.entropy
-        chosen, first = (
-            updates.update_id(id, entropy),
-            typed_calls.start_of(start, self.id, entropy),
-        )
+        chosen = updates.update_id(id, entropy)
+        first = typed_calls.start_of(start, self.id, entropy)
         body = UpdateRun(
             self.id, "" if first else self.run_id, chosen, call.name, call.arguments, first
         )
@@ -482,12 +481,14 @@ class WorkflowHandle(Generic[R]):
 
         The reader raises ``NotFound`` if the run does not exist or the next value has been dropped.
         """
-        run, decode = (self.id, self.run_id), typed_calls.decoder_of(stream)
+        run = (self.id, self.run_id)
+        decode = typed_calls.decoder_of(stream)
         return StreamReader(self._sender, run, stream.name, decode, after, follow=follow)
 
     def stream_json(self, name: str, *, after: int = 0, follow: bool = True) -> StreamReader[Any]:
         """Like ``stream``, with JSON values."""
-        run, decode = (self.id, self.run_id), payloads.payload_to_json
+        run = (self.id, self.run_id)
+        decode = payloads.payload_to_json
         return StreamReader(self._sender, run, name, decode, after, follow=follow)
 
     def events(self, *, follow: bool = True) -> RunEventStream:

@@ -102,7 +102,8 @@ class Selection:
             repair: the step whose failed calls the forks repeat.
         """
         run_id = RunId(self._sender.entropy.token_hex(16))
-        ids, criteria = (f"bulk-{run_id}", run_id), reached_by(self._criteria, action)
+        ids = (f"bulk-{run_id}", run_id)
+        criteria = reached_by(self._criteria, action)
         if action in ("signal", "update") and isinstance(arguments, str):
             arguments = attach_context_to_json(arguments)
         given = (arguments, "") if isinstance(arguments, bytes) else (b"", arguments)

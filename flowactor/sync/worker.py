@@ -110,7 +110,8 @@ class Worker:
         """Drain the worker and stop it. Does nothing if it is not running."""
         notice_fork()
         with self._lock:
-            thread, self._thread = self._thread, None
+            thread = self._thread
+            self._thread = None
             _STARTED.discard(self)
             if thread is None:
                 return

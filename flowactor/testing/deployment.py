@@ -147,14 +147,17 @@ async def check_deployment(
     """
     sealer = sealer_of(keys)
     counts = (await client.select(type=types or None, status=_OPEN).page(0)).counts
-    sizes, missing = Counter[str](), {}
+    sizes = Counter[str]()
+    missing = {}
     for name, _, count in counts:
         sizes[name] += count
     for name in list(sizes):
         newest = (await client.select(type=name, status=_OPEN).page(1)).runs
         if newest and newest[0].version == ACTOR_VERSION and not app.find(name, ACTOR_VERSION):
             missing[name] = sizes.pop(name)
-    checked, found, notes = 0, [], _Notes()
+    checked = 0
+    found = []
+    notes = _Notes()
     for name in sizes:
         async for run in client.select(type=name, status=_OPEN):
             if result := await _check(app, client, run, sealer, strict, notes):
@@ -227,7 +230,8 @@ class _Notes:
 
     def judged(self) -> tuple[list[str], list[str]]:
         """The unstable defaults that would make replays differ, and all warnings."""
-        unstable, warnings = list[str](), list[str]()
+        unstable = list[str]()
+        warnings = list[str]()
         for (cls, name), where in (self.filled | self.replayed).items():
             if (verdict := has_unstable_default(cls, name)) is not False:
                 text = f"{where}: {unstable_default(cls, name, is_certain=bool(verdict))}"
@@ -299,7 +303,8 @@ def _stopped_schedules(app: App, views: Iterable[ScheduleView]) -> dict[str, str
 def _unreadable_schedules(app: App, views: Iterable[ScheduleView], notes: _Notes) -> dict[str, str]:
     unreadable = {}
     for view in _staying(app, views):
-        call, name = view.schedule.call, f"schedule {view.name}"
+        call = view.schedule.call
+        name = f"schedule {view.name}"
         try:
             with notes.reading(name, is_replayed=False), suppress(UnknownWorkflowType):
                 definition = app.get(call.name, call.version)
@@ -366,7 +371,8 @@ async def _inbox_of(client: Client, run: RunView) -> list[EventView]:
 
 async def rows_of(client: Client, run: RunView) -> Sequence[tuple[bytes, bytes]]:
     """Read the stored state of an active or idle actor."""
-    rows, start = list[tuple[bytes, bytes]](), b""
+    rows = list[tuple[bytes, bytes]]()
+    start = b""
     while start < PAST_ALL:
         body = ReadActorRows(run.workflow_id, run.run_id, start)
         page = expect(await client._sender.read(body), ActorRowsPage)  # noqa: SLF001  # no public API

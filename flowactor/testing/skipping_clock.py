@@ -283,13 +283,15 @@ class SkippingClock:
             await self._until_idle(node)
 
     async def _until_idle(self, node: Assembly) -> None:
-        quiet, seen = 0, list[int]()
+        quiet = 0
+        seen = list[int]()
         groups = node.replicas.groups
         with trio.move_on_after(self._busy_seconds):
             while quiet < IDLE_POLLS:
                 await trio.sleep(POLL_SECONDS)
                 groups = node.replicas.groups
-                before, seen = seen, [group.applied for group in groups.values()]
+                before = seen
+                seen = [group.applied for group in groups.values()]
                 runtimes = [node.runtimes[key] for key in groups]
                 is_idle = runtimes and seen == before and all(map(_is_idle, runtimes))
                 quiet = quiet + 1 if is_idle else 0

@@ -143,7 +143,8 @@ def step_attempt(
     else:
         given = (checkpoints or {}).items()
         recorded = {key: payloads.encode_exact(value, None, key) for key, value in given}
-    reports, run_id = _Reports(details, recorded), RunId("0" * 32)
+    reports = _Reports(details, recorded)
+    run_id = RunId("0" * 32)
     info = StepInfo(
         "test",
         run_id,
@@ -171,10 +172,12 @@ def next_attempt() -> AbstractContextManager[None]:
     attempts report.
     """
     info: Any = current_step()
-    reports, checkpoints = info.reporter, Checkpoints()
+    reports = info.reporter
+    checkpoints = Checkpoints()
     checkpoints._names.update(deepcopy(info.checkpoints._names))  # noqa: SLF001  # earlier calls
     lists = reports.details, reports.values
-    starts, usual = [len(each) for each in lists], reports.last_details
+    starts = [len(each) for each in lists]
+    usual = reports.last_details
 
     @contextmanager
     def retrying() -> Iterator[None]:

@@ -64,7 +64,8 @@ async def _names(client: Client) -> AsyncIterator[str]:
 
 
 def _check(name: str, data: bytes, found: VariableFindings) -> None:
-    hint, unknown = Any, []
+    hint = Any
+    unknown = []
     if tail := split_description(data)[1]:
         types = stored_types(tail)
         hint = _hint_for(types.root, types)

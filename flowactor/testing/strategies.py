@@ -172,7 +172,8 @@ def _schedules(
     """Cached, because creating a strategy takes longer than drawing from it."""
     each = [_fault(k, nodes, seconds) for k in kinds if nodes > 1 or k not in NETWORK_KINDS]
     if workers:
-        worker, span = _one(st.sampled_from(workers)), _spans(seconds)
+        worker = _one(st.sampled_from(workers))
+        span = _spans(seconds)
         each += [_made(f.WORKER_KINDS[k], worker, span) for k in kinds if k in f.WORKER_KINDS]
     if not each:
         return st.just(())
@@ -205,7 +206,8 @@ def _contradict(one: Fault, other: Fault) -> bool:
 
 def _fault(kind: str, nodes: int, seconds: float) -> st.SearchStrategy[Fault]:
     make: Callable[..., Fault] = KINDS[kind]
-    node, span = _one(st.integers(1, nodes)), _spans(seconds)
+    node = _one(st.integers(1, nodes))
+    span = _spans(seconds)
     at = span.map(lambda both: both[:1])
     match kind:
         case "crash" | "pause" | "wipe" | "disk-stall" | "disk-full":

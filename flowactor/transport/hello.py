@@ -186,7 +186,8 @@ async def greet(
     mine = attrs.evolve(mine, secured=bool(secret))
     limit = 0
     if isinstance(connection, FrameLimited):
-        limit, connection.frame_bytes_max = connection.frame_bytes_max, HELLO_BYTES_MAX
+        limit = connection.frame_bytes_max
+        connection.frame_bytes_max = HELLO_BYTES_MAX
     try:
         with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
             theirs = await _exchange(connection, mine, accept, gone, secret)

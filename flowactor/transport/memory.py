@@ -136,7 +136,8 @@ class MemoryTransport:
         listener = self._network.listeners.get(address)
         if listener is None:
             raise Unavailable(f"cannot connect to {address}: nothing is listening there")
-        there, back = _Pipe(), _Pipe()
+        there = _Pipe()
+        back = _Pipe()
         listener(MemoryConnection(there, back, self._name))
         return MemoryConnection(back, there, address)
 

@@ -32,7 +32,8 @@ def pack(messages: Sequence[bytes], bytes_target: int = FRAME_BYTES_TARGET) -> l
     for message in messages:
         if batch and (size + len(message) > bytes_target or len(batch) == FRAME_MESSAGES_MAX):
             frames.append(records.join(batch))
-            batch, size = [], 0
+            batch = []
+            size = 0
         batch.append(message)
         size += len(message)
     if batch:

@@ -180,7 +180,8 @@ async def _connect(open_stream: Callable[[], Awaitable[trio.SocketStream]]) -> t
     """
     tries = 0
     while True:
-        forks, tries = FORKS.events, tries + 1
+        forks = FORKS.events
+        tries = tries + 1
         stream = await open_stream()
         hide_from_forks(stream.socket)
         if FORKS.events == forks or tries == _CONNECTS_MAX:

@@ -304,7 +304,8 @@ class Tls:
         no longer trusted, even if nothing is being sent on them. Never returns.
         """
         self._is_watched = True
-        reported, problem = None, ""
+        reported = None
+        problem = ""
         while True:
             try:
                 await trio.to_thread.run_sync(self.credentials.refresh)

@@ -252,7 +252,8 @@ class WebSocketConnection:
             try:
                 item = self._reader.next() if legible else None
             except ProtocolViolation:
-                legible, item = False, None
+                legible = False
+                item = None
             match item:
                 case None:
                     await self._read_more(keep=legible)
@@ -297,7 +298,8 @@ class WebSocketConnection:
         try:
             if self._tls is not None:
                 data = self._tls.encrypt(data)
-            data, self._unsent = self._unsent + data, b""
+            data = self._unsent + data
+            self._unsent = b""
             await self._stream.send_all(data)
             complete = True
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:

@@ -146,7 +146,8 @@ class FrameReader:
         """True if the next frame is complete, and so large that unmasking it takes milliseconds.
         Frames of nodes, whose mask is zero, do not count.
         """
-        buffer, at = self._buffer, self._at
+        buffer = self._buffer
+        at = self._at
         if len(buffer) - at < _LARGE_FRAME_BYTES or buffer[at + 1] != MASKED | 127:
             return False
         length = int.from_bytes(buffer[at + 2 : at + 10])
@@ -171,7 +172,8 @@ class FrameReader:
 
     def _next_frame(self) -> tuple[int, bytes] | None:
         """The first byte and the unmasked payload of the next complete frame."""
-        buffer, at = self._buffer, self._at
+        buffer = self._buffer
+        at = self._at
         have = len(buffer) - at
         if have < 2:
             return None
@@ -203,7 +205,8 @@ class FrameReader:
         else:
             payload = bytes(memoryview(buffer)[begin:end])
             if end == len(buffer):  # an idle connection must not keep its last large frame
-                self._buffer, self._at = b"", 0
+                self._buffer = b""
+                self._at = 0
         return first, payload if mask == ZERO_MASK else bytes(_apply_mask(payload, mask))
 
     def _check(self, first: int, second: int, length: int) -> None:

@@ -111,7 +111,8 @@ UPDATE_SECONDS: Final = 5.0
 
 
 async def _update(handle: WorkflowHandle[Any], form: Form) -> bool:
-    name, arguments = form.get("update", "").strip(), form.get("arguments", "").strip()
+    name = form.get("update", "").strip()
+    arguments = form.get("arguments", "").strip()
     if not name:
         raise InvalidInput("name the update")
     try:
@@ -231,7 +232,8 @@ def _takes_reason(control: type[RunControl]) -> bool:
 
 
 def _of_control(control: type[RunControl]) -> Action:
-    name, fields = control.command, _DECISION if "call" in attrs.fields_dict(control) else ()
+    name = control.command
+    fields = _DECISION if "call" in attrs.fields_dict(control) else ()
     return Action(
         name,
         _TITLES.get(control, name.replace("-", " ").capitalize()),

@@ -152,7 +152,8 @@ async def open_form(
     """
     sent = visit.form
     mode = sent.get("mode") or (_JSON if visit.asked("json") else _FIELDS)
-    once, text = sent.get("once") or _new_once(visit), sent.get("arguments", "")
+    once = sent.get("once") or _new_once(visit)
+    text = sent.get("arguments", "")
     fields = build_fields(options, "option", sent)
     form = CallForm(visit, call, fields, once, mode, text, unknown=unknown)
     if not unknown and mode != _UNTYPED:
@@ -171,7 +172,8 @@ async def open_form(
         field.errors.clear()  # nothing has been submitted yet
     if wants_json and form.arguments is not None:
         form.text = exact_json(form.arguments.value, indent="  ")
-        form.mode, form.arguments = _JSON, None
+        form.mode = _JSON
+        form.arguments = None
     return form
 
 

@@ -89,7 +89,8 @@ class HandlerCall:
     async def send(
         self, visit: Visit, arguments: Arguments, options: Mapping[str, Any], key: str, /
     ) -> Response | CallResult:
-        run, name = self.run, options.get("name", self.name)
+        run = self.run
+        name = options.get("name", self.name)
         if "key" in options:
             run = (visit.client.get_actor(self.workflow_type, options["key"]).id, "")
         if self.kind is HandlerKind.SIGNAL:
@@ -97,7 +98,8 @@ class HandlerCall:
                 return await _signal(visit, run, name, arguments, key)
             return await _signal(visit, run, name, arguments, None)
         if isinstance(arguments, bytes):
-            calls, arguments = EncodedCalls(visit.client), attach_context(arguments)
+            calls = EncodedCalls(visit.client)
+            arguments = attach_context(arguments)
             if self.kind is HandlerKind.QUERY:
                 return CallResult(await calls.query(run, name, arguments))
             return CallResult(await calls.update(run, name, arguments, key, UPDATE_SECONDS))

@@ -90,7 +90,8 @@ def bucket_labels(period: Period, start: datetime) -> list[str]:
 
 def chart_of(period: Period, start: datetime, series: Mapping[str, Sequence[int]]) -> Chart:
     """Stack the series, with the first at the bottom."""
-    step, labels = 100 / period.buckets, bucket_labels(period, start)
+    step = 100 / period.buckets
+    labels = bucket_labels(period, start)
     buckets = [dict(zip(series, each, strict=True)) for each in zip(*series.values(), strict=True)]
     totals = [sum(counts.values()) for counts in buckets]
     top = _round_up(max(totals))
@@ -113,7 +114,8 @@ def chart_of(period: Period, start: datetime, series: Mapping[str, Sequence[int]
 
 
 def _stacked(counts: Mapping[str, int], top: int) -> tuple[ColumnSegment, ...]:
-    bars, y = [], 100.0
+    bars = []
+    y = 100.0
     for name, count in counts.items():
         if count:
             height = max(_HEIGHT_MIN, 100 * count / top)
@@ -123,7 +125,8 @@ def _stacked(counts: Mapping[str, int], top: int) -> tuple[ColumnSegment, ...]:
 
 
 def _times(period: Period, start: datetime) -> tuple[tuple[float, str], ...]:
-    length, form = period.buckets * period.bucket, "%b %d" if period.tick >= _DAY else "%H:%M"
+    length = period.buckets * period.bucket
+    form = "%b %d" if period.tick >= _DAY else "%H:%M"
     first = -(start - _EPOCH) % period.tick
     offsets = (first + number * period.tick for number in range(length // period.tick + 1))
     marks = ((round(100 * offset / length, 2), f"{start + offset:{form}}") for offset in offsets)

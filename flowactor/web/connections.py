@@ -125,7 +125,8 @@ def _with_small_heads(site: ASGIApp) -> ASGIApp:
     """Refuse large request heads. Hypercorn checks only those that arrive in several pieces."""
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
-        headers, answer = scope["headers"], site
+        headers = scope["headers"]
+        answer = site
         size = len(scope["raw_path"]) + len(scope["query_string"])
         size += sum(len(name) + len(value) for name, value in headers)
         if size > WEB_HEAD_BYTES_MAX or len(headers) > WEB_HEADERS_MAX:

@@ -149,16 +149,20 @@ def _free_row(used: list[float], wanted: float) -> float:
 
 def _path(source: PlacedShape, target: PlacedShape, shapes: Iterable[PlacedShape]) -> str:
     """A curve from the right side of a shape to the left side of another, below what is between."""
-    x0, y0 = source.x + _WIDTH, source.y + _HEIGHT / 2
-    x1, y1 = target.x, target.y + _HEIGHT / 2
-    top, bottom = min(y0, y1) - _HEIGHT / 2, max(y0, y1) + _HEIGHT / 2
+    x0 = source.x + _WIDTH
+    y0 = source.y + _HEIGHT / 2
+    x1 = target.x
+    y1 = target.y + _HEIGHT / 2
+    top = min(y0, y1) - _HEIGHT / 2
+    bottom = max(y0, y1) + _HEIGHT / 2
     between = [each for each in shapes if min(x0, x1) <= each.x < max(x0, x1) - _WIDTH]
     crossed = [each for each in between if top - _HEIGHT < each.y < bottom]
     if x0 < x1 and not crossed:
         middle = (x0 + x1) / 2
         return f"M{x0} {y0}C{middle} {y0} {middle} {y1} {x1} {y1}"
     low = max([each.y + _HEIGHT for each in crossed] + [bottom]) + _BEND
-    into, out = x0 + _GAP, x1 - _GAP
+    into = x0 + _GAP
+    out = x1 - _GAP
     return (
         f"M{x0} {y0}C{into} {y0} {x0} {low} {into} {low}"
         f"L{out} {low}C{x1} {low} {out} {y1} {x1} {y1}"

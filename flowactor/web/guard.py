@@ -50,7 +50,8 @@ class Guard:
         if scope["type"] != "http":
             await self._app(scope, receive, send)
             return
-        answer, request = self._app, Request(scope)
+        answer = self._app
+        request = Request(scope)
         if self._must_be_local(request) and not is_this_machine(request.headers.get("host", "")):
             answer = PlainTextResponse(_FOREIGN_HOST, 421)
         await answer(scope, receive, _with_headers(send))

@@ -92,14 +92,16 @@ class Histories:
         reading = self._readings.get(_key(account, run))
         if reading and reading.rows.closed_ns:  # an open run may replace its history at any time
             before = max(number for number in reading.places if number <= skip)
-            skip, place = skip - before, reading.places[before]
+            skip = skip - before
+            place = reading.places[before]
         events: list[EventView] = []
         while len(events) < count:
             page = await _page_at(handle, place, min(PAGE_ITEMS_MAX, skip + count - len(events)))
             if not page.events:
                 break
             events += page.events[skip:]
-            skip, place = max(0, skip - len(page.events)), (page.next_after, page.next_offset)
+            skip = max(0, skip - len(page.events))
+            place = (page.next_after, page.next_offset)
         return events
 
     def _remember(self, key: tuple[Account, str, int], reading: _Reading) -> None:

@@ -151,7 +151,8 @@ class DisplayRows:
 
     def read(self, event: EventView) -> None:
         """Add the next event."""
-        stamp, detail = event.stamp_ns, event.detail
+        stamp = event.stamp_ns
+        detail = event.detail
         self.count += 1
         self.start_ns = self.start_ns or stamp
         self.last_ns = max(self.last_ns, stamp)
@@ -172,7 +173,8 @@ class DisplayRows:
                 outcome = "done" if event.kind == "timer_fired" else "cancelled"
                 _finish(self._latest.get(("timer", detail)), stamp, outcome)
             case "signal_received" | "cancel_requested":
-                kind, name = _INSTANTS[event.kind], detail or "cancel"
+                kind = _INSTANTS[event.kind]
+                name = detail or "cancel"
                 row = self._add(name, kind, name, Bar(kind, stamp, stamp))
                 row.outcome, row.input = "received", self._value(event)
             case "compensation_started" | "compensation_ended":
@@ -208,7 +210,9 @@ class DisplayRows:
         return Value(data, size, event.kind, name or event.detail, self.count, event.stamp_ns)
 
     def _step(self, event: EventView) -> None:
-        stamp, detail, step = event.stamp_ns, event.detail, self._latest.get
+        stamp = event.stamp_ns
+        detail = event.detail
+        step = self._latest.get
         match event.kind:
             case "step_scheduled":
                 first = Bar("running", stamp, node=event.node, attempt=1)
@@ -334,7 +338,8 @@ class DisplayRows:
 
 def _finish(row: Row | None, stamp_ns: int, outcome: str, error: str = "") -> None:
     if row is not None and not row.outcome:
-        row.outcome, row.error = outcome, error
+        row.outcome = outcome
+        row.error = error
         if row.bars[-1].kind == "backoff" and row.bars[-1].start_ns == stamp_ns:
             row.bars.pop()  # no retry has followed
         _end_bar(row, stamp_ns, outcome, error)
@@ -345,4 +350,5 @@ def _end_bar(row: Row, stamp_ns: int, kind: str, note: str) -> None:
     if not bar.end_ns:
         bar.end_ns = stamp_ns
         if bar.kind == "running":
-            bar.kind, bar.note = kind, note
+            bar.kind = kind
+            bar.note = note

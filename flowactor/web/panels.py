@@ -83,10 +83,12 @@ async def read_run_page(
     visit: Visit, run: RunView, handlers: Sequence[tuple[str, str]] | None, *, may_read_values: bool
 ) -> RunPageData:
     """Read what the panels of a run have in common."""
-    handle, site = visit.client.get_handle(run.workflow_id, run.run_id), visit.site
+    handle = visit.client.get_handle(run.workflow_id, run.run_id)
+    site = visit.site
     ended = None if run.status.is_open else await handle.wait(0)
     history, is_whole = await site.histories.read(visit.user, handle, run, site.clock)
-    timeline, types = RunTimeline(history, site.clock.now_ns()), types_of(run)
+    timeline = RunTimeline(history, site.clock.now_ns())
+    types = types_of(run)
     return RunPageData(
         visit, handle, run, ended, history, is_whole, types, timeline, handlers, may_read_values
     )
@@ -160,7 +162,8 @@ async def _waits(page: RunPageData) -> Values | None:
 
 
 async def _family(page: RunPageData) -> Values | None:
-    run, client = page.run, page.visit.client
+    run = page.run
+    client = page.visit.client
     children = (row for row in page.history.rows if row.kind == "child")
     repaired = await _repaired_children(page)
 
@@ -251,7 +254,8 @@ async def _failure(page: RunPageData) -> Values | None:
 async def _failed(page: RunPageData) -> Values | None:
     if not page.run.failed_messages:
         return None
-    after, actor = page.visit.number("failed_after"), ActorHandle[Any](page.handle)
+    after = page.visit.number("failed_after")
+    actor = ActorHandle[Any](page.handle)
     messages = await actor.failed_messages(after=after, limit=_FAILED_SHOWN + 1)
     return {
         "messages": messages[:_FAILED_SHOWN],

@@ -90,7 +90,8 @@ class BelowPrefix:
     def _moved(self, scope: Scope) -> Scope:
         reported = _values(Headers(scope=scope), _PREFIX_HEADER)
         prefix = self._prefix or "".join(checked_prefix(each, _PREFIX_HEADER) for each in reported)
-        root, path = scope.get("root_path", ""), scope["path"]
+        root = scope.get("root_path", "")
+        path = scope["path"]
         if not prefix or _is_below(root, prefix):  # the server of a service may know it already
             return scope
         if root or path in self._paths or not _is_below(path, prefix):

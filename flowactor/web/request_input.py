@@ -14,7 +14,8 @@ def check_address(request: Request) -> None:
     """Raise ``InvalidInput`` unless the path and the query are percent-encoded UTF-8. Starlette
     would replace or reinterpret other bytes, so that different ids would name the same run.
     """
-    path, query = request.scope.get("raw_path") or b"", request.scope["query_string"]
+    path = request.scope.get("raw_path") or b""
+    query = request.scope["query_string"]
     try:
         query.decode("ascii")
         unquote_to_bytes(path + b"?" + query).decode()

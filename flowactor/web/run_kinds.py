@@ -32,7 +32,8 @@ class Kinds:
     @classmethod
     async def of(cls, visit: Visit) -> "Kinds":
         """Ask the cluster."""
-        cluster, actor = await visit.client.cluster.view(), describe_version(ACTOR_VERSION)
+        cluster = await visit.client.cluster.view()
+        actor = describe_version(ACTOR_VERSION)
         known = [name.rpartition(" ") for node in cluster.nodes for name in node.workflows]
         known = [each for each in known if visit.may_see(each[0])]
         actors = frozenset(name for name, _, version in known if version == actor)

@@ -108,7 +108,8 @@ class _Answering:
         return response
 
     async def _checked(self, visit: Visit, token: str) -> Response:
-        request, needs = visit.request, self._page.needs
+        request = visit.request
+        needs = self._page.needs
         if visit.account is None and needs is not None:
             return _to_login(visit)
         check_address(request)
@@ -143,11 +144,14 @@ def _query_of(request: Request) -> str:
 
 
 def _error_page(visit: Visit, error: FlowactorError) -> Response:
-    status, title = HTTPStatus.BAD_REQUEST, "This did not work"
+    status = HTTPStatus.BAD_REQUEST
+    title = "This did not work"
     if isinstance(error, NotFound):
-        status, title = HTTPStatus.NOT_FOUND, "Not found"
+        status = HTTPStatus.NOT_FOUND
+        title = "Not found"
     elif isinstance(error, Forbidden):
-        status, title = HTTPStatus.FORBIDDEN, "Not allowed"
+        status = HTTPStatus.FORBIDDEN
+        title = "Not allowed"
     elif isinstance(error, WorldError):
         status = HTTPStatus.SERVICE_UNAVAILABLE
         if isinstance(error, Refused):

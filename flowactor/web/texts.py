@@ -54,9 +54,11 @@ def stopwatch(length_ns: int) -> str:
 def attributes(run: RunView) -> list[tuple[str, str, str]]:
     """Name, value and search term of each attribute. Only the term has fractions of a second."""
     pairs = run.filing.attributes if run.filing else ()
-    values, found = decode_attributes(pairs), []
+    values = decode_attributes(pairs)
+    found = []
     for name, encoded in pairs:
-        value, text = values[name], text_of(encoded)
+        value = values[name]
+        text = text_of(encoded)
         shown = f"{value:%Y-%m-%d %H:%M:%S} UTC" if isinstance(value, datetime) else text
         found.append((name, shown, term_of(name, text)))
     return found

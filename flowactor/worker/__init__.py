@@ -190,7 +190,8 @@ class Worker:
     async def __aenter__(self) -> Self:
         with single_error():
             async with AsyncExitStack() as opening:
-                resources, app = None, self.app
+                resources = None
+                app = self.app
                 context = self._inherited.for_block()
                 if app.lifespan is not None and app.loop == sniffio.current_async_library():
                     resources = Resources()
@@ -246,7 +247,8 @@ class Worker:
         if isinstance(self._transport, WebSocketTransport):
             await refuse_green_sockets()
         self._choose_cluster()
-        app, shared = self.app, resources or Resources()
+        app = self.app
+        shared = resources or Resources()
         shared.share()
         with single_error(), ExitStack() as closing:
             observer = self._open_sink(host, closing)
@@ -272,7 +274,8 @@ class Worker:
                 bodies.probe = self._probe
                 if not has_mock_clock():  # a record has the real time
                     closing.enter_context(forwarding_logs(bodies))
-                random, seeds = Random(self._entropy.seed()), self._options.addresses
+                random = Random(self._entropy.seed())
+                seeds = self._options.addresses
                 self._links = Links(tasks, seeds, self.dial, self._join(), bodies, random)
                 self._portal = portal
                 closing.callback(self._forget)
@@ -325,7 +328,8 @@ class Worker:
         return sink
 
     def _step_client(self, tasks: trio.Nursery, portal: LoopPortal) -> Client:
-        options, levels = self._options, dict[str, int]()
+        options = self._options
+        levels = dict[str, int]()
         dial = dial_one_cluster(self._transport, levels, _token_fact(options))
         remote = RemoteChannel(options.addresses, dial, self._entropy.seed(), levels)
         channel = _ChannelOnDemand(remote, tasks)

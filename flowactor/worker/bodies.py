@@ -272,7 +272,8 @@ class Bodies:
             body.scope.cancel()
 
     async def _run(self, body: WorkerBody, begin: Begin, taken: TakenSlots) -> None:
-        run_id, reports = RunId(begin.run_id), body.reports
+        run_id = RunId(begin.run_id)
+        reports = body.reports
         outcome: bytes | Failure | OutOfTime | None = None
         call = self._calls[begin.step](begin)
         info = self._info(begin, call, reports)

@@ -317,12 +317,14 @@ class Links:
 
     async def _keep_connected(self, address: str) -> None:
         """Several addresses may lead to one node, and the address of a load balancer to any."""
-        backoff, node = Backoff(self._random, seconds_max=WORKER_BEAT_SECONDS), 0
+        backoff = Backoff(self._random, seconds_max=WORKER_BEAT_SECONDS)
+        node = 0
         while address in self._seeds or address in self._known:
             if self._known.get(address, node) in self._links:
                 await self._changed.wait()
                 continue
-            pause, began = 0.0, trio.current_time()
+            pause = 0.0
+            began = trio.current_time()
             try:
                 connection, hello = await self._dial(address)
                 node = hello.node
@@ -365,7 +367,8 @@ class Links:
                 await connection.aclose(reason)
 
     def _failed(self, address: str, error: FlowactorError) -> None:
-        before, self._errors[address] = self._errors.get(address), error
+        before = self._errors.get(address)
+        self._errors[address] = error
         if not self._tried.done and all(seed in self._errors for seed in self._seeds):
             if refusal := next(filter(_is_refusal, self._errors.values()), None):
                 self._tried.fail(refusal)

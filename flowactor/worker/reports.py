@@ -92,7 +92,8 @@ class BodyReports:
         """See ``Reporter``. The node suspends its time limits as it does for a body that has not
         begun, and the worker keeps the exact time.
         """
-        since, now = self._waiting_since, self._now()
+        since = self._waiting_since
+        now = self._now()
         self._waiting_since = now if is_waiting else None
         if since is not None:
             self._alive_at += now - since
@@ -104,7 +105,8 @@ class BodyReports:
         """
         is_overdue = self._now() - self._alive_at > self._heartbeat_seconds
         if self._has_limits and not self.is_over and not (is_waiting and is_overdue):
-            self._is_preparing, self._must_report = is_waiting, True
+            self._is_preparing = is_waiting
+            self._must_report = True
             self._has_waited |= is_waiting
             if not self._has_timer:
                 self._signal()
@@ -121,9 +123,11 @@ class BodyReports:
         self._alive_at = self._now()
         if self._counts():
             with self._lock:
-                self._is_preparing, self._has_heartbeat = False, True
+                self._is_preparing = False
+                self._has_heartbeat = True
                 if details:
-                    self._details, self._has_details = details, True
+                    self._details = details
+                    self._has_details = True
             if not self._has_timer:
                 self._signal()
 
@@ -141,7 +145,8 @@ class BodyReports:
 
     async def load_checkpoints(self) -> dict[str, bytes]:
         """See ``CheckpointStore``."""
-        values, cursor = dict[str, bytes](), None
+        values = dict[str, bytes]()
+        cursor = None
         while cursor != 0:
             page = await self._ask(partial(LoadCheckpoints, cursor=cursor))
             values.update(page.values)
@@ -243,11 +248,16 @@ class BodyReports:
         attempt that continues from them leaves no gap in a stream.
         """
         with self._lock:
-            values, self._values, self._size = self._values, [], 0
+            values = self._values
+            self._values = []
+            self._size = 0
             details = self._details if self._has_details else None
-            is_heartbeat, must_report = self._has_heartbeat, self._must_report
+            is_heartbeat = self._has_heartbeat
+            must_report = self._must_report
             self._has_details = self._has_heartbeat = self._must_report = False
-            is_preparing, has_waited, self._has_waited = self._is_preparing, self._has_waited, False
+            is_preparing = self._is_preparing
+            has_waited = self._has_waited
+            self._has_waited = False
         report = partial(Report, is_preparing=is_preparing)
         if has_waited and not is_preparing:  # the wait has ended before it could be reported
             yield partial(Report, is_heartbeat=False, is_preparing=True)
@@ -256,12 +266,14 @@ class BodyReports:
         for index, value in enumerate(values):
             if size > FRAME_BYTES_TARGET:
                 yield partial(report, is_heartbeat=False, values=tuple(values[first:index]))
-                first, size = index, 0
+                first = index
+                size = 0
             size += size_of_value(*value)
         if values or lines or details or is_heartbeat or must_report:
             rest = tuple(values[first:])
             yield partial(
                 report, is_heartbeat=is_heartbeat, details=details, values=rest, lines=lines
             )
-        last_sent, self._last_sent = self._last_sent, self._last_request
+        last_sent = self._last_sent
+        self._last_sent = self._last_request
         yield from (message for key, (message, _) in self._requests.items() if key > last_sent)

@@ -59,7 +59,8 @@ def context(
     Raises:
         InvalidInput: a value is not a string, or the context would exceed 2 KiB.
     """
-    merged, scheduler = _merged({} if values is None else values, more), ACTIVE.scheduler
+    merged = _merged({} if values is None else values, more)
+    scheduler = ACTIVE.scheduler
     with in_context(merged) if scheduler is None else _held_by(scheduler.task or scheduler, merged):
         yield
 
@@ -119,7 +120,8 @@ def in_context(values: Context) -> Iterator[None]:
 
 @contextmanager
 def _held_by(holder: _Holder, values: Context) -> Iterator[None]:
-    before, holder.values = holder.values, values
+    before = holder.values
+    holder.values = values
     try:
         yield
     finally:

@@ -62,7 +62,9 @@ def continue_as_new(run: Callable[..., Awaitable[object]], /, *args: object) -> 
     """
     scheduler = current("continue_as_new")
     scheduler.check_not_actor("fa.continue_as_new", "its history does not grow")
-    task, info, definition = scheduler.task, scheduler.info, getattr(run, DEFINITION, None)
+    task = scheduler.task
+    info = scheduler.info
+    definition = getattr(run, DEFINITION, None)
     if task is None or task.path != scheduler.root_path:
         raise WorkflowMisuse(
             "continue_as_new works only in the task of run, not in a handler or a branch: set an"
@@ -76,7 +78,8 @@ def continue_as_new(run: Callable[..., Awaitable[object]], /, *args: object) -> 
         _check_move(scheduler, definition.version)
     encode = partial(definition.run.encode, args, {}, level=_PAYLOAD_LEVEL)
     arguments = attach_context(_with_kept_fields(scheduler, encode))
-    site, version = call_sites.here(task.site), definition.version if moves else 0
+    site = call_sites.here(task.site)
+    version = definition.version if moves else 0
     scheduler.continuation = ContinueAsNew(arguments, site=site, version=version)
     raise ContinuedAsNew
 

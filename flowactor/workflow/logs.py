@@ -61,7 +61,8 @@ def is_replaying() -> bool:
         return scheduler is not None and scheduler.is_inherited
     if (repeated := scheduler.repeated_handlers) is None:
         return True
-    task, depth = scheduler.task, len(scheduler.root_path)
+    task = scheduler.task
+    depth = len(scheduler.root_path)
     return task is not None and not (task.path[depth:] and task.path[depth] < -repeated)
 
 

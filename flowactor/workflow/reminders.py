@@ -59,11 +59,13 @@ def remind(
             arguments.
     """
     found = own_handler(handler, "remind")
-    handling, value = HANDLING.get(), b""
+    handling = HANDLING.get()
+    value = b""
     if key != "":
         checked_name(key, "reminder")
     if after is not None:
-        scheduler, cause = current("remind"), b""
+        scheduler = current("remind")
+        cause = b""
         if scheduler.task is not None and handling.definition.name not in BUILT_IN_TYPES:
             cause = scheduler.identity_of(scheduler.task, scheduler.task.next_key("", "reminder "))
         due_ns = min(scheduler.now_ns + max(0, span_ns(after)), INTEGER_MAX)

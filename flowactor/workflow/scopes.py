@@ -156,7 +156,8 @@ class CancelScope:
     def deadline(self, moment: dt.datetime | None) -> None:
         current("CancelScope.deadline").check_writable("CancelScope.deadline")
         self._disarm()
-        self._due_ns, self._span_ns = (None if moment is None else to_ns(moment)), None
+        self._due_ns = None if moment is None else to_ns(moment)
+        self._span_ns = None
         if self._status is not None:
             self._arm()
 
@@ -183,10 +184,12 @@ class CancelScope:
         scheduler.check_writable("CancelScope.cancel")
         if self._called:
             return
-        self._called, self._reason = True, reason
+        self._called = True
+        self._reason = reason
         if self._status is not None:
             self._disarm()
-            self._status.called, self._status.reason = True, reason
+            self._status.called = True
+            self._status.reason = reason
             scheduler.deliver_cancellation(self._status)
 
     def __enter__(self) -> Self:
@@ -233,7 +236,8 @@ class CancelScope:
         scheduler = ACTIVE.scheduler
         if scheduler is None or scheduler.disposed:
             return error
-        status, task = self._status, self._task
+        status = self._status
+        task = self._task
         assert status is not None
         assert task is not None
         if task is not scheduler.task or task.status is not status:
@@ -262,7 +266,8 @@ class CancelScope:
     def _arm(self) -> None:
         scheduler = current("a deadline")
         if self._span_ns is not None:
-            self._due_ns, self._span_ns = scheduler.now_ns + self._span_ns, None
+            self._due_ns = scheduler.now_ns + self._span_ns
+            self._span_ns = None
         if self._due_ns is None or self._called:
             return
         if self._due_ns <= scheduler.now_ns:
@@ -276,7 +281,8 @@ class CancelScope:
 
     def _disarm(self) -> None:
         if self._timer is not None:
-            timer, self._timer = self._timer, None
+            timer = self._timer
+            self._timer = None
             current("a deadline").disarm_timer(timer)
 
 

@@ -33,7 +33,8 @@ def checked_searchable(given: object) -> tuple[str, ...]:
 
 def context_attributes(searchable: tuple[str, ...], arguments: bytes) -> Attributes:
     """The attributes for a call with these plain arguments, whose context has been validated."""
-    context, found = context_of(arguments), list[tuple[str, str]]()
+    context = context_of(arguments)
+    found = list[tuple[str, str]]()
     for name in filter(context.__contains__, searchable):
         try:
             found += encode_attributes({name: context[name]})

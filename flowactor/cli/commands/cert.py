@@ -85,7 +85,8 @@ def _run(as_json: bool, body: Callable[[Output], None]) -> None:
 
 def _show(output: Output, directory: Path, certificate: Certificate, now_ns: int) -> None:
     """Print a certificate as one line."""
-    account, expires = certificate.account, json_time(certificate.expires_ns)
+    account = certificate.account
+    expires = json_time(certificate.expires_ns)
     if output.as_json:
         output.json_line(
             {
@@ -225,7 +226,8 @@ def renew(
     def body(output: Output) -> None:
         from flowactor.security.authority import read_certificate
 
-        signer, now_ns = _open(authority), SystemClock().now_ns()
+        signer = _open(authority)
+        now_ns = SystemClock().now_ns()
         for directory in directories:
             _open(former or authority).check_renewable(directory)
         for directory in directories:
@@ -272,10 +274,12 @@ def revoke(directory: Path | None, name: str, authority: Path, as_json: bool) ->
 
         signer = _open(authority)
         if directory is None:
-            who, serials = name, signer.serials_of(name)
+            who = name
+            serials = signer.serials_of(name)
         else:
             certificate = read_certificate(directory)[0]
-            who, serials = certificate.account.name, signer.renewals_of(certificate.serial)
+            who = certificate.account.name
+            serials = signer.renewals_of(certificate.serial)
         if not serials:
             raise ConfigurationError(f"{authority}/issued lists no certificate of {name!r}")
         signer.revoke(serials, who, SystemClock().now_ns())

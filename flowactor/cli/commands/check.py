@@ -53,7 +53,8 @@ async def check(
     actors, schedules and variables with its classes. Executes no steps and changes nothing. Exit
     code 1 if something that works now could not continue, or would lose a stored value.
     """
-    app, is_watched = load_app(app_path), sys.stderr.isatty()
+    app = load_app(app_path)
+    is_watched = sys.stderr.isatty()
     for name in sorted(set(types) - {name for name, _ in app.registered}):
         if not await client.select(type=name).count():
             raise InvalidInput(f"--type {name}: neither the app nor any run has this type")

@@ -27,7 +27,8 @@ def checked(command: Callable[..., None]) -> Callable[..., None]:
 
     @functools.wraps(command)
     def check(**options: Any) -> None:
-        count, everything = len(options["workflow_ids"]), options["everything"]
+        count = len(options["workflow_ids"])
+        everything = options["everything"]
         if bool(count) == everything:
             raise click.UsageError("give the workflow IDs of the runs, or --all")
         if (options["status"] or options["workflow_type"]) and not everything:

@@ -231,7 +231,8 @@ async def settings(client: Client, output: Output, changes: dict[str, int]) -> N
     if changes:
         await client.cluster.configure(**changes)
     view = await client.cluster.view()
-    known, failures = dict(view.settings), changes.get("failures", AUTOMATIC)
+    known = dict(view.settings)
+    failures = changes.get("failures", AUTOMATIC)
     machines = len({each.machine or each.node for each in view.nodes})
     if failures == 0 and machines > 1:
         output.complain("warning: each run now has a single copy, so a lost disk loses runs")

@@ -337,7 +337,8 @@ def node(
         raise click.UsageError(
             "--join is for an existing cluster: do not combine it with --bootstrap or --peers"
         )
-    output, supervised = Output(as_json), find_supervisor()
+    output = Output(as_json)
+    supervised = find_supervisor()
 
     def prepare() -> tuple[App, NodeConfig]:
         config = NodeConfig(
@@ -431,7 +432,8 @@ async def serve(
     removes the node from the cluster, and nothing less is a clean exit. Leaving is always a clean
     exit, whoever requested it.
     """
-    serving, stop = trio.Event(), trio.Event()
+    serving = trio.Event()
+    stop = trio.Event()
     node = Node(app, config, embedded=False)
     stopped_at = inf
     first = None if config.leave or isinf(config.drain) else config.drain + STOP_SECONDS
@@ -503,7 +505,9 @@ async def handle_signals(
 
 def ready_lines(running: Node, pid: int, *, as_json: bool) -> list[str]:
     """Say that the node is ready, with its actual address (the port may have been 0)."""
-    where, web, metrics = str(running.config.data), running.web_address, running.metrics_address
+    where = str(running.config.data)
+    web = running.web_address
+    metrics = running.metrics_address
     if as_json:
         ready = {
             "event": "ready",

@@ -93,7 +93,8 @@ def row(result: Replayed) -> tuple[object, ...]:
 
 
 def document(result: Replayed) -> dict[str, Any]:
-    info, mismatch = result.info, result.mismatch
+    info = result.info
+    mismatch = result.mismatch
     return {
         "file": result.source,
         "id": info and info.workflow_id,

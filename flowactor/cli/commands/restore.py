@@ -76,7 +76,8 @@ def restore(
                 stack.callback(disks[-1].close)
             directories = list(map(inspect, disks))
             cluster = ClusterId(SystemEntropy().token_hex(CLUSTER_BYTES))
-            plan, lost_slots = make_plan(directories, cluster, new_addresses), None
+            plan = make_plan(directories, cluster, new_addresses)
+            lost_slots = None
             missing = _missing_groups(directories, plan)
             if missing and not (partial or dry_run):
                 raise ConfigurationError(

@@ -349,7 +349,8 @@ def control_command(control: type[RunControl]) -> click.Command:
             if "call" in given:
                 given = {"name": given["call"], "option": "remaining" * given["remaining"]}
             return await act_on_all(client, output, control.command, where, yes, **given)
-        handle, (name, key) = client.get_handle(workflow_id, run_id), actor_of(workflow_id)
+        handle = client.get_handle(workflow_id, run_id)
+        (name, key) = actor_of(workflow_id)
         if control is DeleteRun and key and (await handle.describe()).version == ACTOR_VERSION:
             changed = await client.get_actor(name, key).delete()
         else:

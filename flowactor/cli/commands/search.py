@@ -116,7 +116,8 @@ async def list_runs(
 async def _show_page(
     output: Output, selection: Selection, limit: int, after: str | None, *, failing: bool
 ) -> None:
-    page, place = await selection.page(limit, after=_place(after) if after else None), None
+    page = await selection.page(limit, after=_place(after) if after else None)
+    place = None
     if len(page.runs) == limit:
         last = page.runs[-1]
         if (await selection.page(1, after=last, count_max=0)).runs:

@@ -414,7 +414,8 @@ class _Session:
             )
 
     def _report_failure(self, found: FailedSeed) -> None:
-        text, shrunk = self.output.text, found.shrunk
+        text = self.output.text
+        shrunk = found.shrunk
         failure = found.failure
         self.output.message(f"seed {found.seed} failed: {failure.checker}: {failure.message}")
         if found.is_refusal:
@@ -506,7 +507,8 @@ class _Session:
         return self._draw_page(scenario, self.plan.watch(scenario, strike), title)
 
     def _report_strikes(self, result: Exhaustive, page: Path | None) -> None:
-        text, failed = self.output.text, result.failed
+        text = self.output.text
+        failed = result.failed
         if result.baseline.failure is not None:
             self._verdict("the run without faults", result.baseline)
         if failed:

@@ -148,7 +148,8 @@ def worker(
             refuse_green_threads()
         reset_signals_in_forks()
         keep_logging(handler, level)
-        forced_end, code = ForcedEnd(as_json=as_json), Exit.NODE_FAILED
+        forced_end = ForcedEnd(as_json=as_json)
+        code = Exit.NODE_FAILED
         try:
             code = run_trio(partial(_serve, running, drain, output, forced_end))
         except FlowactorError as error:
@@ -164,7 +165,8 @@ def worker(
 
 
 async def _serve(worker: Worker, drain: float, output: Output, forced_end: ForcedEnd) -> Exit:
-    serving, stop = trio.Event(), trio.Event()
+    serving = trio.Event()
+    stop = trio.Event()
     with trio.open_signal_receiver(*SIGNALS) as signals, single_error(), ExitStack() as stack:
         forced_end.follow(SIGNALS, (None if isinf(drain) else drain + STOP_SECONDS, STOP_SECONDS))
         release_signals()

@@ -165,7 +165,8 @@ class Supervised:
         except (FlowactorError, BaseExceptionGroup) as raised:
             error = only_error(raised) if isinstance(raised, BaseExceptionGroup) else raised
             if isinstance(error, FlowactorError):
-                index, number = self._core.index, getattr(error.__cause__, "errno", 0)
+                index = self._core.index
+                number = getattr(error.__cause__, "errno", 0)
                 is_port = index and number == errno.EADDRINUSE
                 hint = f" (--cores gives it the node's port + {index})" if is_port else ""
                 self.report("cause", f"{error}{hint}")

@@ -282,7 +282,9 @@ class Supervisor:
             data = os.read(pipe, 65536)
             lines, end, rest = (unfinished + data).rpartition(b"\n")
             if rest and (len(rest) > _LINE_BYTES_MAX or not (data or self._plan["as_json"])):
-                lines, end, rest = lines + end + rest, b"\n", b""
+                lines = lines + end + rest
+                end = b"\n"
+                rest = b""
             output.write(lines + end)
             self._pipes[pipe] = output, rest
             if not data:
@@ -365,7 +367,8 @@ class Supervisor:
                     self._on_end(process, process.child.returncode)
 
     def _on_end(self, process: Process, code: int) -> None:
-        index, reports = process.index, process.reports
+        index = process.index
+        reports = process.reports
         how = f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
         self._last_ends[index] = reports.get("cause") or f"it {how}, and is restarting"
         failure = code if code >= 0 else _NODE_FAILED
@@ -417,7 +420,8 @@ class Supervisor:
 
     def _give_up(self, code: int) -> None:
         """Stop the others at once. A graceful stop would make them leave, with ``--leave``."""
-        self._code, self._is_decided = code, True
+        self._code = code
+        self._is_decided = True
         self._stop(1)
 
 

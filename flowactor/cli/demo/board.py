@@ -55,7 +55,8 @@ class Board:
             case "step_completed":
                 order.recorded[event.detail] += 1
             case kind if kind in TERMINAL_KINDS:
-                order.ended, order.step = kind, ""
+                order.ended = kind
+                order.step = ""
         if order.moved:
             yield from self._report_handover(event, at - self.killed_at)
 
@@ -72,7 +73,8 @@ class Board:
 
     def kill(self, node: int, at: float) -> None:
         """Record that ``node`` was killed at ``at``."""
-        self.killed, self.killed_at = node, at
+        self.killed = node
+        self.killed_at = at
 
     @property
     def finished(self) -> int:

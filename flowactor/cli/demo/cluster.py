@@ -58,7 +58,8 @@ class DemoNode:
                 command, stdout=subprocess.PIPE, stderr=errors, env=environment
             )
         if line := await self._first_line(self.process):
-            self.number, self.should_run = json.loads(line)["node"], True
+            self.number = json.loads(line)["node"]
+            self.should_run = True
             return
         await self.process.wait()
         raise Unavailable(f"a node did not start. {self.describe()}")

@@ -132,7 +132,8 @@ def _is_worth_logging(record: logging.LogRecord) -> bool:
     """Drop the node's routine events, the jump of log time after a break, and parked runs, which
     the supervisor summarizes.
     """
-    event, hidden = getattr(record, "event", None), (LogTimeLeapt, RunParked, RunDiverged)
+    event = getattr(record, "event", None)
+    hidden = (LogTimeLeapt, RunParked, RunDiverged)
     return record.levelno >= logging.WARNING and not isinstance(event, hidden)
 
 

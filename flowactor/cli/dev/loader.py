@@ -45,7 +45,8 @@ class Target:
                 raise ConfigurationError(f"{name!r} is not a Python file or the name of a module")
             return cls(name, Path.cwd(), None, attribute)
         file = Path(name).resolve()
-        folder, parts = file.parent, [] if file.stem == "__init__" else [file.stem]
+        folder = file.parent
+        parts = [] if file.stem == "__init__" else [file.stem]
         while (folder / "__init__.py").is_file() and folder.name.isidentifier():
             folder, parts = folder.parent, [folder.name, *parts]
         if "." in file.stem or not parts:

@@ -27,7 +27,8 @@ class ParkedRuns:
 
     def update(self, parked: Sequence[RunView]) -> list[str]:
         """Take the runs that are parked now, and return the messages to print."""
-        before, self._known = self._known, {run.run_id: run for run in parked}
+        before = self._known
+        self._known = {run.run_id: run for run in parked}
         reasons = {run.run_id: run.reason for run in before.values()}
         new = [run for run in parked if reasons.get(run.run_id) != run.reason]
         still = [run for run in parked if reasons.get(run.run_id) == run.reason]

@@ -132,7 +132,8 @@ async def make_backup(
     take_over_blobs: bool = False,
 ) -> Backup:
     """See ``Client.backup``."""
-    keep, grace_seconds = checked_keep(keep), checked_grace(blob_grace)
+    keep = checked_keep(keep)
+    grace_seconds = checked_grace(blob_grace)
     if take_over_blobs and not blobs:
         raise InvalidInput("taking over blobs needs their location: give blobs= (--blobs) too")
     await check_writable(store)
@@ -492,7 +493,8 @@ class BackgroundBackup:
             await self._changed.wait()
         if self._unreported is None:
             return self._outcome.result()
-        report, self._unreported = self._unreported, None
+        report = self._unreported
+        self._unreported = None
         return report
 
     def report(self, done_bytes: int, total_bytes: int) -> None:

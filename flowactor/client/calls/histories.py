@@ -17,18 +17,25 @@ async def read_history(
     rows: list[bytes] = []
     stamps: list[tuple[int, NodeId]] = []
     details = None
-    started_ns, total, after, offset = 0, 1, 0, 0
+    started_ns = 0
+    total = 1
+    after = 0
+    offset = 0
     while after < total:
         body = ExportHistory(workflow_id, run_id, after, offset, opened)
         part = expect(await sender.send_read(body, 0), HistoryPart)
         if not part.pieces:
             raise MalformedDataError(f"a node has {after} rows of {total} of {workflow_id}")
         if not rows:  # later rows are left out, or this might never end
-            run_id, started_ns, total = part.run_id, part.started_ns, part.rows
+            run_id = part.run_id
+            started_ns = part.started_ns
+            total = part.rows
         begun = rows.pop() if offset else b""
         rows += (begun + part.pieces[0], *part.pieces[1:])
         stamps += part.stamps
-        after, offset, details = part.next_after, part.next_offset, part.details
+        after = part.next_after
+        offset = part.next_offset
+        details = part.details
     later = after - total + bool(offset)  # the last part may end within a row
     facts = tuple(map(records.decode, rows[: max(1, len(rows) - later)]))
     if len(stamps) != len(rows) or later:  # it was open at first, or the level was too low

@@ -52,7 +52,9 @@ async def wait_for_end(
     """Implement ``WorkflowHandle.wait`` in the channel's event loop."""
     deadline = trio.current_time() + seconds
     with nullcontext() if seconds == inf else trio.move_on_at(deadline + ANSWER_SECONDS):
-        is_last, is_parked, state = False, False, "it is still running"
+        is_last = False
+        is_parked = False
+        state = "it is still running"
         while not is_last:
             left = max(0.0, deadline - trio.current_time())
             is_last = left < POLL_SECONDS

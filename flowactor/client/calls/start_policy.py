@@ -26,7 +26,8 @@ def start_fields(
 ) -> dict[str, Any]:
     """The fields of a request that starts the call with these ``StartOptions``."""
     check_options("start", options, StartOptions.__annotations__)
-    call, get = call.with_options({"version": version, "timeout": timeout, **options}), options.get
+    call = call.with_options({"version": version, "timeout": timeout, **options})
+    get = options.get
     return {
         "workflow_type": call.name,
         "version": call.version,

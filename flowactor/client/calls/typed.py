@@ -207,7 +207,8 @@ def decoder_of(stream: object) -> Callable[[bytes], Any]:
     """
     if not isinstance(stream, Stream):
         raise InvalidInput(f"{stream!r:.80} is not a stream: pass fa.Stream(name, type)")
-    hint, where = stream.type, f"value of stream {stream.name}"
+    hint = stream.type
+    where = f"value of stream {stream.name}"
     return lambda data: payloads.decode_payload(data, hint, where)
 
 

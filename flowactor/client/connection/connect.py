@@ -105,7 +105,9 @@ async def _connected(
     if isinstance(network, WebSocketTransport):
         await refuse_green_sockets()
     if (redirected := CLIENT_REDIRECTION.instead_of(network)) is not None:
-        network, addresses, hello_fields = redirected, addresses[:1], {}
+        network = redirected
+        addresses = addresses[:1]
+        hello_fields = {}
     levels: dict[str, int] = {}
     dial = dial_one_cluster(network, levels, hello_fields, on_greeted)
     kind = _ChannelOutsideTests if CLIENT_REDIRECTION.active is None else RemoteChannel

@@ -243,7 +243,8 @@ class RemoteChannel(Channel):
     def _switch_to(self, link: _Link) -> _Link:
         """Use this link for new requests and for requests that have no link."""
         self._errors.pop(link.address, None)
-        before, self._link = self._link, link
+        before = self._link
+        self._link = link
         self._assign_all(link)
         if before is not None:
             before.replaced()
@@ -275,7 +276,8 @@ class RemoteChannel(Channel):
             # Small requests go first, so that they wait for at most one large request.
             large = [pending for pending in wanted if len(pending.data) >= LARGE_BYTES_MIN]
             batch = [pending for pending in wanted if len(pending.data) < LARGE_BYTES_MIN]
-            batch, link.outbox = batch + large[:1], large[1:]
+            batch = batch + large[:1]
+            link.outbox = large[1:]
             for pending in batch:
                 pending.sent += 1
             for frame in frames.pack([pending.data for pending in batch]):

@@ -263,7 +263,8 @@ class RequestSender:
                 except FlowactorError as failure:
                     updaters.error = failure
                     raise
-                updaters.answered_at, updaters.error = trio.current_time(), None
+                updaters.answered_at = trio.current_time()
+                updaters.error = None
                 return answer
         finally:
             updaters.calls -= 1
@@ -303,7 +304,8 @@ class RequestSender:
             return await self.run(RequestSender.send_change, body, trace)
 
     def _change_directly(self, call: PortalCall, body: Mutation) -> None:
-        session, now = self._session, trio.current_time()
+        session = self._session
+        now = trio.current_time()
         if session is None or session.is_full or now - session.used_at > SESSION_IDLE_SECONDS_MAX:
             call.run(partial(self.send_change, body, ""))
             return
@@ -314,7 +316,8 @@ class RequestSender:
 
     async def _resume(self, change: "DirectChange") -> Answer:
         """Continue after a direct attempt, as ``send_change`` does after its first attempt."""
-        deadline, request = change.started_at + self.timeout, change.request
+        deadline = change.started_at + self.timeout
+        request = change.request
         try:
             return await self._send_until_answered(request, deadline, change.refusal)
         except SessionExpired as error:
@@ -387,7 +390,8 @@ class RequestSender:
         wait_ms: int = 0,
     ) -> Answer:
         session.used_at = trio.current_time()
-        key, size = object(), size_of(body)
+        key = object()
+        size = size_of(body)
         window, weight = (self._small, 1) if size < LARGE_BYTES_MIN else (self._large, size)
         sequence = 0
         try:
@@ -462,7 +466,8 @@ class RequestSender:
                     self._opening_error = error
                     raise
                 session.opened_ns = expect(opened, SessionOpened).opened_ns
-                self._session, self._opening_error = session, None
+                self._session = session
+                self._opening_error = None
             return session
 
     def _management_session(self) -> ClientSession:
@@ -492,13 +497,15 @@ class RequestSender:
         ``place`` in a window if its group is stopped.
         """
         unknown = False
-        pause, extensions_left = PAUSE_SECONDS_MIN, STANDSTILLS_MAX
+        pause = PAUSE_SECONDS_MIN
+        extensions_left = STANDSTILLS_MAX
         began = asked_at = trio.current_time()
         original = request
         while True:
             is_busy = False
             try:
-                answer, first = first or await self._channel.request(request), None
+                answer = first or await self._channel.request(request)
+                first = None
                 if not isinstance(answer, Rejected):
                     self._answered_changes += request.sequence > 0
                     return answer
@@ -532,7 +539,8 @@ class RequestSender:
                 if left <= 0 or not (is_busy or isinstance(error, Unavailable | DeadlineExceeded)):
                     raise
             await trio.sleep(seconds)
-            pause, asked_at = min(pause * 2, PAUSE_SECONDS_MAX), now + seconds
+            pause = min(pause * 2, PAUSE_SECONDS_MAX)
+            asked_at = now + seconds
             request = _within(_after(original, asked_at - began), left)
 
 
@@ -639,7 +647,8 @@ class DirectChange:
             self._call.answer(answer)
 
     def _cancel(self) -> None:
-        abandon, self._abandon = self._abandon, None
+        abandon = self._abandon
+        self._abandon = None
         assert abandon is not None, "a call is cancelled here only during the attempt"
         abandon()
         self.session.end(self.request.sequence)

@@ -57,7 +57,8 @@ class ClientSession:
 
     def begin_now(self) -> int:
         """Like ``begin``, for a session that is not full."""
-        sequence, self._next = self._next, self._next + 1
+        sequence = self._next
+        self._next = self._next + 1
         return sequence
 
     def end(self, sequence: int) -> None:

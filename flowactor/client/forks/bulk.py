@@ -71,7 +71,8 @@ class BulkForks:
             FlowactorError: the run cannot be forked, or such a child would begin again.
         """
         run: WorkflowHandle[Any] = WorkflowHandle(self._sender, workflow_id, run_id, Any)
-        view, new_id = await run.describe(), self._id_of_fork(run_id)
+        view = await run.describe()
+        new_id = self._id_of_fork(run_id)
         if view.repair.replaced_by not in ("", new_id):
             return None
         check_forkable(view)

@@ -55,7 +55,8 @@ def with_resumed_steps(
     plan: ForkPlan,
 ) -> ForkPlan:
     """Fill in ``Forked.resumed``. If the origin is itself a fork, its own entries are passed on."""
-    first, origin_id = plan.events[0], plan.origin.run_id
+    first = plan.events[0]
+    origin_id = plan.origin.run_id
     if not isinstance(first, RunStarted) or first.level < RESUMED_STEPS:
         return plan
     first_runs = {

@@ -59,7 +59,8 @@ class _Saga(NamedTuple):
 
 
 def _is_within(key: StepKey, scope: tuple[int, ...], spawned: int) -> bool:
-    path, depth = key[0], len(scope)
+    path = key[0]
+    depth = len(scope)
     return path[:depth] == scope and not (len(path) > depth and path[depth] < spawned)
 
 

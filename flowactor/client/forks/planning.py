@@ -462,7 +462,8 @@ def _with_answers(
         short = evolve(answer, result=b"", failure=_RESULT_NOT_KEPT)
         if excess <= 0 or (saved := len(encode(answer)) - len(encode(short))) <= 0:
             break
-        earlier[at], excess = short, excess - saved
+        earlier[at] = short
+        excess = excess - saved
     return evolve(plan, answers=tuple(earlier))
 
 

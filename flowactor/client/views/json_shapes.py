@@ -58,9 +58,11 @@ def shape(
             continue
         value = getattr(record, field.name)
         if field.name.endswith(_TIME):
-            key, value = field.name.removesuffix(_TIME), time(value)
+            key = field.name.removesuffix(_TIME)
+            value = time(value)
         else:
-            key, value = field.name, _plain(value)
+            key = field.name
+            value = _plain(value)
         document[renamed.get(field.name, key)] = value
     return document
 

@@ -36,7 +36,8 @@ def queue_key(view: QueueKeyView) -> dict[str, Any]:
 
 
 def schedule(view: ScheduleView) -> dict[str, Any]:
-    shown, call = asdict(view.schedule) | asdict(view), view.schedule.call
+    shown = asdict(view.schedule) | asdict(view)
+    call = view.schedule.call
     del shown["schedule"], shown["start"]
     return shown | {
         "type": call.name,
@@ -75,7 +76,8 @@ def backfill_span(given: Schedule, start: date, end: date) -> tuple[datetime, da
     if any(getattr(each, "year", YEARS[0]) not in YEARS for each in (start, end)):
         raise InvalidInput(f"a backfill must be within the years {YEARS[0]} to {YEARS[-1]}")
     zone = zone_named(given.timezone)
-    first, last = first_moment(start, zone), last_moment(end, zone)
+    first = first_moment(start, zone)
+    last = last_moment(end, zone)
     if moment_ns("start", first) > moment_ns("end", last):
         raise InvalidInput(f"the start of a backfill, {start}, is after its end, {end}")
     return first.astimezone(UTC), last.astimezone(UTC)
@@ -97,7 +99,8 @@ def parse_limits(**texts: str | None) -> dict[str, Any]:
 def _limit(name: str, text: str) -> int | Rate | None:
     if text.lower() in ("", "none"):
         return None
-    (count, _, per), is_rate = text.partition("/"), name.startswith("rate")
+    (count, _, per) = text.partition("/")
+    is_rate = name.startswith("rate")
     if count.isdecimal() and not is_rate and not per:
         return int(count)
     if count.isdecimal() and is_rate and (span := parse_span(per) or parse_span(f"1{per}")):

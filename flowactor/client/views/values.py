@@ -110,7 +110,8 @@ def _inside(value: Any, hint: Any) -> Any:
     """Apply ``without_declared_types`` to the fields or items of a value."""
     if not isinstance(value, list | dict):
         return value
-    fields, arguments = _fields_of(hint), typing.get_args(hint)
+    fields = _fields_of(hint)
+    arguments = typing.get_args(hint)
     if isinstance(value, dict):
         other = arguments[-1] if arguments and not fields else Any
         return {

@@ -72,7 +72,9 @@ class Access:
 
     async def request(self, request: Request) -> Answer:
         """Return the answer, or a ``Rejected`` that names the missing right."""
-        body, account, serve = request.body, self._account, self._serve
+        body = request.body
+        account = self._account
+        serve = self._serve
         what = _name_of(type(body).__name__)
         if body.needs is Role.OPERATOR and not account.may(Role.ADMIN):
             serve = self._serve_operator
@@ -121,7 +123,8 @@ class Access:
     def _tell(
         self, event: Callable[..., AccountActed | AccountRefused], body: Body, outcome: str
     ) -> None:
-        account, what = self._account, _name_of(type(body).__name__)
+        account = self._account
+        what = _name_of(type(body).__name__)
         texts = (shortened(text, TEXT_BYTES_MAX) for text in (_target_of(body), outcome))
         self._observer(event(account.name, account.role.value, self._remote, what, *texts))
 

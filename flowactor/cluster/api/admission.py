@@ -102,7 +102,8 @@ class Admission:
         if window is None:
             window = Window(LARGE_IN_FLIGHT_BYTES_MAX if is_large else CHANGES_ACTIVE_MAX)
             self._windows[group, is_large] = window
-        key, weight = object(), size if is_large else 1
+        key = object()
+        weight = size if is_large else 1
         token = ADMITTED.set(None if is_large else (window, key))
         try:
             if not window.try_enter(key, weight):
@@ -110,7 +111,8 @@ class Admission:
                     return self._refusal(group, "bytes")
                 if window.waiting >= CHANGES_WAITING_MAX:
                     return self._refusal(group, "count")
-                began, seconds = trio.current_time(), request.timeout_ms / 1000
+                began = trio.current_time()
+                seconds = request.timeout_ms / 1000
                 if not await window.wait_to_enter(key, weight, began + seconds * _WAIT_SHARE):
                     return self._refusal(group, "timeout")
                 left = max(seconds - (trio.current_time() - began), 0)

@@ -94,7 +94,8 @@ class BackupCopies:
                 assert_never(body)
 
     def _start(self, body: CopyGroup) -> None:
-        replica, key = self._replica(body.group), (body.backup, body.group)
+        replica = self._replica(body.group)
+        key = (body.backup, body.group)
         if replica is None:
             raise _lost(self._node, body.group, "the node has left the group")
         if sum(group == body.group for _, group in self._copies) >= BACKUP_COPIES_MAX:
@@ -154,7 +155,8 @@ class _Copy:
         if group.state.applied_index < group.applied:
             with trio.move_on_after(RESEND_SECONDS):  # an older state only needs more entries
                 await group.next_flush()
-        store, made = self._states.current, Promise[SnapshotFile | WorldError]()
+        store = self._states.current
+        made = Promise[SnapshotFile | WorldError]()
         # Hold back log compaction first, so that the entries after the copy stay available.
         group.kept_logs[self._backup] = store.applied_index
 

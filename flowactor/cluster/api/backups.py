@@ -67,7 +67,8 @@ class BackupService:
         return None if replica is None else replica.group
 
     async def _find_leader(self, request: Request, key: GroupId, relay: RelayToGroup) -> Answer:
-        seconds, management = request.timeout_ms / 1000 * _WORK_SHARE, self._replicas.management
+        seconds = request.timeout_ms / 1000 * _WORK_SHARE
+        management = self._replicas.management
         group = self._group(key)
         if group is None:
             with trio.move_on_after(seconds):

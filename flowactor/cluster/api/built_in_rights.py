@@ -101,7 +101,8 @@ async def _stored_types(request: Request, serve: Serve) -> list[str]:
     would start after the request.
     """
     body: Any = request.body
-    workflow_id, found = body.workflow_id, []
+    workflow_id = body.workflow_id
+    found = []
 
     async def read(asked: DescribeRun | Query) -> Answer:
         sent = Request.without_session(asked, timeout_ms=request.timeout_ms, group=request.group)

@@ -112,7 +112,8 @@ def _merged(asked: FollowEvents, answers: dict[GroupId, Answer]) -> Answer:
         return rejected[0]
     places = {place.group: place for place in asked.places}
     pages: list[tuple[EventView, ...]] = []
-    room, left = PAGE_BYTES_MAX, asked.limit
+    room = PAGE_BYTES_MAX
+    left = asked.limit
     for answer in sorted(followed, key=_first_stamp):
         room -= sum(map(event_bytes, answer.events))
         left -= len(answer.events)

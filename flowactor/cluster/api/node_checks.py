@@ -104,7 +104,8 @@ class NodeChecks:
             for node in answers:
                 nursery.start_soon(ask, node)
             own = await (self.ready() if isinstance(body, CheckReady) else self.safe_to_stop())
-        reasons, groups = list(own.reasons), set(own.groups)
+        reasons = list(own.reasons)
+        groups = set(own.groups)
         for node, answer in answers.items():
             if isinstance(answer, NodeCheck):
                 reasons += answer.reasons
@@ -152,7 +153,8 @@ class NodeChecks:
         return is_in_use and self._node in self._voters(group)
 
     async def _check_replica(self, group: GroupActor[Any], problems: dict[GroupId, str]) -> None:
-        key, status = group.group, group.progress()
+        key = group.group
+        status = group.progress()
         voters = self._voters(key)
         reached = [each for each in voters if each == self._node or self._peers.connected(each)]
         if voters and 2 * len(reached) <= len(voters):
@@ -179,7 +181,8 @@ class NodeChecks:
         caught up, are not stopping, and reach each other. A vote that this node is about to get
         counts as its own.
         """
-        assigned, groups = set(self._assigned()), self._groups()
+        assigned = set(self._assigned())
+        groups = self._groups()
         electorates = {
             key: [{*voters, self._node} for voters in (known.voters, known.outgoing) if voters]
             for key, group in groups.items()
@@ -237,7 +240,8 @@ class NodeChecks:
         """Remove from ``obstacles`` the groups that can rely on the peer, and describe the rest.
         Returns the nodes that the peer cannot reach.
         """
-        shared, deadline = list(obstacles), trio.current_time() + CATCH_UP_SECONDS
+        shared = list(obstacles)
+        deadline = trio.current_time() + CATCH_UP_SECONDS
         unreached: Collection[NodeId] = ()
         unfit: list[str] = []
 
@@ -250,7 +254,8 @@ class NodeChecks:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(ask_if_stopping)
                 while isinstance(report := await self._ask(peer, question), ReplicasView):
-                    unreached, replicas = report.unreached, {x.group: x for x in report.groups}
+                    unreached = report.unreached
+                    replicas = {x.group: x for x in report.groups}
                     if report.disk_trouble:
                         unfit.append(f"has a {report.disk_trouble} disk")
                     for key in list(obstacles):

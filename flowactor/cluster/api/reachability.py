@@ -61,12 +61,14 @@ class Reachability:
 
     def _voters(self, group: GroupId) -> tuple[NodeId, ...]:
         topology = self.topology
-        known, report = topology.groups.get(group), topology.reports.get(group)
+        known = topology.groups.get(group)
+        report = topology.reports.get(group)
         return report.configuration.voters if report else known.founders if known else ()
 
     def relay_order(self, group: GroupId) -> Iterable[NodeId]:
         """The connected members. The preferred leader comes first, because that saves a hop."""
-        now, leader = trio.current_time(), self._leaders().get(group)
+        now = trio.current_time()
+        leader = self._leaders().get(group)
 
         def rank(node: NodeId) -> tuple[bool, float, bool]:
             avoided_until = max(self._avoided_until.get(node, -math.inf), now)

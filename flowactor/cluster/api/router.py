@@ -229,7 +229,8 @@ class Router:
             return GroupId(request.group)
         if isinstance(request.body, requests.DescribeMove):
             return request.body.group
-        topology, name = self._topology(), name_of(request.body)
+        topology = self._topology()
+        name = name_of(request.body)
         if name:
             return topology.slots[slot_of(name)]
         if isinstance(request.body, ListVariables) and request.body.slot < len(topology.slots):

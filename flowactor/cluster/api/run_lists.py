@@ -72,11 +72,13 @@ async def list_everywhere(
 
 async def join_pages(body: ListRuns, parts: Sequence[Request], serve: Serve) -> Answer:
     """Return the page that ``body`` selects from the lists of ``parts`` together."""
-    wanted, total = body.offset + body.limit, 0
+    wanted = body.offset + body.limit
+    total = 0
     found: dict[RunId, RunView] = {}
     for part in parts:
         assert isinstance(part.body, ListRuns)
-        offset, is_last = 0, False
+        offset = 0
+        is_last = False
         while not is_last:
             limit = min(PAGE_ITEMS_MAX, wanted - offset)
             page = evolve(part.body, offset=offset, limit=limit)

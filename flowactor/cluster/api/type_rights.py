@@ -98,7 +98,8 @@ class TypeRights:
             Forbidden: the request concerns another type, or all.
         """
         request = evolve(request, body=_with_own_run_id(request.body), hops=0)
-        body, types = request.body, self._account.types
+        body = request.body
+        types = self._account.types
         if request.session.startswith(BULK_SESSION):
             raise Forbidden("this session belongs to a bulk operation")
         match body:

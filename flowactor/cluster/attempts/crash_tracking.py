@@ -142,7 +142,8 @@ def _await_tracked(
             except GeneratorExit:
                 raise
             except BaseException as error:  # noqa: BLE001  # the body handles it
-                resume, value = body.throw, error
+                resume = body.throw
+                value = error
     finally:
         value = None  # an error would refer to this frame, and the frame to the error
         body.close()

@@ -248,7 +248,8 @@ class FlightRecorder:
                 self.memory[entry] = _NO_CODE
                 self._free.append(entry)
             elif note.work > _SUSPECT:
-                weight, is_shared = note.work - _SUSPECT, bool(self.memory[entry + 3])
+                weight = note.work - _SUSPECT
+                is_shared = bool(self.memory[entry + 3])
                 suspect = Suspect(note.run_id, note.step, weight, is_shared, note.retrial)
                 self._suspects[entry] = note.group, suspect
             else:

@@ -84,7 +84,8 @@ class RecordedCheckpoints:
         """Leave out the checkpoints that a fork has inherited for other arguments. The state
         machine cannot do that if the arguments are sealed.
         """
-        sealer, values = self._group.sealer, dict[str, bytes]()
+        sealer = self._group.sealer
+        values = dict[str, bytes]()
         try:
             for checkpoint in opened(tuple(found), sealer):
                 if checkpoint.arguments and not self._digest:

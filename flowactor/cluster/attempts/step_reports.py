@@ -231,7 +231,8 @@ class StepReports:
             self._proposals.settle(reports)
             reports.confirm()
             details, values = reports.take()
-            checkpoints, holder = reports.take_checkpoints(), reports.take_holder()
+            checkpoints = reports.take_checkpoints()
+            holder = reports.take_holder()
             has_begun = reports.take_begin()
             if details or values or checkpoints or holder or has_begun:
                 sent.number += 1

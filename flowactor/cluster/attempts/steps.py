@@ -185,7 +185,8 @@ class StepRunner:
             return await self._in_engine(call, due(), self._serve)
         if self._workers is not None and self._workers.is_remote(call):
             return await self._execute_on_worker(self._workers, call, due, reports, starts)
-        begun, takes_turns = await self._take_slots(call, due), False
+        begun = await self._take_slots(call, due)
+        takes_turns = False
         # This run may have crashed the previous process. Its step waits for the replays, and may
         # have to take turns with other suspects, so that another crash identifies the culprit. Such
         # a turn is a trial; see ``crash_isolation``.
@@ -248,7 +249,8 @@ class StepRunner:
         """Report the end of an attempt; None if it was cancelled. Abandons a body that keeps
         running.
         """
-        run_id, number = attempt.info.run_id, attempt.info.attempt
+        run_id = attempt.info.run_id
+        number = attempt.info.attempt
         self._observer(StepFinished(run_id, attempt.name, number, _outcome_name(outcome)))
         if isinstance(outcome, Failure):
             self._report(attempt.run, attempt.pending, number, outcome)
@@ -264,7 +266,8 @@ class StepRunner:
         if due is None:
             return None
         run, pending = due
-        attempt, outcome = (run.run_id, describe_key(pending.command.step), pending.attempt), None
+        attempt = (run.run_id, describe_key(pending.command.step), pending.attempt)
+        outcome = None
         self._observer(StepStarted(*attempt))
         try:
             outcome = await run_in_engine(call, serve)
@@ -299,7 +302,9 @@ class StepRunner:
         """Build the ``StepInfo``, report the start, and note a local body in the flight
         recorder.
         """
-        key, attempt, level = pending.command.step, pending.attempt, self._group.machine.level
+        key = pending.command.step
+        attempt = pending.attempt
+        level = self._group.machine.level
         name = describe_key(key)
         info = StepInfo(
             workflow_id=run.workflow_id,
@@ -353,7 +358,8 @@ class StepRunner:
         reports: AttemptReports,
     ) -> bytes | Failure | None:
         """Like ``_execute``, unless the body may have started before."""
-        key, may_start = pending.command.step, False
+        key = pending.command.step
+        may_start = False
         reports.is_claimed = True
         try:
             if pending.rule.at_most_once:
@@ -396,7 +402,8 @@ class StepRunner:
             else:
                 outcome, was_silent = await _until_silent(body, reports, call.heartbeat)
                 if was_silent:
-                    kind, seconds = "heartbeat", call.heartbeat
+                    kind = "heartbeat"
+                    seconds = call.heartbeat
             if outcome is None:
                 outcome = _timed_out(pending, info, kind, seconds)
             if isinstance(outcome, Failure) and _is_at_most_once(call, pending):
@@ -492,12 +499,11 @@ class StepRunner:
                 await self.large_values.wait_for_room()
                 continue
             run, pending = current
-            step, is_once = pending.command.step, _is_at_most_once(call, pending)
-            key, attempt, outcome = (
-                idempotency_key(run, step, call.key_prefix),
-                pending.attempt,
-                None,
-            )
+            step = pending.command.step
+            is_once = _is_at_most_once(call, pending)
+            key = idempotency_key(run, step, call.key_prefix)
+            attempt = pending.attempt
+            outcome = None
             holder = self._group.machine.progress.of(run.run_id, step).holder
             remote = workers.ask(
                 call, key, run.workflow_type, attempt, holder, may_adopt=not is_once
@@ -573,7 +579,8 @@ async def _until_silent(
     body: Awaitable[bytes | Failure | None], reports: AttemptReports, seconds: float
 ) -> tuple[bytes | Failure | None, bool]:
     """Return the outcome of a body, and whether it was cancelled for lack of heartbeats."""
-    outcome, scope = None, trio.CancelScope()
+    outcome = None
+    scope = trio.CancelScope()
 
     async def watch() -> None:
         await reports.wait_for_silence(seconds)

@@ -450,7 +450,8 @@ class GroupActor(Generic[M]):
         if self._deferred_entries.entries:
             self._deferred_entries.batch_ended()
         if ticked:
-            status, kept = self._driver.core.status(), self.kept_logs.values()
+            status = self._driver.core.status()
+            kept = self.kept_logs.values()
             self._measure_stall(status)
             awaits_flush = self._snapshots.tick(status, self.applied, kept)
             self.known.clear()
@@ -505,7 +506,8 @@ class GroupActor(Generic[M]):
 
     def _retry_overdue(self, batch: BatchInput, older_than_seconds: float) -> None:
         """Retry requests without an answer for this long: a message or the leader was lost."""
-        now, age = self._clock.monotonic_ns(), int(older_than_seconds * NANOSECONDS)
+        now = self._clock.monotonic_ns()
+        age = int(older_than_seconds * NANOSECONDS)
         self._proposals.expire(now)
         batch.operations.extend(self._proposals.stale(now, age, self._leading_term))
         self._answer_reads(self._reads.refuse_older(now - age), -1)
@@ -616,7 +618,8 @@ class GroupActor(Generic[M]):
 
     def _switch_to(self, snapshot: Snapshot) -> None:
         """Switch to the leader's snapshot, which is durable here."""
-        before, self.state = self.machine, self._snapshots.replace()
+        before = self.machine
+        self.state = self._snapshots.replace()
         self.machine = self._restore(self.state)
         self.applied = self.state.applied_index
         self._deferred_entries.take()  # the snapshot includes them
@@ -677,7 +680,8 @@ class GroupActor(Generic[M]):
             self.wake()
 
     def _status_changed(self) -> None:
-        before, self.status = self.status, self._driver.core.status()
+        before = self.status
+        self.status = self._driver.core.status()
         self.is_leader = self.status.role is Role.LEADER
         if not self.is_leader:
             self._snapshots.stop_sending()
@@ -709,7 +713,8 @@ class GroupActor(Generic[M]):
 
     def _set_alarm(self) -> None:
         """Schedule the next wake-up: the next tick unless the group rests, or an earlier timer."""
-        rests, left_ns = self._may_rest(), None
+        rests = self._may_rest()
+        left_ns = None
         if self.is_leader and self._next.paused_until_ns:
             left_ns = self._next.paused_until_ns - self._clock.monotonic_ns()
         elif self.is_leader:

@@ -98,7 +98,9 @@ class NextEntry:
         held.operations += batch.operations
         held.forwarded += batch.forwarded
         held.senders |= batch.senders
-        batch.operations, batch.forwarded, batch.senders = [], [], {}
+        batch.operations = []
+        batch.forwarded = []
+        batch.senders = {}
 
     def exchange(self, batch: BatchInput, applied: int) -> None:
         """Take the operations out of ``batch`` if they should wait. Otherwise insert all held
@@ -116,7 +118,8 @@ class NextEntry:
         if not must_wait or self._bytes >= HELD_BYTES_MAX:
             batch.operations, batch.forwarded = held.operations, held.forwarded
             batch.senders = held.senders
-            self._held, self._bytes = BatchInput(), 0
+            self._held = BatchInput()
+            self._bytes = 0
         self.is_holding = bool(self._bytes)
 
     def _release_portion(self, batch: BatchInput, applied: int) -> None:
@@ -127,7 +130,8 @@ class NextEntry:
         self.hold(batch)
         if applied >= self._last_index:
             # Own and forwarded operations get half each, plus whatever the others leave unused.
-            held, half = self._held, PORTION_OPERATIONS_MAX // 2
+            held = self._held
+            half = PORTION_OPERATIONS_MAX // 2
             own = min(len(held.operations), max(half, 2 * half - len(held.forwarded)))
             batch.operations, batch.forwarded = (
                 held.operations[:own],
@@ -144,7 +148,8 @@ class NextEntry:
     def appended(self, index: int, batch: BatchInput) -> None:
         """Record that the operations of ``batch`` were appended to the log, up to ``index``."""
         self._last_index, self._until_ns = index, self._clock.monotonic_ns() + _HELD_NS_MAX
-        self._last_count, self._awaited = _count(batch), 0
+        self._last_count = _count(batch)
+        self._awaited = 0
         if batch.senders:
             self._waiting[index] = tuple(batch.senders)
 
@@ -246,7 +251,8 @@ class DeferredEntries:
         """Defer entries until this number of batches has ended, including the current batch."""
         if self.entries:
             raise AssertionError("entries are deferred only once")
-        self.entries, self._batches = entries, batches
+        self.entries = entries
+        self._batches = batches
 
     def batch_ended(self) -> None:
         """Count the end of a batch. Call this only while there are deferred entries."""
@@ -256,5 +262,6 @@ class DeferredEntries:
 
     def take(self) -> list[Entry]:
         """Remove and return the entries. Apply them before any entries committed since."""
-        entries, self.entries = self.entries, []
+        entries = self.entries
+        self.entries = []
         return entries

@@ -179,7 +179,8 @@ def _ignored_declarations(machine: Machine) -> Iterator[Finding]:
 
 def _failing_schedules(machine: Machine, sealer: Sealer) -> Iterator[Finding]:
     """The active schedules whose latest start has failed, or that keep skipping."""
-    rows, watch = machine.actors.rows, machine.actors.watch
+    rows = machine.actors.rows
+    watch = machine.actors.watch
     for run_id, name in watch.suspects():
         events = list(takewhile(lambda each: each.what != "started", _recent_events(rows, run_id)))
         refused = [event for event in events if event.what == "refused"]
@@ -210,7 +211,8 @@ def _undeclared_schedules(machine: Machine, sealer: Sealer) -> Iterator[Finding]
     """
     if machine.level < APP_ROLLBACKS:
         return  # the nodes do not report their apps
-    rows, declarations = machine.actors.rows, machine.declarations
+    rows = machine.actors.rows
+    declarations = machine.declarations
     declared = {each.actor for app in declarations.apps.values() for each in app.declarations}
     for actor in sorted(declarations.known.keys() - declared):
         kind, name = actor_of(actor)
@@ -240,7 +242,8 @@ def _active_schedule(machine: Machine, actor: str, sealer: Sealer) -> Schedule |
     if machine.elsewhere(actor):
         declaration = machine.declarations.known.get(actor)
         return None if declaration is None else schedule_of(declaration)
-    rows, run = machine.actors.rows, machine.find(actor, "")
+    rows = machine.actors.rows
+    run = machine.find(actor, "")
     if run is None or _read(rows, run.run_id, ATTRIBUTE + b"paused", bool):
         return None
     row = rows.get(run.run_id, ATTRIBUTE + b"schedule")

@@ -52,5 +52,6 @@ class Flushes:
 
     def ended(self) -> None:
         """A flush has ended."""
-        ended, self._next = self._next, Promise()
+        ended = self._next
+        self._next = Promise()
         ended.set(None)

@@ -107,7 +107,8 @@ class LargeOperations:
         A leader knows the index of each operation. A follower does not, so it searches the entry's
         bytes for the operations that it has forwarded.
         """
-        finished, misses = [], 0
+        finished = []
+        misses = 0
         for operation in self._in_flight:
             if 0 < operation.index <= entry.index:
                 finished.append(operation)

@@ -76,7 +76,8 @@ class LogClock:
 
     def stamp(self) -> int:
         """The stamp for a new batch: log time, moved forward to the confirmed wall clock time."""
-        before_ns, wall_ns = self.now_ns(), self._confirmed_ns()
+        before_ns = self.now_ns()
+        wall_ns = self._confirmed_ns()
         is_leap = self._stamp_ns > 0 and wall_ns - before_ns > _LEAP_NS
         self.follow(max(before_ns, wall_ns))
         if is_leap:

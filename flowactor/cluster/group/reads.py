@@ -55,7 +55,8 @@ class Reads:
 
     def take_remote(self) -> list[RemoteRead]:
         """Remove and return the reads of peers: this node does not lead, so they must ask again."""
-        remote, self._new.remote = self._new.remote, []
+        remote = self._new.remote
+        self._new.remote = []
         return remote
 
     def take(self, now_ns: int) -> int:

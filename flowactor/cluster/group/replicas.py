@@ -241,7 +241,8 @@ class Replicas:
         Raises:
             StorageError: the disk cannot be used.
         """
-        store, new = self._store, not self._store.groups()
+        store = self._store
+        new = not self._store.groups()
         if new:
             store.found(MANAGEMENT_GROUP, Configuration(founders))
         if new and founders:

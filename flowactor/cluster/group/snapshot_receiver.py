@@ -97,7 +97,9 @@ class SnapshotReceiver:
 
     def installed(self) -> None:
         """The snapshot has become the current state."""
-        self._phase, self._offer, self._incoming = _Phase.IDLE, None, None
+        self._phase = _Phase.IDLE
+        self._offer = None
+        self._incoming = None
 
     # -- the leader -------------------------------------------------------------------------------
 
@@ -108,7 +110,9 @@ class SnapshotReceiver:
         if offer.snapshot.index <= commit_index:
             self._send(leader, SnapshotHeld(self._group, offer.number, whole=True))
             return
-        previous, self._offer, self._leader = self._offer, offer, leader
+        previous = self._offer
+        self._offer = offer
+        self._leader = leader
         is_other = previous is None or previous.digest != offer.digest
         if is_other or self._phase is _Phase.IDLE:
             self._phase = _Phase.BEGINNING
@@ -122,7 +126,8 @@ class SnapshotReceiver:
 
     def on_chunk(self, leader: NodeId, chunk: SnapshotChunk) -> None:
         """Write a chunk. If it is not the expected one, the answer names the expected offset."""
-        offer, incoming = self._offer, self._incoming
+        offer = self._offer
+        incoming = self._incoming
         if self._phase is not _Phase.TAKING or offer is None or incoming is None:
             return
         if leader == self._leader and chunk.digest == offer.digest:
@@ -175,7 +180,8 @@ class SnapshotReceiver:
             self._phase = _Phase.IDLE
             self._report(outcome)
             return
-        self._phase, self._offset = _Phase.TAKING, outcome
+        self._phase = _Phase.TAKING
+        self._offset = outcome
         self._answer_offer()
 
     def _wrote(self, outcome: int | WorldError) -> None:
@@ -187,7 +193,8 @@ class SnapshotReceiver:
         self._finish_if_whole()
 
     def _finish_if_whole(self) -> None:
-        offer, incoming = self._offer, self._incoming
+        offer = self._offer
+        incoming = self._incoming
         assert offer is not None, "what ends was offered"
         assert incoming is not None, "what ends was begun"
         if self._phase is _Phase.TAKING and self._offset == offer.size_bytes:

@@ -240,7 +240,8 @@ class SnapshotSender:
             return
         assert self._prepared is not None, "only a copy is sent"
         now_ns = self._clock.monotonic_ns()
-        is_first, transfer.answered = not transfer.answered, True
+        is_first = not transfer.answered
+        transfer.answered = True
         if is_first:
             transfer.received = transfer.sent = answer.offset
         is_all = answer.offset == self._prepared.copy.image.size_bytes
@@ -279,7 +280,8 @@ class SnapshotSender:
         the background, and its callback stops if the attempt has been abandoned meanwhile.
         """
         self._attempts += 1
-        attempt, self._copying_index = self._attempts, self._states.current.applied_index
+        attempt = self._attempts
+        self._copying_index = self._states.current.applied_index
 
         def flushed() -> None:
             if attempt == self._attempts:
@@ -307,7 +309,8 @@ class SnapshotSender:
             if snapshot is None:  # the log was compacted beyond the copy: the next tick retries
                 self._drop_copy()
             else:
-                self._prepared, self._copying_index = _PreparedCopy(copy, snapshot), None
+                self._prepared = _PreparedCopy(copy, snapshot)
+                self._copying_index = None
 
         self._flush(lambda: self._defer(flushed))
 
@@ -348,7 +351,8 @@ class SnapshotSender:
         transfer.answered = False
         transfer.in_flight.clear()
         transfer.window = self._transfer_rate().chunk_bytes
-        image, snapshot = self._prepared.copy.image, self._prepared.snapshot
+        image = self._prepared.copy.image
+        snapshot = self._prepared.snapshot
         offer = SnapshotOffer(
             self._group, transfer.number, snapshot, image.size_bytes, image.digest
         )

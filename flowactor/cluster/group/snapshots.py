@@ -131,7 +131,8 @@ class Snapshots:
         peers = dict(status.peers)
         if status.role is Role.LEADER:
             self._sender.tick(peers)
-        size, held_index = self._log.size(self._group), self._sender.held_index
+        size = self._log.size(self._group)
+        held_index = self._sender.held_index
         for index in kept:
             held_index = index if held_index is None else min(index, held_index)
         target = self._compaction.target(size, applied, peers.values(), held_index)

@@ -226,7 +226,8 @@ class PeerConnections:
         request = request.for_level(link.level)
         check_level(request.body, link.level, f"node {peer}")
         self._numbers += 1
-        number, promise = self._numbers, Promise[Answer]()
+        number = self._numbers
+        promise = Promise[Answer]()
         self._relayed[number] = (peer, promise)
         try:
             onward = encode(Relay(evolve(request, number=number, hops=request.hops + 1)))
@@ -246,7 +247,8 @@ class PeerConnections:
         Raises:
             Refused: none did within ``CONNECT_TIMEOUT_SECONDS``.
         """
-        trouble, backoff = "no answer in time", Backoff(self._random)
+        trouble = "no answer in time"
+        backoff = Backoff(self._random)
         with trio.move_on_after(CONNECT_TIMEOUT_SECONDS):
             while True:
                 try:

@@ -64,7 +64,8 @@ def latest(marks: Marks, heard: Marked, own: NodeId) -> Marks:
     """``marks`` updated with a peer's marks."""
     others = dict(marks.others)
     for node, text in heard.marks:
-        mark, known = DirectoryMark.parse(text), others.get(node)
+        mark = DirectoryMark.parse(text)
+        known = others.get(node)
         if mark is not None and node != own and (known is None or mark.count > known.count):
             others[node] = mark
     return evolve(marks, others=others)
@@ -111,7 +112,8 @@ class DiskMarks:
         except StorageFull as error:
             on_failure(error)  # until there is space, the previous mark stays in use
         else:
-            self._marks, self._next = self._file.marks, None
+            self._marks = self._file.marks
+            self._next = None
 
     @property
     def own(self) -> str:
@@ -191,7 +193,8 @@ class DiskMarks:
             self._on_failure(error)  # if the disk is full, the next mark tries again
             return
         if marks.own != self._marks.own:
-            self._marks, self._next = evolve(self._marks, own=marks.own), None
+            self._marks = evolve(self._marks, own=marks.own)
+            self._next = None
             known = {**self._marks.others, self._node: self._marks.own}
             self._send(Marked(tuple((node, str(mark)) for node, mark in sorted(known.items()))))
         if self._next is not None or marks != self._marks:

@@ -122,7 +122,8 @@ class FailureDetector:
     def check(self) -> None:
         """Find the nodes that have fallen silent. Must be called every ``BEAT_SECONDS``."""
         self._awake_ns, self._checked_ns = self._awake_time_ns(), self._clock.monotonic_ns()
-        before, self._monitored = self._monitored, self._monitored_now()
+        before = self._monitored
+        self._monitored = self._monitored_now()
         for node, heard_ns in list(self._last_heard_ns.items()):
             if node not in self._monitored or node in self._lost:
                 continue

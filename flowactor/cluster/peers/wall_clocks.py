@@ -76,7 +76,8 @@ class WallClocks:
         """
         if node in self._without_clock:
             return heartbeat
-        wall_ns, now_ns = self._clock.now_ns(), self._clock.monotonic_ns()
+        wall_ns = self._clock.now_ns()
+        now_ns = self._clock.monotonic_ns()
         stated_ns, at_ns = self._stated.get(node, (0, 0))
         passed_ns = now_ns - at_ns
         if passed_ns < _INTERVAL_NS and abs(wall_ns - stated_ns - passed_ns) < NANOSECONDS:
@@ -89,7 +90,8 @@ class WallClocks:
         are too few readings. A minority of wrong clocks cannot move it forward. Voters without a
         valid reading count as being behind all others.
         """
-        own_ns, now_ns = self._clock.now_ns(), self._clock.monotonic_ns()
+        own_ns = self._clock.now_ns()
+        now_ns = self._clock.monotonic_ns()
         shown = {self._node: own_ns}
         for voter in (*members.voters, *members.outgoing):
             wall_ns, at_ns = self._readings.get(voter, (0, 0))

@@ -183,7 +183,8 @@ class CodeSession:
 
     def find_steps(self, steps: Sequence[StepKey] = ()) -> None:
         """Add the calls of ``steps`` to ``calls``. Until then the session is not ready."""
-        self._awaited, self._has_followed = StepsFound, False
+        self._awaited = StepsFound
+        self._has_followed = False
         self._submit(FindSteps(tuple(steps)))
 
     def settle(self) -> None:
@@ -213,7 +214,8 @@ class CodeSession:
         assert self._code is not None, "only an open session takes requests"
         epoch, position = (0, 0) if run is None else (run.epoch, run.position)
         ticket = Ticket(self._run_id, self._generation, epoch, position)
-        before, self._is_submitting = self._is_submitting, True
+        before = self._is_submitting
+        self._is_submitting = True
         try:
             self._code.submit(ticket, request)
         finally:
@@ -250,7 +252,8 @@ class CodeSession:
             self._awaited = None
         match answer:
             case Activated():
-                request, self.activating = self.activating, None
+                request = self.activating
+                self.activating = None
                 assert request is not None, "an activation is answered once"
                 self.continues = answer.continues
                 self.calls.update(answer.calls)

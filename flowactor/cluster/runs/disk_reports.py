@@ -35,7 +35,8 @@ class DiskReports:
 
     def tick(self) -> None:
         """Propose a report if the group's record is outdated."""
-        group, space = self._group, DiskSpace(*self.space())
+        group = self._group
+        space = DiskSpace(*self.space())
         if space.is_full and not self._is_full:
             text = f"the disk is nearly full: {space.free_bytes >> 20} MiB are left. {FREE_SPACE}"
             self._observer(StorageFailed(text))

@@ -147,7 +147,8 @@ class EarlierValues:
         ``done``. ``pack`` gets a function that reads a row by its number, or None if nothing may be
         shared.
         """
-        machine, size = self._group.machine, plain_bytes(operation)
+        machine = self._group.machine
+        size = plain_bytes(operation)
         if machine.level < DELTAS or size > OPERATION_BYTES_MAX:
             self._run_by_size(size, partial(pack, None), done)
             return
@@ -157,7 +158,8 @@ class EarlierValues:
 
     def _work(self, pack: Callable[[Stored], T], first: int, last: int) -> Callable[[], T]:
         """Prepare ``pack`` for any thread. It may refer to the rows from ``first`` to ``last``."""
-        read, engine = partial(self._group.machine.history.stored, self._run_id), get_ident()
+        read = partial(self._group.machine.history.stored, self._run_id)
+        engine = get_ident()
 
         @cache
         def stored(row: int) -> bytes | None:
@@ -178,7 +180,9 @@ class EarlierValues:
     def _new_rows(self, stored: Stored, first: int, last: int) -> list[tuple[int, bytes]]:
         """The numbers and the whole records of the large rows since the last call, oldest first."""
         numbers = range(last, max(self._scanned, first - 1, last - _SCAN_ROWS_MAX), -1)
-        rows, size, self._scanned = list[tuple[int, bytes]](), 0, last
+        rows = list[tuple[int, bytes]]()
+        size = 0
+        self._scanned = last
         for number in numbers:
             data = stored(number)
             if data is None or size > _SCAN_BYTES_MAX:
@@ -193,7 +197,8 @@ class EarlierValues:
         """Sample the newest large values in ``rows``, and forget candidates before the row
         ``first``.
         """
-        found, room = list[CandidateValue](), _SCAN_BYTES_MAX
+        found = list[CandidateValue]()
+        room = _SCAN_BYTES_MAX
         places = [(*row, value) for row in rows for value in _large_values(row[1])]
         for number, whole, value in reversed(places[-CANDIDATES_MAX:]):
             size = plain_size(value)
@@ -207,7 +212,8 @@ class EarlierValues:
             if (room := room - size) < 0:
                 break
         known = [each for each in self._candidates if each.row >= first] + found[::-1]
-        self._candidates, self._sampled = worth_keeping(known), {}
+        self._candidates = worth_keeping(known)
+        self._sampled = {}
 
     def _advance(
         self,
@@ -255,8 +261,10 @@ class EarlierValues:
         """Return a part of an imported history with a ``short`` form for each row that can share
         bytes.
         """
-        sealer, values = self._group.sealer, list[_Sealed]()
-        rows, short = dict[int, bytes](), list[tuple[int, int, bytes]]()
+        sealer = self._group.sealer
+        values = list[_Sealed]()
+        rows = dict[int, bytes]()
+        short = list[tuple[int, int, bytes]]()
 
         def stored(number: int) -> bytes | None:
             return rows.get(number) or earlier(number)
@@ -285,7 +293,8 @@ class EarlierValues:
 
     def _with_rest_sealed(self, record: T, values: Sequence[_Sealed], actor_type: str = "") -> T:
         """Seal the values of a record that are not among the already sealed ``values``."""
-        sealer, done = self._group.sealer, {id(value.stored) for value in values}
+        sealer = self._group.sealer
+        done = {id(value.stored) for value in values}
         return sealed(record, sealer, actor_type, done) if sealer.is_on else record
 
     def _seal(
@@ -299,14 +308,17 @@ class EarlierValues:
         """Seal a value, and share bytes with a similar one if that pays. ``row`` has the earlier
         values of its row. A value that ``outlives`` the history does not become a delta.
         """
-        sealer, own_row = self._group.sealer, ~len(row)
+        sealer = self._group.sealer
+        own_row = ~len(row)
         if stored is None or len(value) < DELTA_BYTES_MIN:
             return _sealed_from([sealer.seal(value)], b"", [], own_row)
         known = [*self._candidates, *(each.candidate for each in row[-CANDIDATES_MAX:])]
         best = most_similar(value, [x for x in known if x and not (outlives and x.is_delta)])
-        similar, pieces = b"", list[Piece]()
+        similar = b""
+        pieces = list[Piece]()
         if best is not None and best.row < 0:
-            similar, pieces = row[~best.row].stored, list(row[~best.row].pieces)
+            similar = row[~best.row].stored
+            pieces = list(row[~best.row].pieces)
         elif best is not None and (data := stored(best.row)):
             pieces = list(part_of(pieces_of(data, best.row), best.offset, best.length))
             similar = joined(pieces, stored) or b""
@@ -346,7 +358,9 @@ def _sealed_from(
     references = sorted((x for x in wanted if x[0] != own_row), key=lambda piece: -piece[2])
     is_scattered = may_copy and len(references) > _REFERENCES_MAX
     kept = set(references[:_REFERENCES_KEPT] if is_scattered else references)
-    own, layout, at = bytearray(), list[Piece](), 0
+    own = bytearray()
+    layout = list[Piece]()
+    at = 0
     for is_kept, group in groupby(wanted, kept.__contains__):
         run = list(group)
         size = sum(piece[2] for piece in run)
@@ -362,7 +376,10 @@ def _without_shared(
     """Split an encoded row that holds these values into its references and its other bytes."""
     if all(value.own is value.stored for value in values):
         return (), encoded
-    shared, rest, starts, done = list[SharedValue](), bytearray(), list[int](), 0
+    shared = list[SharedValue]()
+    rest = bytearray()
+    starts = list[int]()
+    done = 0
     for index, value in enumerate(values):
         at = locate(value.stored, encoded, done)
         rest += encoded[done:at]

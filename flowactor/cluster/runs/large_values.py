@@ -65,7 +65,8 @@ class LargeValuesOfRun:
         """Return True if it is the run's turn to pass ``size`` bytes to its code."""
         if position != self._position:
             self._group.activations.leave(self)
-        self._position, self._has_asked = position, True
+        self._position = position
+        self._has_asked = True
         return self._group.activations.enter(self, size, self._wake)
 
     def update(self, activating_at: int | None, results: Iterable[StepCompleted]) -> None:

@@ -129,7 +129,8 @@ class OwnerLeases:
         calls: TrackedCalls | None = None,
         observer: Observer = ignore,
     ) -> None:
-        declarations, release = app.declarations, app.release
+        declarations = app.declarations
+        release = app.release
         self._group: Final = group
         self._node: Final = node
         self._keep: Final = app.keep
@@ -291,7 +292,8 @@ class OwnerLeases:
     @property
     def _handler(self) -> Handler | None:
         """The app's failure handler, as far as the group's level can record it."""
-        handler, level = self._app_handler, self._group.machine.level
+        handler = self._app_handler
+        level = self._group.machine.level
         return handler if not handler or level == LEVEL else without_later_fields(handler, level)
 
     @property

@@ -78,7 +78,8 @@ class PendingProposals:
         """
         if not self._proposals:
             return
-        now_ns, age_ns = self._clock.monotonic_ns(), int(older_than_seconds * NANOSECONDS)
+        now_ns = self._clock.monotonic_ns()
+        age_ns = int(older_than_seconds * NANOSECONDS)
         for proposal in self._proposals.values():
             is_due = now_ns - proposal.at_ns >= age_ns << proposal.doublings
             if is_due and proposal.operation is not None:

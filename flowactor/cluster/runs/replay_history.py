@@ -83,7 +83,9 @@ class HistoryPages:
         the row larger, and gives it None as its data if they are gone.
         """
         count = self._fitting(first, min(self._next_page_rows, self.last - first + 1))
-        state, page, added_bytes = self._group.state, [], 0
+        state = self._group.state
+        page = []
+        added_bytes = 0
         for row in state.page("history", (self._run_id,), first, count):
             whole = whole_row(state, row)
             if whole[-1] is None or added_bytes > PAGE_BYTES_MAX:  # shared values add to its size
@@ -111,7 +113,8 @@ class HistoryPages:
         return next((rows for rows, size in enumerate(sizes, 1) if size > PAGE_BYTES_MAX), count)
 
     def __iter__(self) -> Iterator[bytes]:
-        page, self._page = iter(self._page), []
+        page = iter(self._page)
+        self._page = []
         for number in range(self.last - self.total + 1, self.last + 1):
             row = next(page, None)
             if row is None:

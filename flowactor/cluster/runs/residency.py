@@ -172,14 +172,16 @@ class YoungRuns:
 
     def take_expired(self) -> list[RunId]:
         """Remove and return the runs that are no longer young."""
-        until_ns, now_ns = self._until_ns, self._clock.monotonic_ns()
+        until_ns = self._until_ns
+        now_ns = self._clock.monotonic_ns()
         expired = []
         for run_id in list(takewhile(lambda run_id: until_ns[run_id] <= now_ns, until_ns)):
             renewals = self._renewals.get(run_id, 0)
             stays_young = run_id not in self._waiting and renewals < WARM_RENEWALS_MAX
             self.discard(run_id)
             if stays_young:
-                until_ns[run_id], self._renewals[run_id] = now_ns + self._young_ns, renewals + 1
+                until_ns[run_id] = now_ns + self._young_ns
+                self._renewals[run_id] = renewals + 1
             else:
                 expired.append(run_id)
         return expired

@@ -384,7 +384,8 @@ class RunActor:
     def _catch_up(self, run: RunState) -> None:
         """Replay the history if the interpreter missed a committed activation."""
         if self._has_new_keys and self.needs_key and not self._is_owner(run):  # an owner parks it
-            self.diverged, self._has_new_keys = "", False
+            self.diverged = ""
+            self._has_new_keys = False
         is_behind = self._followed != run.position
         if (is_behind or run.parking is Parking.KILLS) and self._code.is_open:
             self._discard_code()
@@ -420,7 +421,8 @@ class RunActor:
         if self._code.activating is not None or (commands and type(commands[-1]) is ContinueAsNew):
             self._discard_code()  # another owner was faster, or the history has begun anew
             return
-        proposed, self._proposed = self._proposed, None
+        proposed = self._proposed
+        self._proposed = None
         self._proposals.settle(_ADVANCE)
         self._followed += 1
         if proposed is not None:
@@ -439,7 +441,8 @@ class RunActor:
     def on_diverged(self, diverged: Diverged) -> None:
         """See ``CodeClient``."""
         self._discard_code()
-        self.diverged, self._divergence = diverged.mismatch, diverged
+        self.diverged = diverged.mismatch
+        self._divergence = diverged
         self._is_mismatch = not self._has_doubt  # no deploy resolves a doubt
         if self._is_mismatch:
             self._observer(RunDiverged(self.run_id, self._workflow_id, diverged.mismatch))
@@ -467,7 +470,8 @@ class RunActor:
         self._blocked += counts
         if counts and (not self.is_owner or self._blocked >= CODE_TRIES_MAX):
             self._blocked = 0
-            self.diverged, self._is_mismatch = reason, False
+            self.diverged = reason
+            self._is_mismatch = False
 
     def _replay(self, run: RunState) -> None:
         """Create an interpreter that replays the whole committed history."""
@@ -590,7 +594,8 @@ class RunActor:
             kind = f"version {run.version}" if run.version else "actor"
             reason = f"{run.workflow_type} {kind} is not registered on node {self._node}"
         else:
-            reason, known = self.diverged, self._divergence
+            reason = self.diverged
+            known = self._divergence
             if known and known.mismatch == reason and self._group.sealer.keys is not None:
                 reason = known.without_values
         if _PARK not in self._proposals:
@@ -643,7 +648,8 @@ class RunActor:
 
     def on_activated(self, ticket: Ticket, request: Activate, outcome: Activated) -> None:
         """Propose the outcome of an activation, unless the run has changed meanwhile."""
-        run, machine = self._group.machine.runs.get(self.run_id), self._group.machine
+        run = self._group.machine.runs.get(self.run_id)
+        machine = self._group.machine
         if run is None or not self._is_due(run, ticket):
             self._discard_code()
             return
@@ -658,7 +664,8 @@ class RunActor:
         if reason := why_unrecordable(outcome, machine.level):
             self._refuse(run, reason)
         else:
-            self._proposed, self._blocked = advance, 0
+            self._proposed = advance
+            self._blocked = 0
             if outcome.encoded:
                 self._propose(advance, advance, kept_bytes(outcome.encoded), outcome.encoded)
             else:
@@ -668,7 +675,8 @@ class RunActor:
 
     def _propose(self, made: Advance, advance: Advance, kept: bytes, encoded: bytes = b"") -> None:
         """Propose the sealed form of the activation ``made``, unless that was discarded."""
-        run, encoded = self._group.machine.runs.get(self.run_id), encoded or as_string(kept)
+        run = self._group.machine.runs.get(self.run_id)
+        encoded = encoded or as_string(kept)
         if self._proposed is not made or run is None:
             return
         if reason := why_too_large(encoded):
@@ -684,7 +692,8 @@ class RunActor:
     def _refuse(self, run: RunState, reason: str) -> None:
         """Park the run, as the outcome of its activation cannot be recorded."""
         self._discard_code()
-        self.diverged, self._is_mismatch = reason, False
+        self.diverged = reason
+        self._is_mismatch = False
         self._give_up(run)
 
     def _check_refusal(self, refused: OperationRefused) -> None:
@@ -729,7 +738,8 @@ class RunActor:
         for step, pending in run.steps.items():
             if pending.command.place is None or not machine.queued_steps.has_slot(run, step):
                 continue
-            key, (attempt, body) = (step, pending.attempt), self._bodies.get(step, (0, None))
+            key = (step, pending.attempt)
+            (attempt, body) = self._bodies.get(step, (0, None))
             is_direct = attempt == pending.attempt and isinstance(body, DirectAttempt)
             if is_direct or pending.is_cancelled or step in self._results:
                 continue
@@ -779,7 +789,8 @@ class RunActor:
             calls.clear()  # cancelled before they began
 
     def _start_step(self, run: RunState, step: StepKey, attempt: int, tasks: Tasks) -> None:
-        call, pending = self._code.calls.pop(step), run.steps[step]
+        call = self._code.calls.pop(step)
+        pending = run.steps[step]
         if taken := self._steps.runner.take_at_once(call, run, pending):
             direct = DirectAttempt(self._steps, call, (run, pending), taken, tasks, self.wake)
             self._bodies[step] = (attempt, direct)
@@ -792,7 +803,8 @@ class RunActor:
     async def _execute(
         self, command: ScheduleStep, call: StepCall, begun: tuple[int, trio.CancelScope]
     ) -> None:
-        step, (attempt, scope) = command.step, begun
+        step = command.step
+        (attempt, scope) = begun
         with scope:
             due = partial(self._due, step, begun)
             outcome = await self._steps.execute(
@@ -828,7 +840,8 @@ class RunActor:
         """Pass the result of the run's only step to its code without waiting for a turn. Return
         False if a turn is needed. The results of several steps wait, to share an activation.
         """
-        run, code = self._group.machine.runs.get(self.run_id), self._code
+        run = self._group.machine.runs.get(self.run_id)
+        code = self._code
         has_news = self.mailbox.waiting or self._check_steps or self._queries or self._has_left
         is_busy = self._proposals or code.activating or self._large or not code.is_ready
         if run is None or has_news or is_busy or len(run.steps) != 1 or self._is_held:

@@ -229,7 +229,8 @@ class RunActors:
 
     def _check_space(self) -> None:
         """Let the runs continue if the state no longer says that the disks are full."""
-        lacked, self._lacks_space = self._lacks_space, bool(self._group.machine.disks.blocking())
+        lacked = self._lacks_space
+        self._lacks_space = bool(self._group.machine.disks.blocking())
         if lacked and not self._lacks_space:
             for run_id, actor in self._actors.items():
                 actor.tell(notices.StepsDue(run_id, ()))
@@ -282,7 +283,8 @@ class RunActors:
             if actor.awaits_commit:
                 actor.tell(wake)
         for run_id in filter(self._must_park, self._given_up):
-            epoch, reason = self._group.machine.runs[run_id].epoch, self._given_up[run_id]
+            epoch = self._group.machine.runs[run_id].epoch
+            reason = self._given_up[run_id]
             self._group.propose(encode(ParkRun(run_id, epoch, reason)))
 
     @property
@@ -317,7 +319,8 @@ class RunActors:
 
     def _check_candidacy(self) -> None:
         """Once this node may own runs, check whether it can recover those with a mismatch."""
-        machine, before = self._group.machine, self._candidate
+        machine = self._group.machine
+        before = self._candidate
         self._candidate = machine.candidate_process(self._node)
         if self._candidate and self._candidate != before:
             self._sample.draw(self._candidate)
@@ -360,7 +363,8 @@ class RunActors:
     def ask(self, run_id: RunId, name: str, arguments: bytes) -> Promise[bytes]:
         """Like ``query``, without waiting."""
         self._wake(run_id)
-        actor, run = self._actors.get(run_id), self._group.machine.runs.get(run_id)
+        actor = self._actors.get(run_id)
+        run = self._group.machine.runs.get(run_id)
         if run is None and run_id in self._group.machine.dormant:
             raise Unavailable(f"run {run_id} has just left the memory of node {self._node}")
         if run is None:
@@ -463,7 +467,8 @@ class RunActors:
             self._start_actor(run_id)
 
     def _advanced(self, notice: notices.Advanced) -> None:
-        run_id, commands = notice.run_id, notice.advance.commands
+        run_id = notice.run_id
+        commands = notice.advance.commands
         if commands and type(last := commands[-1]) is ContinueAsNew and last.version:
             self._replace_actor(run_id)
         elif actor := self._actors.get(run_id):

@@ -71,7 +71,8 @@ class RunScheduler:
                 self._tasks.start_soon(self._catch_up, name="runs that wait for a turn")
 
     def _give_slice(self) -> None:
-        queued, until = self._queued, math.inf
+        queued = self._queued
+        until = math.inf
         if len(queued) > 1:
             until = trio.current_time() + PASS_SECONDS
         while queued:
@@ -104,7 +105,8 @@ class _ScheduledActor:
 
     def turn(self, nursery: trio.Nursery) -> bool:
         """Let the actor handle its mail. Return False if it has stopped."""
-        actor, self._nursery = self._actor, nursery
+        actor = self._actor
+        self._nursery = nursery
         if actor.mailbox.closed:
             return False
         try:

@@ -113,7 +113,8 @@ class RunSpans:
             around = partial(body_span, plan, info.stopped_at, partial(_totals, info))
             return await executor.run(call, evolve(info, around=around), seconds, ended)
         info = evolve(info, around=partial(below, plan))
-        start_ns, outcome = self._clock.now_ns(), None
+        start_ns = self._clock.now_ns()
+        outcome = None
         try:
             outcome = await executor.run(call, info, seconds, ended)
         finally:
@@ -148,12 +149,14 @@ class RunSpans:
                         self._record(self._of_command(run, name, notice))
 
     def _of_command(self, run: RunSummary, name: str, advanced: Advanced) -> EndedSpan:
-        key, at_ns = f"{run.run_id}@{advanced.position}:{name}", self._group.machine.clock_ns
+        key = f"{run.run_id}@{advanced.position}:{name}"
+        at_ns = self._group.machine.clock_ns
         plan = SpanPlan(name, key, self._plan(run), self._identity(run))
         return EndedSpan(plan, at_ns, at_ns, {"flowactor.node": self._node}, None)
 
     def _sent(self, run: RunSummary, name: str, sent: MessageSent) -> EndedSpan:
-        key, at_ns = f"{run.run_id}>{sent.send.target}:{sent.number}", self._group.machine.clock_ns
+        key = f"{run.run_id}>{sent.send.target}:{sent.number}"
+        at_ns = self._group.machine.clock_ns
         parent: SpanPlan | TraceContext
         if run.version == ACTOR_VERSION:
             own = TraceContext.parse(getattr(sent.send.message, "trace", ""))

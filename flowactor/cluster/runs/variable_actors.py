@@ -80,7 +80,8 @@ class _Write:
         self._actor.tell(self)
 
     def finish(self, outcome: Reply | FlowactorError) -> None:
-        done, self.done = self.done, None
+        done = self.done
+        self.done = None
         if done is not None:
             done(outcome)
 
@@ -161,7 +162,8 @@ class UpdateTurns:
         """
         if version != self.version:
             self.holders.clear()
-            self.version, self._holders_max = version, 1
+            self.version = version
+            self._holders_max = 1
         elif self.holders and now >= self.deadline:
             if is_writing:
                 self.deadline = now + UPDATE_TURN_SECONDS
@@ -493,7 +495,8 @@ class VariableActors:
         """Return the variable once its version differs from ``version``, after ``wait_seconds``, or
         when another group serves it.
         """
-        actor, promise = self._actor_of(name), Promise[VariableState]()
+        actor = self._actor_of(name)
+        promise = Promise[VariableState]()
         actor.ask(_Read(promise, version))
         try:
             with trio.move_on_after(wait_seconds):

@@ -86,7 +86,8 @@ def is_for_actor(context: RequestContext, body: Body) -> bool:
     """True if the request is a message to a keyed actor, which need not exist yet."""
     if not isinstance(body, _Message) or getattr(body, "start", None):
         return False
-    (name, key), machine = actor_of(body.workflow_id), context.group.machine
+    (name, key) = actor_of(body.workflow_id)
+    machine = context.group.machine
     if not key:
         return False
     if run := machine.find(body.workflow_id, ""):
@@ -111,7 +112,8 @@ async def send_message(
     if body.name == DELETE:
         _check_not_built_in(actor_type, body.workflow_id, "delete")
     await _require_actors_level(context)
-    ids, sent = (body.workflow_id, body.run_id), body.fingerprint
+    ids = (body.workflow_id, body.run_id)
+    sent = body.fingerprint
     if isinstance(body, SignalRun | SignalJson):
         arguments = await _arguments(context, body, definition.signal_named(body.name))
         signal = SignalRun(*ids, body.name, arguments, id=body.id, fingerprint=sent)
@@ -255,8 +257,11 @@ def actor_query(
     """Provide a function for the workflow side that answers a query, given its name and arguments.
     The function sees a snapshot of the state, even if the actor handles further messages.
     """
-    machine, now_ns, slot = group.machine, group.clock.now_ns(), slot_of(actor_id)
-    run, placement = machine.find(actor_id, ""), machine.placement(slot)
+    machine = group.machine
+    now_ns = group.clock.now_ns()
+    slot = slot_of(actor_id)
+    run = machine.find(actor_id, "")
+    placement = machine.placement(slot)
     run_id, started_ns = (run.run_id, run.started_ns) if run else (RunId(""), now_ns)
     info = RunInfo(actor_id, run_id, definition.name, ACTOR_VERSION, started_ns)
     with machine.actors.rows.snapshot(run_id) as snapshot:
@@ -278,7 +283,8 @@ async def read_rows(context: RequestContext, request: Request, body: ReadActorRo
     await require_updates_level(context, body)
     await context.barrier(request)
     run = await context.locate(request, body.workflow_id, body.run_id)
-    page, size = context.group.machine.actors.rows.page(run.run_id, body.first), 0
+    page = context.group.machine.actors.rows.page(run.run_id, body.first)
+    size = 0
     for at, (key, value) in enumerate(page.rows):
         size += len(key) + _plain_size(key, value)
         if at and size > PAGE_BYTES_MAX:
@@ -307,12 +313,18 @@ async def read_failed(
 def _failed_message(kept: KeptMessage) -> FailedMessage:
     match event := kept.event:
         case SignalReceived():
-            kind, key, payload = "signal", "", event.arguments
+            kind = "signal"
+            key = ""
+            payload = event.arguments
         case Reminder():
-            kind, key, payload = "reminder", event.key, event.arguments
+            kind = "reminder"
+            key = event.key
+            payload = event.arguments
         case _:
             assert isinstance(event, ReplyReceived), "the caller of an update gets its error"
-            kind, key, payload = "child", event.workflow_id, b""
+            kind = "child"
+            key = event.workflow_id
+            payload = b""
     name = handler_name(event)
     return FailedMessage(kept.number, kind, name, key, payload, kept.failure, kept.failed_ns)
 

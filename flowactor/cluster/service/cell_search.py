@@ -160,7 +160,8 @@ class CellSearch:
             yield _CLOSED
 
     def _sources(self) -> Iterator[_Source]:
-        criteria, parameter = self._criteria, self._parameter
+        criteria = self._criteria
+        parameter = self._parameter
         if criteria.parent:
             yield _Source(BY_PARENT, f"parent = {parameter(criteria.parent)} AND type = :type")
         if criteria.error_type and not criteria.failing:
@@ -234,11 +235,13 @@ class CellSearch:
         sized = [(each, each.bounds) for each in self._narrow_indexes()]
         included = (each for each in reversed(self._all) if not each.is_excluded)
         sized += [(each, f"{each.bounds} AND {_STARTED}") for each in included]
-        best, most = None, SHORT_MAX
+        best = None
+        most = SHORT_MAX
         for source, bounds in sized if len(sized) > 1 else ():
             found = self._count(f"SELECT 1 FROM {source.table} WHERE {bounds}", most)
             if found < most:
-                best, most = source, found
+                best = source
+                most = found
         return best
 
     def _skip_later_starts(self) -> None:
@@ -261,9 +264,11 @@ class CellSearch:
 
     def _looked_up(self, first: _Source, *more: str) -> str:
         """Select the entries of one source that all the others have too."""
-        others, columns = self._all, "started_ns, run_id"
+        others = self._all
+        columns = "started_ns, run_id"
         if first.table in (BY_END, BY_ID, BY_START):
-            first, others = first._replace(filters=self._conditions), self._others
+            first = first._replace(filters=self._conditions)
+            others = self._others
             columns += ", workflow_id"
         lookups = " AND ".join(each.lookup() for each in others if each is not first) or "TRUE"
         rows = f"SELECT {columns} {first.rows(_STARTED, *more)}"

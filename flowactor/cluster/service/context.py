@@ -210,7 +210,8 @@ class RequestContext:
             queued = machine.records.table(QUEUED_RUNS).get(run.run_id)
         origin = machine.lineage.origin_of(run.run_id)
         for target in (queued.actor if queued else "", origin.workflow_id if origin else ""):
-            lane, seconds = Lane(workflow_id, run.run_id, target), 0.002
+            lane = Lane(workflow_id, run.run_id, target)
+            seconds = 0.002
             while self.group.machine.outbox.is_waiting(lane):
                 if refusal := self.refusal_for(target):
                     return evolve(refusal, outcome_unknown=True)

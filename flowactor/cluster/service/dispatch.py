@@ -80,7 +80,8 @@ class GroupService:
             WrongGroup: another group serves the id of the request.
             trio.TooSlowError: there was no answer in time.
         """
-        context, body = self.context, request.body
+        context = self.context
+        body = request.body
         kind = type(body)
         handler = HANDLERS[kind]
         if kind in variables.OWN_TIMEOUT:

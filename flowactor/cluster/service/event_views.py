@@ -76,7 +76,8 @@ def event_views(
         entry_at = partial(_in_activation, record)
     else:
         entries = [*_entries(record)]
-        count, entry_at = len(entries), entries.__getitem__
+        count = len(entries)
+        entry_at = entries.__getitem__
     failure = record.failure if isinstance(record, history.AttemptFailed) else None
     for offset in range(count)[part]:
         kind, detail, payload = entry_at(offset)

@@ -52,7 +52,8 @@ def refusals_in(record: object) -> dict[bytes, str]:
     """Return the payloads in a record that would run undeclared code or cost too much, each with
     the reason. This function may call code of declared classes.
     """
-    found, listed = {}, iter(tuple[bytes]())
+    found = {}
+    listed = iter(tuple[bytes]())
     if isinstance(record, ForkRun):
         listed = listed_values(record.plan)
         record = evolve(record, plan=evolve(record.plan, values=()))
@@ -84,7 +85,10 @@ async def check_recorded(
     Raises:
         InvalidInput: the history of the origin lacks one of them.
     """
-    left, after, offset, partial_row = dict(refusals), 0, 0, b""
+    left = dict(refusals)
+    after = 0
+    offset = 0
+    partial_row = b""
     while left:
         body = ExportHistory(origin.workflow_id, origin.run_id, after, offset, opened=True)
         part = await serve(Request.without_session(body, timeout_ms=timeout_ms))
@@ -96,7 +100,8 @@ async def check_recorded(
                 f"the fork has a value that its origin lacks: {next(iter(left.values()))}"
             )
         rows = [partial_row + part.pieces[0], *part.pieces[1:]]
-        after, offset = part.next_after, part.next_offset
+        after = part.next_after
+        offset = part.next_offset
         partial_row = rows.pop() if offset else b""
         for data in _payloads_in(tuple(map(records.decode, rows))):
             left.pop(data, None)
@@ -122,7 +127,8 @@ def _check(data: bytes) -> None:
     """Check every object in a payload that names its class, including those in nested
     exceptions.
     """
-    waiting, room = list(_decoded(data)), _COPIES_MAX * len(data)
+    waiting = list(_decoded(data))
+    room = _COPIES_MAX * len(data)
     while waiting:
         match waiting.pop():
             case CBORTag() as tag:

@@ -227,7 +227,8 @@ def _find_update(
     A fork from before level 6 did not inherit the answers from before a continue-as-new. They are
     looked up in the run whose workflow id the fork took over.
     """
-    run_id, seen = run.run_id, set[RunId]()
+    run_id = run.run_id
+    seen = set[RunId]()
     known = machine.updates.find(run_id, update_id)
     if run_id in machine.runs and not machine.lineage.is_open_fork(run_id):
         return known
@@ -295,7 +296,8 @@ async def _wait_for_answer(
     An answer is final until it expires, so returning it needs no barrier. ``is_current`` becomes
     true after a barrier, so there is at most one here.
     """
-    deadline, is_current = trio.current_time() + wait_seconds, False
+    deadline = trio.current_time() + wait_seconds
+    is_current = False
     while True:
         run = await context.locate(request, body.workflow_id, body.run_id)
         known = _find_update(context.group.machine, run, body.id)
@@ -398,7 +400,8 @@ def _check_was_settled(
 async def read_stream(context: RequestContext, request: Request, body: ReadStream) -> Answer:
     """Wait for a stream's next values. The value at an offset is final, so it needs no barrier."""
     await require_updates_level(context, body)
-    deadline, is_current = trio.current_time() + body.wait_ms / 1000, False
+    deadline = trio.current_time() + body.wait_ms / 1000
+    is_current = False
     while True:
         run = await context.locate(request, body.workflow_id, body.run_id)
         page = _stream_page(context.group.machine, run, body)

@@ -141,7 +141,8 @@ def select_runs(
     """
     criteria = asked.criteria
     hidden = () if _is_specific(criteria) else housekeeping
-    cells, found = _Cells(criteria, select, hidden), _Found(asked, offset)
+    cells = _Cells(criteria, select, hidden)
+    found = _Found(asked, offset)
     for part in _parts(asked.criteria, select):
         for cell, search, size in cells.searches(part):
             found.add(cell, search, size)
@@ -301,7 +302,8 @@ class _Cells:
 
     def _conditions(self, cell: Cell, versions: Sequence[int]) -> tuple[list[str], int | None]:
         """The conditions for the runs of a cell, and how many listed runs have these versions."""
-        conditions, hidden = list(self._flags), self._hidden.get(cell, 0)
+        conditions = list(self._flags)
+        hidden = self._hidden.get(cell, 0)
         size = sum(self._sizes[cell][version] for version in versions) - hidden
         is_mixed = len(versions) < len(self._sizes[cell])
         if is_mixed:
@@ -340,7 +342,8 @@ def is_repaired(table: str) -> str:
         return f"""past_runs CROSS JOIN origins WHERE past_runs.run_id = {run_id}
             AND origins.run_id = successor AND name = '' AND {ends_with(run_id)}"""
 
-    run_id, completed = f"{table}.run_id", "'completed'"
+    run_id = f"{table}.run_id"
+    completed = "'completed'"
     return f"""(
         EXISTS (SELECT 1 FROM origins
             WHERE origins.run_id = {run_id} AND name = 'fork' AND {ends_with(completed)})

@@ -304,7 +304,8 @@ class RunQueries:
                     if not page.add(event):
                         return page.ending_at(number, offset)
                     offset = event.ordinal - row.ordinal + 1
-                number, offset = row.number, 0
+                number = row.number
+                offset = 0
             await trio.lowlevel.checkpoint()
         return page.ending_at(number, offset)
 
@@ -315,7 +316,8 @@ class RunQueries:
         self._decode_unfinished.cache_clear()
 
     async def _newest(self, run_id: RunId, page: "_Page") -> EventPage:
-        number, group = REQUEST_NUMBER_MAX, self._group.group
+        number = REQUEST_NUMBER_MAX
+        group = self._group.group
         while rows := self._rows(_NEWEST_SQL, run_id, number):
             for row in rows:
                 if not all(map(page.add, event_views(row, group, page.reveal, _BACKWARDS))):
@@ -333,7 +335,8 @@ class RunQueries:
         await self._flushed()
         self._check_exists(summary)
         newest = self._rows(_NEWEST_SQL, summary.run_id, REQUEST_NUMBER_MAX)[0].number
-        number, offset = asked.after, max(0, asked.offset)
+        number = asked.after
+        offset = max(0, asked.offset)
         pieces: list[bytes] = []
         stamps: list[tuple[int, NodeId]] = []
         room = PAGE_BYTES_MAX
@@ -352,7 +355,8 @@ class RunQueries:
                     room = 0
                 if offset >= len(data):
                     stamps.append((row.stamp_ns, NodeId(row.node)))
-                    number, offset = row.number, 0
+                    number = row.number
+                    offset = 0
                 if not room:
                     break
             await trio.lowlevel.checkpoint()
@@ -367,7 +371,8 @@ class RunQueries:
         """An export has no deltas, so older clients can read it."""
         if HEAD not in row:
             return row
-        record, sealer = records.decode(row), self._group.sealer
+        record = records.decode(row)
+        sealer = self._group.sealer
         whole = Conversion(sealer.without_delta, sealer.without_delta, lambda failure: failure)
 
         def export() -> bytes:

@@ -65,17 +65,20 @@ def in_queue(queue: str, key: str | None, status: Literal["waiting", "running"])
     """Return two ``FROM ... WHERE`` clauses: one for the runs and one for the steps that a queue
     counts with this status. A ``key`` of None matches all keys.
     """
-    head, name = _blob(_PLACE), encode_plain(queue)
+    head = _blob(_PLACE)
+    name = encode_plain(queue)
     place = _blob(_PLACE + name + (b"" if key is None else encode_plain(key)))
     holds = "EXISTS (SELECT 1 FROM holds WHERE holds.run_id = flagged.run_id AND"
     if status == "waiting":
         # A run is waiting if nothing but this queue holds it (``Hold.is_in_line``).
         in_line = (_blob(encode(Hold(has_new_owner=each, queue=queue))) for each in (False, True))
-        run, state = f"{holds} record IN ({', '.join(in_line)}))", StepState.QUEUED
+        run = f"{holds} record IN ({', '.join(in_line)}))"
+        state = StepState.QUEUED
     else:
         # A run is running unless its hold names this queue, with or without ``is_aside``.
         is_aside = _ends_with(name + _TRUE)
-        run, state = f"NOT {holds} ({_ends_with(name)} OR {is_aside}))", StepState.RUNNING
+        run = f"NOT {holds} ({_ends_with(name)} OR {is_aside}))"
+        state = StepState.RUNNING
     # A step's arguments may contain other places. Its own is the last one, so the query cuts off
     # the command up to each header in turn, and tests the part that has no further header.
     is_own = f"""(WITH RECURSIVE parts(rest) AS (

@@ -67,9 +67,11 @@ def _compare_time(bound: Bound, parameter: Parameter) -> str:
     time = datetime.fromisoformat(text_of(bound.value)).replace(tzinfo=None)
     exact = parameter(time.isoformat(timespec="microseconds") + "Z")
     early, late = parameter(_day(time, -1)), parameter(_day(time, 2))
-    possible, certain = f"value >= {early}", f"value >= {late}"
+    possible = f"value >= {early}"
+    certain = f"value >= {late}"
     if bound.operator.startswith("<"):
-        possible, certain = f"value < {late}", f"value < {early}"
+        possible = f"value < {late}"
+        certain = f"value < {early}"
     return f"{possible} AND (({certain} AND {_IS_DATED}) OR {_INSTANT} {bound.operator} {exact})"
 
 

@@ -88,7 +88,8 @@ async def _claim_elsewhere(
     """Send the claim of a retry if it is for a run with another workflow id. This comes after all
     checks, because a claim binds later retries to the fork's id.
     """
-    claim, machine = fork.claim, context.group.machine
+    claim = fork.claim
+    machine = context.group.machine
     if claim is None or claim.workflow_id == fork.workflow_id:
         return None
     await context.barrier(request)
@@ -157,7 +158,9 @@ async def import_run(context: RequestContext, request: Request, body: ImportRun)
     await context.leases.announced()
     context.check_level(body)
     check_piece(body, context.group.machine.level)
-    group, code, body = context.group, context.code, evolve(body, short=())
+    group = context.group
+    code = context.code
+    body = evolve(body, short=())
     await code.call(partial(check_imported, body, group.sealer))
     if group.machine.level >= COPIED_DELTAS and (size := plain_bytes(body)) >= DELTA_BYTES_MIN:
         earlier = EarlierValues(group, body.run_id, run_at_once, code.in_engine)

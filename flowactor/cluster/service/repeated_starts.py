@@ -50,7 +50,8 @@ async def run_with_same_input(
     ):
         return None
     group.hand_over_rows()
-    stored, level = first_input(group.state, run.run_id), machine.level
+    stored = first_input(group.state, run.run_id)
+    level = machine.level
     if stored is None:
         return None
 

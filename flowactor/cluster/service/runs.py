@@ -111,7 +111,8 @@ def _checked_start(
     """Plain types have no defaults that conversion could fill in, so only a key needs their
     fingerprint.
     """
-    checked, run = validation.checked_start(body, definition, node), definition.run
+    checked = validation.checked_start(body, definition, node)
+    run = definition.run
     if isinstance(body, StartRun):
         if body.key or (body.fingerprint and not has_plain_types(run)):
             return evolve(checked, fingerprint=body.fingerprint, key=body.key)

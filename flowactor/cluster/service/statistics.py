@@ -130,7 +130,8 @@ class _Reader:
             return added(each, self._buckets)
 
         starts = (self._series(_BY_START, "started_ns", name, status) for status in sizes)
-        started, completed = added(starts, self._buckets), ended(RunStatus.COMPLETED)
+        started = added(starts, self._buckets)
+        completed = ended(RunStatus.COMPLETED)
         failed = ended(RunStatus.FAILED, RunStatus.TIMED_OUT)
         recent = self._recent(name, recent_max) if sizes[RunStatus.COMPLETED] else ()
         now_open = sum(count for status, count in sizes.items() if status.is_open)

@@ -71,7 +71,8 @@ async def begin_update(
 ) -> Answer:
     """Return the current value when it is the updater's turn, or when it has waited too long."""
     wait_ms = min(body.wait_ms, request.timeout_ms * _WAIT_SHARE)
-    deadline, has_turn = trio.current_time() + wait_ms / 1000, False
+    deadline = trio.current_time() + wait_ms / 1000
+    has_turn = False
     turn = context.variables.begin_update(body.name, body.ticket)
     try:
         await context.barrier(request)
@@ -102,7 +103,9 @@ async def list_names(context: RequestContext, request: Request, body: ListVariab
             slot < SLOTS and context.group.machine.placement(Slot(slot)).state is SlotState.SERVED
         )
 
-    names, slot, first = list[str](), body.slot, body.first
+    names = list[str]()
+    slot = body.slot
+    first = body.first
     if not serves(slot):
         raise Unavailable(f"{context.group.name} does not serve hash slot {slot}: try again")
     while serves(slot) and len(names) < PAGE_ITEMS_MAX:

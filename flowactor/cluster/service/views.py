@@ -151,13 +151,16 @@ def failing_steps(run: RunState | None, show: ShowFailure) -> tuple[StepView, ..
 def _step_views(run: RunState, show: ShowFailure) -> Iterator[StepView]:
     room = PAGE_BYTES_MAX
     for _, step in sorted(run.steps.items()):
-        last, size = step.last_failure and show(step.last_failure), 0
+        last = step.last_failure and show(step.last_failure)
+        size = 0
         if last is not None:
             size = len(records.encode(last))
             if size > min(room, _FAILURE_BYTES_MAX):
-                last, size = _shortened_failure(last), 0
+                last = _shortened_failure(last)
+                size = 0
         room -= size
-        view, place = _step_view(step, last), step.command.place
+        view = _step_view(step, last)
+        place = step.command.place
         is_queued = step.state is StepState.QUEUED
         yield evolve(view, queue=place.queue, queue_key=place.key) if place and is_queued else view
 
@@ -185,7 +188,8 @@ def _shortened_failure(failure: Failure) -> Failure:
 def family_view(machine: Machine, run: RunSummary) -> FamilyView:
     """Return the parent, the children and the messages of an open or closed run."""
     outbox = machine.outbox
-    key, relations = (slot_of(run.workflow_id), run.run_id), outbox.relations
+    key = (slot_of(run.workflow_id), run.run_id)
+    relations = outbox.relations
     related = relations.of(key)
     parent = "" if related.parent is None else records.decode(related.parent).workflow_id
     if not related.sent:
@@ -287,17 +291,20 @@ def with_lineage(machine: Machine, view: RunView) -> RunView:
 
 def with_successor(machine: Machine, view: RunView) -> RunView:
     """Add what has become of a run that ended without completing. Other runs cost no reads."""
-    lineage, workflow_id = machine.lineage, view.workflow_id
+    lineage = machine.lineage
+    workflow_id = view.workflow_id
     if view.status.is_open or view.status is RunStatus.COMPLETED:
         return view
     replaced_by = successor = lineage.successor_of(workflow_id, view.run_id)
-    latest, status = view.run_id, ""
+    latest = view.run_id
+    status = ""
     for _ in range(FORKS_FOLLOWED_MAX if machine.level >= FORK_STATUSES else 0):
         fork = machine.find(workflow_id, successor) if successor else None
         origin = fork and lineage.origin_of(fork.run_id)
         if not (fork and origin and origin.run_id == latest):
             break
-        latest, status = fork.run_id, fork.status.value
+        latest = fork.run_id
+        status = fork.status.value
         if fork.status is RunStatus.COMPLETED:
             break
         successor = lineage.successor_of(workflow_id, latest)
@@ -339,7 +346,8 @@ def actor_view(view: RunView, actors: KeyedActors) -> RunView:
     rows = islice(actors.rows.between(view.run_id, REMINDER, ENTRY), ACTOR_PAGE_ROWS)
     reminders = sorted((records.decode(value) for _, value in rows), key=lambda each: each.due_ns)
     timers = [(f"reminder {each.name} {each.key}".rstrip(), each.due_ns) for each in reminders]
-    state, reason = actors.active.get(view.run_id), view.reason
+    state = actors.active.get(view.run_id)
+    reason = view.reason
     if state is not None and state.current is not None and not reason:
         reason = f"handling {handler_name(state.current.event)}"
     timers = [*view.timers, *timers]

@@ -56,7 +56,8 @@ def query_rows(
 def _definition_and_rows(source: CodeSource, first: StatePage) -> tuple[ActorDefinition, StateRows]:
     """Return the actor's definition, and a reader of its state that opens sealed values."""
     assert isinstance(source.definition, ActorDefinition)
-    read_stored, conversion = source.read_state, opening(source.sealer)
+    read_stored = source.read_state
+    conversion = opening(source.sealer)
     assert read_stored is not None
 
     def plain(page: StatePage) -> StatePage:
@@ -106,7 +107,8 @@ class _HostedActor(HostedRun):
         return CaughtUp(self._actor.unfinished)
 
     def _activate(self, ticket: Ticket, request: Activate) -> Generator[None, None, Activated]:
-        actor, now_ns = self._actor, request.now_ns
+        actor = self._actor
+        now_ns = request.now_ns
         actor.live = True
         actor.identity = digest_of(request.origin, self._source.info.workflow_id)
         consumed, commands = yield from actor.activate_in_slices(

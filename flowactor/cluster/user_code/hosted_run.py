@@ -208,7 +208,9 @@ class HostedRun:
 
     def close(self) -> None:
         """Discard the interpreter with all objects of the run."""
-        interpreter, self._interpreter, self._activating = self._interpreter, None, None
+        interpreter = self._interpreter
+        self._interpreter = None
+        self._activating = None
         if interpreter is not None:
             interpreter.close()
 
@@ -273,7 +275,8 @@ class HostedRun:
         return Diverged(self._diverged, without_values(mismatch) + advice)
 
     def _follow(self, request: Follow) -> Answer | None:
-        advance, interpreter = request.advance, self._opened()
+        advance = request.advance
+        interpreter = self._opened()
         events, commands = opened((request.events, advance.commands), self._source.sealer)
         activation = interpreter.activate(
             advance.now_ns, events, advance.last_turn, advance.loop_turns, commands
@@ -281,7 +284,8 @@ class HostedRun:
         mismatch = compare(commands, activation.commands, interpreter.reread, advance.python)
         if mismatch is not None:
             return self._diverge(mismatch)
-        before, self._continues = self._continues, activation.more
+        before = self._continues
+        self._continues = activation.more
         return CaughtUp(activation.more) if activation.more != before else None
 
     def _activate(self, ticket: Ticket, request: Activate) -> Generator[None, None, Activated]:
@@ -316,7 +320,8 @@ class HostedRun:
         """Open the events from the inbox. Step results are not recorded yet, so they are plain."""
         if request.events is request.consumed:
             return request.events
-        sealer, pairs = self._source.sealer, zip(request.consumed, request.events, strict=True)
+        sealer = self._source.sealer
+        pairs = zip(request.consumed, request.events, strict=True)
         return tuple(
             opened(event, sealer) if type(at) is InboxRef else event for at, event in pairs
         )
@@ -361,7 +366,8 @@ class HostedRun:
 
     def _calls(self, steps: Iterable[StepKey]) -> dict[StepKey, StepCall]:
         """Return the calls of those steps for which the code waits."""
-        interpreter, calls = self._code(), {}
+        interpreter = self._code()
+        calls = {}
         for step in steps:
             try:
                 calls[step] = interpreter.call_of(step)

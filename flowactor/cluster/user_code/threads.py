@@ -235,7 +235,9 @@ class CodeThreads(trio.abc.Instrument):
 
     def _drain(self, worker: _Worker) -> None:
         """Do all work that is ready, until another thread takes over."""
-        clock, ready, back = self._clock, self._ready, self.back
+        clock = self._clock
+        ready = self._ready
+        back = self.back
         flushed_ns = clock.monotonic_ns()
         while self._active is worker:
             try:
@@ -344,7 +346,8 @@ class _ThreadRun:
 
     def work(self, worker: _Worker) -> None:
         """Handle all requests, unless another worker does."""
-        requests, lock = self._requests, self._lock
+        requests = self._requests
+        lock = self._lock
         # Whoever appends a request afterwards finds the lock free, or is seen by its holder.
         while requests and lock.acquire(blocking=False):
             try:
@@ -379,7 +382,8 @@ class _Call:
 
     def __init__(self, back: Crossing, function: Callable[[], Any]) -> None:
         self.outcome: Final[Promise[Any]] = Promise()
-        self.run_id, self.progress = "", 0
+        self.run_id = ""
+        self.progress = 0
         self.is_closed = False
         self._back: Final = back
         self._function: Callable[[], Any] | None = function
@@ -404,11 +408,13 @@ class _Call:
 
     def work(self, worker: _Worker) -> None:
         """Call the function."""
-        function, self._function = self._function, None
+        function = self._function
+        self._function = None
         assert function is not None
         worker.begin(self, None)
         try:
-            outcome, error = function(), None
+            outcome = function()
+            error = None
         except BaseException as raised:  # noqa: BLE001  # raised where the call is awaited
             outcome, error = None, sendable_error("arguments", raised)
         worker.end()

@@ -80,15 +80,18 @@ def completed(commands: Iterable[Command], receivers: Receivers | None) -> tuple
     """Return the commands as they will be recorded, with the arguments of untyped calls completed.
     This decodes the arguments, so it runs code of the users' classes.
     """
-    room, result = FILLED_BYTES_MAX, []
+    room = FILLED_BYTES_MAX
+    result = []
     for command in commands:
         if not (isinstance(command, Send) and command.given):
             result.append(command)
             continue
         message: Any = command.message
-        signature, given = receivers and receivers.signature_of(command), b""
+        signature = receivers and receivers.signature_of(command)
+        given = b""
         if signature and (filled := _filled(command.given, signature)) and len(filled) <= room:
-            room, given = room - len(filled), command.given
+            room = room - len(filled)
+            given = command.given
             if isinstance(message, StartChild | Postpone):  # a repeated start is still recognized
                 message = evolve(message, digest=input_digest(given, COMPLETED_CALLS))
             message = evolve(message, arguments=filled)

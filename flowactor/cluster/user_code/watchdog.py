@@ -130,14 +130,17 @@ class _Stall:
 
     def look(self, progress: int, cpu_ns: int, passed_ns: int) -> None:
         """Note that time has passed."""
-        used_ns, self.cpu_ns = cpu_ns - self.cpu_ns, cpu_ns
+        used_ns = cpu_ns - self.cpu_ns
+        self.cpu_ns = cpu_ns
         # Among many busy threads, one may get no turn between two looks.
         has_run = used_ns > passed_ns * _RUNNING_SHARE
         self.idle_ns = 0 if has_run else self.idle_ns + passed_ns
         self.is_running = has_run or (self.is_running and self.idle_ns < _BLOCKED_NS // 2)
         self.seen_ns += passed_ns
         if progress != self.progress:
-            self.progress, self.spent_ns, self.used_ns = progress, 0, 0
+            self.progress = progress
+            self.spent_ns = 0
+            self.used_ns = 0
         if not is_announcing():
             self.spent_ns += passed_ns
             self.used_ns += used_ns
@@ -231,7 +234,8 @@ class CodeWatch:
         """Sample the threads until cancelled: often while there is work, and ever more rarely
         without.
         """
-        looks_at_rest, rest_seconds = 0, _REST_SECONDS
+        looks_at_rest = 0
+        rest_seconds = _REST_SECONDS
         while True:
             if looks_at_rest > _LOOKS_AT_REST:
                 self._stirred = stirred = trio.Event()
@@ -246,20 +250,26 @@ class CodeWatch:
             is_busy = self._postponed or any(thread.work for thread in self._threads)
             looks_at_rest = 0 if is_busy else looks_at_rest + 1
             if is_busy or self._has_work:
-                rest_seconds, self._has_work = _REST_SECONDS, False
+                rest_seconds = _REST_SECONDS
+                self._has_work = False
 
     def _look(self) -> bool:
         """Look at all threads. Return True if one was displaced."""
         now_ns = self._clock.monotonic_ns()
-        passed_ns, self._looked_ns = min(now_ns - self._looked_ns, _PASSED_NS_MAX), now_ns
-        running, loops, displaced = 0, 0, False
+        passed_ns = min(now_ns - self._looked_ns, _PASSED_NS_MAX)
+        self._looked_ns = now_ns
+        running = 0
+        loops = 0
+        displaced = False
         for thread in list(self._threads):
-            turn, work = thread.turn, thread.work
+            turn = thread.turn
+            work = thread.work
             if work is None:
                 thread.stall = None
                 continue
             task, item = work
-            cpu_ns, stall = cpu_ns_of(thread.cpu_clock), thread.stall
+            cpu_ns = cpu_ns_of(thread.cpu_clock)
+            stall = thread.stall
             if stall is None or stall.turn != turn:
                 thread.stall = _Stall(turn, task.progress, cpu_ns)
                 continue
@@ -310,7 +320,8 @@ class CodeWatch:
         self._displace(thread)
         if thread.work is None or thread.turn != stall.turn:  # ``begin`` sets them the other way
             return False
-        thread.given_up, stall.used_ns = task, 0
+        thread.given_up = task
+        stall.used_ns = 0
         return True
 
     def _judge(self, thread: Watched, stall: _Stall, task: WatchedTask, item: Any) -> None:
@@ -319,14 +330,16 @@ class CodeWatch:
             if stall.is_running and stall.used_ns >= _CLEAN_UP_NS:
                 _interrupt(thread.thread)  # it has caught the exception, or loops in its clean-up
             return
-        spent_ns, used_ns = stall.spent_ns, stall.used_ns
+        spent_ns = stall.spent_ns
+        used_ns = stall.used_ns
         if spent_ns < _BLOCKED_NS:
             return
         limit_ns = _REQUEST_NS if task.answers_request(item) else self._seconds_ns
         is_over = spent_ns >= limit_ns or used_ns >= self._cpu_ns or task.is_closed
         if stall.is_reported and not is_over:
             return
-        place, seconds = _place_of(thread), round(spent_ns / NANOSECONDS, 1)
+        place = _place_of(thread)
+        seconds = round(spent_ns / NANOSECONDS, 1)
         if place is None:
             return
         if not stall.is_reported:

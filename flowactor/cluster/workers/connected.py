@@ -127,7 +127,8 @@ class _Link:
         self.taker: Taker[RemoteAttempt] = Taker(join, account, self.send)
         self.attempts: dict[int, RemoteAttempt] = {}
         self.held: set[str] = set()
-        self.requests, self.is_waiting = 0, False
+        self.requests = 0
+        self.is_waiting = False
         self._loading: Final = trio.Lock()
         self.joined_at: Final = trio.current_time()
         self.heard_at = self.joined_at
@@ -237,7 +238,8 @@ class WorkerPool:
         """Record the holder of a body. On a busy node that waits for a moment, so that short steps
         need no further entry in the log. Until then, a new owner would start the body again.
         """
-        now, last = trio.current_time(), self._begun_at
+        now = trio.current_time()
+        last = self._begun_at
         self._begun_at = now
         if now - last >= WORKER_OFFER_SECONDS or self._is_draining:
             remote.record_holder()
@@ -296,7 +298,8 @@ class WorkerPool:
         return summed_up(self.workers((node,)), demands)
 
     def _waiting_in(self, queue: StepQueue[RemoteAttempt], now: float) -> LabelView:
-        kind, count = queue.kind, len(queue.waiting)
+        kind = queue.kind
+        count = len(queue.waiting)
         if not count:
             return LabelView(kind.label)
         is_served = self._is_draining or not all(taker.is_draining for taker in queue.takers)
@@ -339,7 +342,8 @@ class WorkerPool:
         ``holder`` is the identity of the worker that the log names for the step, if any.
         """
         remote = RemoteAttempt(call, key, workflow_type, self._code, self._count, self._on_begun)
-        self._remote_attempts[key], remote.may_adopt = remote, may_adopt
+        self._remote_attempts[key] = remote
+        remote.may_adopt = may_adopt
         remote.holder = holder if call.run_level >= STEP_HOLDERS else None
         # A worker may still run an earlier attempt. An empty holder means that the log names no
         # worker, and None that the run is too old to record holders.
@@ -419,10 +423,12 @@ class WorkerPool:
         if not messages or not isinstance(join := messages[0], Join):
             raise MalformedDataError("a worker must send Join right after the hello")
         _check_join(join)
-        link, reason = _Link(connection, join, account), ""
+        link = _Link(connection, join, account)
+        reason = ""
         if hasattr(connection, "on_progress"):  # a large frame may take longer than a lease
             connection.on_progress = link.hear
-        link.taker.is_draining, link.taker.level = self._is_draining, level
+        link.taker.is_draining = self._is_draining
+        link.taker.level = level
         self._links.append(link)
         self._offers.join(link.taker, trio.current_time())
         labels = ",".join(sorted({label for label, _ in join.steps}))
@@ -473,7 +479,8 @@ class WorkerPool:
         self, link: _Link, message: Report | SaveCheckpoint, tasks: trio.Nursery
     ) -> int:
         """Handle a message with values, and return their size. Later messages wait for it."""
-        size, remote = value_bytes(message), link.attempts.get(message.number)
+        size = value_bytes(message)
+        remote = link.attempts.get(message.number)
         valid: Report | SaveCheckpoint | None = message
         if remote is not None and remote.info is not None:
             link.is_waiting = True
@@ -564,7 +571,8 @@ def _check_join(join: Join) -> None:
     """Validate a worker's first message. The error texts are short, because the reason for closing
     a WebSocket is limited to about 120 bytes.
     """
-    least, most = int(WORKER_LEASE_SECONDS_MIN * 1000), WORKER_LEASE_SECONDS_MAX * 1000
+    least = int(WORKER_LEASE_SECONDS_MIN * 1000)
+    most = WORKER_LEASE_SECONDS_MAX * 1000
     problem = ""
     if not 0 < len(join.name.encode()) <= NAME_BYTES_MAX or not join.name.isprintable():
         problem = f"the name must be a printable string of 1 to {NAME_BYTES_MAX} bytes"

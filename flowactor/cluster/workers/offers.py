@@ -137,11 +137,13 @@ class Offers(Generic[A]):
         """Let an attempt wait, and send an offer to the least loaded worker."""
         queue = self.queues.get(kind) or self._new_queue(kind)
         queue.waiting[attempt] = now
-        best, least = None, 0.0
+        best = None
+        least = 0.0
         for taker in queue.takers:
             share = _share(taker)
             if (best is None or share < least) and taker.has_room_for(queue):
-                best, least = taker, share
+                best = taker
+                least = share
                 if not share:
                     break
         if best is not None:

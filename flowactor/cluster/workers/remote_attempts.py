@@ -159,7 +159,9 @@ class RemoteAttempt:
 
     def grant(self, link: WorkerLink, number: int, *, adopts: bool) -> None:
         """Assign the attempt to a worker."""
-        self._link, self._number, self.is_adoption = link, number, adopts
+        self._link = link
+        self._number = number
+        self.is_adoption = adopts
         self.worker = link.taker.join.name
         link.attempts[number] = self
         link.taker.load += link.taker.slots_for(self.kind)
@@ -206,7 +208,8 @@ class RemoteAttempt:
         """
         if self.body_end is not None:
             self.body_end.set()
-        link, self._link = self._link, None
+        link = self._link
+        self._link = None
         if link is not None:
             del link.attempts[self._number]
             link.taker.load -= link.taker.slots_for(self.kind)
@@ -222,7 +225,8 @@ class RemoteAttempt:
         Raises:
             NotHeld: the body did not run.
         """
-        begun, name = trio.current_time(), "cancelled"
+        begun = trio.current_time()
+        name = "cancelled"
         try:
             outcome = await self._run_and_validate(call, info, seconds)
             name = _OUTCOMES[type(outcome)]
@@ -286,7 +290,8 @@ class RemoteAttempt:
         seconds: float | None,
         values: tuple[bytes | str, bytes | str | None],
     ) -> Begin:
-        (scope, _, occurrence), (arguments, details) = info.step, values
+        (scope, _, occurrence) = info.step
+        (arguments, details) = values
         is_undecided = self.trace.endswith("-") and taker.join.values == JSON
         begin = Begin(
             number=self._number,
@@ -370,7 +375,8 @@ class RemoteAttempt:
 
     async def answer(self, asked: SaveCheckpoint | LoadCheckpoints, info: StepInfo) -> None:
         """Save or load checkpoints, and answer unless the attempt ends first."""
-        reports, answer = info.reporter, CheckpointAnswer(asked.number, asked.request)
+        reports = info.reporter
+        answer = CheckpointAnswer(asked.number, asked.request)
         assert isinstance(reports, AttemptReports), "the runner collects reports"
         try:
             if isinstance(asked, LoadCheckpoints):

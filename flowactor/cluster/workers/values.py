@@ -137,7 +137,8 @@ def checked_values(message: Report | SaveCheckpoint, where: str) -> Report | Sav
     if isinstance(message, SaveCheckpoint):
         _reported_payload(message.value, PAYLOAD_BYTES_MAX, f"compute {message.key:.200}")
         return message
-    values, details = [], message.details
+    values = []
+    details = message.details
     for stream, value in message.values:
         what = f"{where}: value of stream {checked_name(stream, 'stream')}"
         values.append((stream, _reported_payload(value, PAYLOAD_BYTES_MAX, what)))

@@ -114,7 +114,8 @@ def changed(
 def check_declaration(cls: Any, current: Collection[str]) -> None:
     """Raise ``ConfigurationError`` if the declared changes contradict the current names."""
     kind = "class" if isinstance(cls, type) else "function"
-    declared, where = _declared(cls), f"fa.changed of {cls.__qualname__}"
+    declared = _declared(cls)
+    where = f"fa.changed of {cls.__qualname__}"
     for old in vars(cls).get(_DECLARED, ()):
         if old in current:
             raise ConfigurationError(
@@ -149,7 +150,8 @@ def _latest(name: str, declared: Mapping[str, str | None]) -> str | None:
 
 def names_of(cls: Any, current: Collection[str]) -> Names:
     """Return the ``current`` names of a class with its declared changes and Pydantic's aliases."""
-    declared, removed = _declared(cls), []
+    declared = _declared(cls)
+    removed = []
     other: dict[str, set[str]] = {}
     for old in sorted(declared):
         if (new := _latest(old, declared)) is None:
@@ -166,7 +168,8 @@ def names_of(cls: Any, current: Collection[str]) -> Names:
 @functools.lru_cache(1024)
 def first_names(cls: Any) -> dict[str, str]:
     """The name that each renamed field or member had first, according to its declaration."""
-    declared, found = _declared(cls), dict[str, str]()
+    declared = _declared(cls)
+    found = dict[str, str]()
     for old in declared:
         if old not in declared.values() and (new := _latest(old, declared)) is not None:
             found.setdefault(new, old)
@@ -210,7 +213,8 @@ class Match:
 
     def question(self, class_name: str, noun: str = "field") -> str:
         """Explain an ambiguous change, and how to declare what was meant."""
-        old, new = self.gone[0], self.new[0]
+        old = self.gone[0]
+        new = self.new[0]
         listed = ", ".join(f'"{name}"' for name in self.gone)
         return (
             f"{class_name} was stored with the {_listed(noun, self.gone)}, which the class no"
@@ -263,7 +267,9 @@ def with_current_names(value: Any, hint: Any) -> Any:
         return value
     if not is_model(hint):
         return {key: with_current_names(item, argument(hint, 1)) for key, item in value.items()}
-    declared, fields, found = _declared(hint), hint.model_fields, {}
+    declared = _declared(hint)
+    fields = hint.model_fields
+    found = {}
     for key, item in value.items():
         latest = _latest(key, declared)
         name = latest if latest in fields and latest not in value else key
@@ -293,7 +299,8 @@ def _warn_once(text: str) -> None:
 def collecting_doubts() -> Iterator[list[str]]:
     """Inside the block, ``doubt`` adds to the list instead of logging."""
     found: list[str] = []
-    before, CALL.doubts = CALL.doubts, found
+    before = CALL.doubts
+    CALL.doubts = found
     try:
         yield found
     finally:

@@ -162,7 +162,8 @@ def _cached(hint: Any, named: frozenset[Any], names_all: bool) -> Description:
     root = describer.items(hint) if type(hint) is tuple else describer.type(hint)
     others = [cls for cls in sorted(named - members, key=type_name) if cls not in describer.hints]
     names: list[Any] = [type_name(cls) for cls in others if describer.named(cls)]
-    risks, classes = tuple(describer.risks), describer.classes
+    risks = tuple(describer.risks)
+    classes = describer.classes
     if root is None and not classes:
         return Description(b"", risks)
     if names_all and any(kind not in (ENUM, CONVERTER) for kind, *_ in classes):
@@ -304,7 +305,8 @@ class _Describer:
     def type(self, hint: Any) -> Any:
         """Return the type for a hint, in the notation of the module's docstring."""
         hint = bare(hint)
-        origin, arguments = origin_of(hint), typing.get_args(hint)
+        origin = origin_of(hint)
+        arguments = typing.get_args(hint)
         if hint is None or is_any(hint):
             return None
         if converter := converter_of(hint):
@@ -327,7 +329,8 @@ class _Describer:
         return self._collection(hint)
 
     def _collection(self, hint: Any) -> Any:
-        origin, arguments = origin_of(hint), typing.get_args(hint)
+        origin = origin_of(hint)
+        arguments = typing.get_args(hint)
         if is_mapping(hint):
             name = "dict" if origin in MAPPINGS else type_name(origin)
             parts = [self.type(argument(hint, 0)), self.type(argument(hint, 1)), name]
@@ -363,7 +366,8 @@ class _Describer:
         if not self._names_all or converter.cls in self._converted:
             return
         self._converted.add(converter.cls)
-        count, stored = len(self.risks), self.type(converter.stored_type)
+        count = len(self.risks)
+        stored = self.type(converter.stored_type)
         del self.risks[count:]  # ``decode`` decides what comes back
         if stored is not None:
             self.hints.append(converter.cls)
@@ -392,15 +396,18 @@ class _Describer:
             return self.hints.index(hint)
         if len(self.hints) >= _CLASSES_MAX:
             return None
-        cls, index = origin_of(hint), len(self.hints)
+        cls = origin_of(hint)
+        index = len(self.hints)
         self.hints.append(hint)
         self.classes.append(None)  # its fields may refer to it
         if is_enum(cls):
-            fields, names = self._tokens(cls), names_of(cls, cls.__members__)
+            fields = self._tokens(cls)
+            names = names_of(cls, cls.__members__)
         else:
             count = len(self.risks)
             hints = hints_by_field(hint)
-            fields, names = {name: self.type(x) for name, x in hints.items()}, names_of(cls, hints)
+            fields = {name: self.type(x) for name, x in hints.items()}
+            names = names_of(cls, hints)
             if is_model(cls):
                 del self.risks[count:]  # a value that does not match its hint is written without it
         if is_fielded(cls) and (descriptors := descriptor_fields(cls)):

@@ -41,7 +41,8 @@ class Differences:
 def noting_differences() -> Iterator[Differences]:
     """Collect the differences of the values that the block reads, also for an enclosing block."""
     found = Differences()
-    before, CALL.differences = CALL.differences, found
+    before = CALL.differences
+    CALL.differences = found
     try:
         yield found
     finally:

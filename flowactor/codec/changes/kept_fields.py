@@ -138,7 +138,8 @@ class KeptFields:
         if not self.concerns(data := encode()):
             return data
         # Encode again. With ``CALL.kept`` set, the encoder calls ``of`` for each object.
-        CALL.kept, self._in_value = self, []
+        CALL.kept = self
+        self._in_value = []
         try:
             value, tail = split_description(data := encode())
         finally:

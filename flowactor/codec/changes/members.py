@@ -52,7 +52,8 @@ def tokens_of(cls: Any) -> dict[str, Token]:
     is stored by name.
     """
     # This may run in the middle of encoding a value, whose state it must not disturb.
-    outer, CALL.is_request = (CALL.named, CALL.is_request), False
+    outer = (CALL.named, CALL.is_request)
+    CALL.is_request = False
     found = {}
     try:
         for name, member in cls.__members__.items():
@@ -82,11 +83,13 @@ def member_for(cls: Any, token: Token, members: Mapping[str, Token], stored: Nam
         is_member = token in members.values()  # otherwise only ``_missing_`` knows it
         return _successor(cls, token, members, match) if is_member else cls(token)
     # Single bits come first, because a name for a combination such as ALL may stand for more now.
-    result, left = cls(0), token
+    result = cls(0)
+    left = token
     numbers = {each for each in members.values() if isinstance(each, int)}
     for number in sorted(numbers, key=lambda each: (each.bit_count(), each)):
         if number & left and number & token == number:
-            result, left = result | _successor(cls, number, members, match), left & ~number
+            result = result | _successor(cls, number, members, match)
+            left = left & ~number
     return result | cls(left) if left else result
 
 
@@ -105,7 +108,8 @@ def _successor(cls: Any, token: Token, members: Mapping[str, Token], match: Matc
     """
     names = [name for name, each in members.items() if each == token]
     current = [match.renamed.get(name, name) for name in names]
-    found, tokens = [cls[name] for name in current if name in cls.__members__], tokens_of(cls)
+    found = [cls[name] for name in current if name in cls.__members__]
+    tokens = tokens_of(cls)
     if len(set(found)) == 1:
         return found[0]
     if found:  # names that were aliases of one member are separate members now

@@ -25,7 +25,8 @@ def with_new_fields_unset(data: bytes, other: bytes) -> bytes:
     Raises:
         Exception: a payload is malformed; see ``load_one``.
     """
-    (data, tail), other = split_description(data), without_description(other)
+    (data, tail) = split_description(data)
+    other = without_description(other)
     plain, other_plain = (load_one(x, depth_max=DEPTH_MAX, immutable=True) for x in (data, other))
     value = cbor2.dumps(_unset(plain, other_plain), canonical=True)
     return HEAD + value + tail if tail else value

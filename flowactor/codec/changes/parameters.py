@@ -87,7 +87,8 @@ class Parameters:
         """
         old = [match.renamed.get(name, name) for name in stored.current]
         kept = set(old).intersection(self._current)
-        places, found = _by_predecessor(self._current, kept, match.new), dict[str, str]()
+        places = _by_predecessor(self._current, kept, match.new)
+        found = dict[str, str]()
         for predecessor, gone in _by_predecessor(old, kept, match.gone).items():
             new = places.get(predecessor, [])
             if len(new) > len(gone):
@@ -129,7 +130,9 @@ def _by_predecessor(
     names: Sequence[str], kept: Collection[str], wanted: Collection[str]
 ) -> dict[str, list[str]]:
     """Group the ``wanted`` names by the nearest of the ``kept`` names before them."""
-    groups, predecessor, wanted = dict[str, list[str]](), "", set(wanted)
+    groups = dict[str, list[str]]()
+    predecessor = ""
+    wanted = set(wanted)
     for name in names:
         if name in kept:
             predecessor = name

@@ -202,7 +202,8 @@ class _ChangedReader(Reader):
     """A ``Reader`` that adapts each ``Stored`` part to its current type before decoding it."""
 
     def hook(self, hint: Any) -> Decode:
-        decode, hint = super().hook, bare(hint)
+        decode = super().hook
+        hint = bare(hint)
 
         def read(value: Any, target: Any) -> Any:
             if type(value) is _Default:
@@ -296,7 +297,9 @@ class _Part:
     def __init__(self, stored: Stored) -> None:
         self._stored: Final = stored
         self._reading: Final[Reading] = stored.reading
-        self.plain, self.old, self.label = stored.plain, stored.type, ""
+        self.plain = stored.plain
+        self.old = stored.type
+        self.label = ""
         if work := CALL.work:  # the caller has chosen the description, too
             work.spend(_PART_UNITS + size_of(self.old))
         if type(self.old) is list and self.old[0] == "union":
@@ -334,7 +337,8 @@ class _Part:
 
     def _listed_token(self) -> Token | None:
         """The token of the value (see ``members``), if it is an enum member in the description."""
-        old, plain = self.old, self.plain
+        old = self.old
+        plain = self.plain
         if self._kind(old) != ENUM or not old.fields:
             return None
         while type(plain) is CBORTag and plain.tag == OBJECT_TAG and plain.value[0] == old.name:
@@ -459,7 +463,8 @@ class _Part:
 
     def rewritten(self, hint: Any) -> Any:
         """The wire form for ``hint`` with ``Stored`` parts, or the member of an enum."""
-        body, rest = self.body, self.rest
+        body = self.body
+        rest = self.rest
         if self.token is None and is_annotated(self.plain) and is_converted(self.plain):
             old = self.old.fields.get(VALUE_KEY) if self._kind(self.old) == CONVERTER else None
             output = self._part(rest[VALUE_KEY], old, keeps_type=True)
@@ -503,7 +508,8 @@ class _Part:
             return body if self.name == "dict" and not rest else annotated(self.name, body, rest)
         if self.name or not self._stored.keeps_type or type(self.old) is StoredClass:
             return body
-        cls, name = self._class(hint), self._class_name()
+        cls = self._class(hint)
+        name = self._class_name()
         if cls is None or cls is origin_of(hint) or is_union(hint) or not fits(cls, hint):
             return body
         if cls is _PATH_CLASS:
@@ -521,7 +527,8 @@ class _Part:
         """Translate a stored enum member to the current enum. If there is nothing to translate,
         return the wire form unchanged.
         """
-        old, value = self.old, self.body
+        old = self.old
+        value = self.body
         if value is NO_FIRST_FORM and is_enum(hint):  # it is stored by name
             match = match_names(Names([self.rest]), names_of(hint, hint.__members__))
             return annotated(self.name, value, match.renamed.get(self.rest, self.rest))
@@ -598,7 +605,8 @@ class _Part:
 
     def _match(self, given: Mapping[Any, Any], hint: Any) -> Match:
         """Compare the stored fields with the fields of the class."""
-        cls, old = origin_of(hint), self.old
+        cls = origin_of(hint)
+        old = self.old
         is_usual = type(old) is StoredClass and given.keys() <= old.fields.keys()
         if is_usual and (id(old), cls) in self._reading.matches:
             return self._reading.matches[id(old), cls]
@@ -622,9 +630,11 @@ class _Part:
         """The stored fields under their current names. ``keeps_gone`` says that the object will
         keep those that its class lacks.
         """
-        cls, old = origin_of(hint), self.old
+        cls = origin_of(hint)
+        old = self.old
         match = match or self._match(given, hint)
-        lacks_fields, is_view = bool(match.gone) and not keeps_gone, self._is_view(cls)
+        lacks_fields = bool(match.gone) and not keeps_gone
+        is_view = self._is_view(cls)
         match = match.only(given.__contains__, bool)  # an optional key of a TypedDict may be absent
         stored = old if type(old) is StoredClass else None
         # A field that the writer has only kept was removed earlier, so it was not renamed.
@@ -703,7 +713,9 @@ class _Part:
         if not (is_model(cls) or is_fielded(cls)):
             return self.plain
         stored, given, extra, private = rest
-        had_extras, extra, private = extra is not None, _as_dict(extra), _as_dict(private)
+        had_extras = extra is not None
+        extra = _as_dict(extra)
+        private = _as_dict(private)
         stored = {**stored, **private}
         match = self._match(stored, hint)
         # An extra field that has become a declared one keeps its value.

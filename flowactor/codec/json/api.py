@@ -342,7 +342,8 @@ class _ApiReader(Reader):
             or CONVERTERS.keys() & classes
         ):
             return super().first_fit(value, members, hint)
-        complaints, models = [], []
+        complaints = []
+        models = []
         for member in members:
             CALL.work.spend(2 * FAILED_ATTEMPT)
             try:

@@ -55,7 +55,8 @@ def _fields_in_own_form(cls: Any, _converters: int) -> frozenset[str]:
     """``_converters`` is only a part of the cache's key, because a new converter changes the
     result.
     """
-    fields, decorators = declared_fields(cls), cls.__pydantic_decorators__
+    fields = declared_fields(cls)
+    decorators = cls.__pydantic_decorators__
     serialized = {name for x in decorators.field_serializers.values() for name in x.info.fields}
     if decorators.model_serializers or "*" in serialized:
         return frozenset()
@@ -84,7 +85,8 @@ def _marks_of(field: Any) -> Iterator[Any]:
 
 
 def _has_complex_keys(hint: Any) -> bool:
-    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    origin = typing.get_origin(hint)
+    arguments = typing.get_args(hint)
     is_mapping = isinstance(origin, type) and issubclass(origin, abc.Mapping) and bool(arguments)
     keys = classes_in(arguments[0]) if is_mapping else set()
     is_complex = any(issubclass(cls, tuple | frozenset) for cls in keys)
@@ -108,7 +110,8 @@ def dump(model: Any, cls: Any, in_own_form: Callable[[Any, Any], Any]) -> Any:
         cls: its declared class.
         in_own_form: returns flowactor's JSON for a value and its type.
     """
-    fields, own = declared_fields(cls), fields_in_own_form(cls)
+    fields = declared_fields(cls)
+    own = fields_in_own_form(cls)
     if cls.__pydantic_root_model__ and own:
         return in_own_form(model.root, fields["root"].annotation)
     shown = cls.__pydantic_serializer__.to_python(
@@ -120,7 +123,8 @@ def dump(model: Any, cls: Any, in_own_form: Callable[[Any, Any], Any]) -> Any:
         fallback=lambda value: in_own_form(value, Any),
     )
     for name in sorted(own):
-        field, value = fields[name], getattr(model, name)
+        field = fields[name]
+        value = getattr(model, name)
         is_excluded = getattr(field, "exclude_if", None)  # since Pydantic 2.12
         if not (field.exclude or (is_excluded and is_excluded(value))):
             hint = Any if value is None else field.annotation  # ``data: bytes = None``

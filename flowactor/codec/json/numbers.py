@@ -113,7 +113,8 @@ def exact_json(value: Any, *, indent: str = "") -> str:
             for key, item in value.items()
         ]
     elif isinstance(value, list | tuple) and value:
-        ends, items = "[]", [exact_json(item, indent=indent) for item in value]
+        ends = "[]"
+        items = [exact_json(item, indent=indent) for item in value]
     else:
         is_exact = type(value) is JsonNumber
         return repr(value) if is_exact else json.dumps(value, ensure_ascii=not indent)

@@ -240,7 +240,8 @@ class _Walk:
         return self._single(base) if (base := base_of(cls)) in (str, int, float, bytes) else None
 
     def _collection(self, hint: Any) -> Schema:
-        cls, elements = origin_of(hint), typing.get_args(hint)
+        cls = origin_of(hint)
+        elements = typing.get_args(hint)
         if is_named_tuple(hint):
             return self.schemas.reference(
                 hint, lambda: self._named_tuple(hint), is_output=self.is_output
@@ -255,7 +256,8 @@ class _Walk:
         return {}
 
     def _named_tuple(self, hint: Any) -> Schema:
-        cls, hints = origin_of(hint), field_hints(hint)
+        cls = origin_of(hint)
+        hints = field_hints(hint)
         walk = _Walk(self.schemas, self.is_output)
         items = (walk.schema(hints.get(name, Any)) | {"title": name} for name in cls._fields)
         return _fixed(*items, required=len(cls._fields) - len(cls._field_defaults))
@@ -265,7 +267,8 @@ class _Walk:
         choices = []
         for member in typing.get_args(hint):
             choices.append(found := self.schema(member))
-            tag, cls = tag_of(member), origin_of(bare(member))
+            tag = tag_of(member)
+            cls = origin_of(bare(member))
             if len(members) > 1 and tag and not (is_fielded(cls) or is_model(cls)):
                 choices.append(_typed(tag, found))
         return {} if {} in choices else {"anyOf": choices}
@@ -297,7 +300,8 @@ class _Walk:
 
     def _model(self, cls: Any) -> Schema:
         """Pydantic's schema, corrected for the fields that keep flowactor's JSON."""
-        fields, is_output = declared_fields(cls), self.is_output
+        fields = declared_fields(cls)
+        is_output = self.is_output
         own = model_json.fields_in_own_form(cls)
         if own and cls.__pydantic_root_model__:
             return self.schema(fields["root"].annotation)
@@ -376,7 +380,8 @@ def _default(value: Any, hint: Any) -> Schema:
 def _constant_defaults(cls: Any) -> dict[str, Any]:
     """The defaults of an attrs class or a dataclass that are simple values."""
     fields = attrs.fields(cls) if attrs.has(cls) else cls.__dataclass_fields__.values()
-    names, simple = layout_of(cls).names, (str, int, float, enum.Enum, types.NoneType)
+    names = layout_of(cls).names
+    simple = (str, int, float, enum.Enum, types.NoneType)
     return {
         field.name: field.default
         for field in fields

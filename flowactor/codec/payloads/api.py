@@ -146,7 +146,8 @@ def encode_payload(
     if hint is None:
         hint = Any
     copies: list[recent_values.Copy] = []
-    outer, CALL.named = CALL.named, _NO_CLASSES
+    outer = CALL.named
+    CALL.named = _NO_CLASSES
     try:
         data = _write_quickly(b"", ((value, hint),), level, compact, where, copies) or _write(
             _encode_value(value, hint, "$", where, level), where, level
@@ -181,7 +182,8 @@ def _with_tail(data: bytes, tail: bytes) -> bytes:
 def _check_comes_back(value: Any, hint: Any, where: str, risk: str) -> None:
     """Refuse a value unless reading and writing it again gives the same bytes."""
     outer = CALL.named, CALL.is_request, CALL.kept
-    CALL.is_request, CALL.kept = False, None
+    CALL.is_request = False
+    CALL.kept = None
     try:
         data = cbor2.dumps(to_wire(hint)(value), canonical=True)
         copy = from_wire(load_one(data, depth_max=DEPTH_MAX), hint)
@@ -212,7 +214,8 @@ def encode_unlimited(value: Any, where: str) -> bytes:
     """Like ``encode_exact`` without a hint, for a value of any size that never enters the log. It
     has no description if the caller is a step of a cluster that may have older nodes.
     """
-    outer, CALL.named = CALL.named, _NO_CLASSES
+    outer = CALL.named
+    CALL.named = _NO_CLASSES
     try:
         data = _write(_encode_value(value, Any, "$", where, LEVEL), where, is_limited=False)
         description = description_of(Any, CALL.named, level_in_effect(LEVEL))
@@ -230,7 +233,8 @@ def for_request(encode: Callable[[*Ts], T], /, *args: *Ts) -> T:
     """Call ``encode`` for a client. Objects of undeclared classes get a form that the node can read
     without running their code. In workflow code it changes nothing.
     """
-    before, CALL.is_request = CALL.is_request, ACTIVE.scheduler is None
+    before = CALL.is_request
+    CALL.is_request = ACTIVE.scheduler is None
     try:
         return encode(*args)
     finally:
@@ -260,7 +264,8 @@ def decode_payload(
     kind = type(plain)
     if kind in _FLAT and (hint is kind or hint is None or hint is Any) and not tail:
         return plain
-    hint, source = Any if hint is None else hint, "cbor" if is_from_caller else ""
+    hint = Any if hint is None else hint
+    source = "cbor" if is_from_caller else ""
     short = not source and _allows_short_models(data)
     if not tail:
         return _decode_value(plain, hint, "$", where, source, short=short, undescribed=True)
@@ -282,11 +287,13 @@ def replacement_of(
     Raises:
         FieldWouldBeLost: see ``KeptFields.encoded``.
     """
-    before, kept.new = kept.new, set()
+    before = kept.new
+    kept.new = set()
     try:
         data = kept.encoded(encode, where)
     finally:
-        new, kept.new = kept.new, before
+        new = kept.new
+        kept.new = before
     may_be_copy = not new.isdisjoint(kept.by_class) or level_in_effect(LEVEL) < KEPT_FIELDS
     if stored and may_be_copy and stored != data:
         with kept.ignoring():
@@ -393,7 +400,8 @@ def encode_arguments(
         data = _write(list(values), where, level)
         return data if parameters is None else _with_tail(data, parameters.tail_with(b""))
     copies: list[recent_values.Copy] = []
-    outer, CALL.named = CALL.named, _NO_CLASSES
+    outer = CALL.named
+    CALL.named = _NO_CLASSES
     try:
         data = _arguments_bytes(values, hints, where, level, compact, copies)
         if level_in_effect(level) < DESCRIBED_VALUES:
@@ -502,7 +510,8 @@ def _decode_arguments(
         return _by_position(data, b"", hints, required, where, strict)
     try:
         if parameters is not None and tail == parameters.tail_with(b""):  # the usual case
-            tail, stored = b"", None
+            tail = b""
+            stored = None
         else:
             tail, stored = _split_parameters(tail, where)
         if parameters is None or stored is None or stored.current == parameters.names.current:
@@ -652,7 +661,8 @@ def adopted_arguments(
         written = zip(argument_types(stored_types(tail)), hints.values(), strict=False)
         if any(old is not None and not description_of(hint).tail for old, hint in written):
             tail = b""
-    context, whole = context_of(data), tail or own
+    context = context_of(data)
+    whole = tail or own
     checked = with_context(_with_tail(value, tail), context)
     if parameters is not None and value != _NO_ARGUMENTS:
         whole = usual if whole == own else parameters.new_tail_with(whole)
@@ -845,7 +855,9 @@ def _write_quickly(
     """
     if level < EXACT_VALUES or CALL.kept:
         return None
-    out, depth, outer = bytearray(before), 1 if before else 0, CALL.level
+    out = bytearray(before)
+    depth = 1 if before else 0
+    outer = CALL.level
     compact = compact and level >= COMPACT_VALUES and not CALL.is_request
     if level < DESCRIBED_VALUES:
         CALL.level = level
@@ -855,7 +867,8 @@ def _write_quickly(
             if value is LEFT_OUT and before:
                 out += _LEFT_OUT_BYTES
             elif compact and type(value) not in _FLAT:
-                write, lowest = writer_of(hint, compact), _lowest(level)
+                write = writer_of(hint, compact)
+                lowest = _lowest(level)
                 if copy := recent_values.write_value(value, write, lowest, out, number, where):
                     made.append(copy)
             else:
@@ -879,7 +892,8 @@ def _lowest(level: int) -> int:
 def _encode_value(value: Any, hint: Any, root: str, where: str, level: int) -> Any:
     """Convert a value with the reference encoder. ``root`` begins the path in an error message."""
     if level < DESCRIBED_VALUES:
-        before, CALL.level = CALL.level, level
+        before = CALL.level
+        CALL.level = level
         try:
             return _encode_value(value, hint, root, where, LEVEL)
         finally:

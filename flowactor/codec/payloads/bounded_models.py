@@ -36,7 +36,8 @@ def validate(cls: Any, value: Any, work: InputWork | None) -> Any:
         CALL.differences.may_have_filled = True
     if work is None:
         return _by_any_name(cls.model_validate, value)
-    size, traits = size_of(value), _traits_of(cls)
+    size = size_of(value)
+    traits = _traits_of(cls)
     work.spend(size)
     if traits.has_own_code:
         if size >= _HUGE_ITEMS:
@@ -103,7 +104,8 @@ def _bounded_validator(cls: Any) -> Any:
 
 
 def _validator_of(schema: Any, *, counts: bool) -> Any:
-    make, bounded = sys.modules["pydantic_core"].SchemaValidator, _bounded(schema, counts=counts)
+    make = sys.modules["pydantic_core"].SchemaValidator
+    bounded = _bounded(schema, counts=counts)
     try:
         return make(bounded, _use_prebuilt=False)
     except TypeError:  # older versions lack this parameter

@@ -79,7 +79,8 @@ def was_sent(cls: type) -> bool:
 def classes_in(hint: Any) -> set[type]:
     """The classes that a hint names, with their subclasses and the classes of their fields."""
     classes: set[type] = set()
-    waiting, seen = [hint], {}
+    waiting = [hint]
+    seen = {}
     while waiting:
         item = waiting.pop()
         if id(item) in seen:

@@ -217,7 +217,8 @@ class Reader:
     """
 
     def __init__(self, *, json: bool = False, strict: bool = False) -> None:
-        self.json, self.strict = json, strict
+        self.json = json
+        self.strict = strict
         converter = cattrs.Converter(forbid_extra_keys=strict, detailed_validation=True)
         self.converter = converter
         register = converter.register_structure_hook_factory
@@ -249,7 +250,8 @@ class Reader:
         return self.converter.get_structure_hook(bare(hint))
 
     def decoder_of(self, hint: Any) -> Callable[[Any], Any]:
-        hook, target = self.hook(hint), bare(hint)
+        hook = self.hook(hint)
+        target = bare(hint)
         return lambda value: hook(value, target)
 
     def builtin(self, cls: type) -> Decode:
@@ -304,7 +306,8 @@ class Reader:
         """For one of the standard types in ``payloads.kinds``, such as ``Fraction`` or
         ``range``.
         """
-        name, read = type_name(cls), KINDS[cls].read
+        name = type_name(cls)
+        read = KINDS[cls].read
 
         def decode(value: Any, _: Any) -> Any:
             if is_annotated(value):
@@ -394,7 +397,8 @@ class Reader:
         """For a class with a converter. JSON may omit the name of the class. A value that was
         recorded before the class got its converter is read as it was written.
         """
-        cls, declared = origin_of(hint), converter_of(hint)
+        cls = origin_of(hint)
+        declared = converter_of(hint)
         assert declared is not None
 
         @functools.cache
@@ -463,7 +467,8 @@ class Reader:
             _cattrs_detailed_validation=True,
             **lazy,
         )
-        has_code, field_count = needs_check(cls), len(layout_of(cls).fields)
+        has_code = needs_check(cls)
+        field_count = len(layout_of(cls).fields)
 
         def decode(value: Any, _: Any) -> Any:
             if isinstance(value, CBORTag):
@@ -512,7 +517,8 @@ class Reader:
         return decode
 
     def typed_dict(self, hint: Any) -> Decode:
-        name, required = type_name(origin_of(hint)), required_keys(origin_of(hint))
+        name = type_name(origin_of(hint))
+        required = required_keys(origin_of(hint))
         hints = field_hints(hint)
 
         def decode(value: Any, _: Any) -> Any:
@@ -529,7 +535,8 @@ class Reader:
         return decode
 
     def named_tuple(self, hint: Any) -> Decode:
-        cls, hints = origin_of(hint), field_hints(hint)
+        cls = origin_of(hint)
+        hints = field_hints(hint)
         announce(cls)
 
         def decode(value: Any, _: Any) -> Any:
@@ -795,7 +802,8 @@ class Reader:
         if rest is not None and len(rest) == _MODEL_PARTS:
             initialize = False  # it was a model
         plain: Any = {} if first is NO_FIRST_FORM else untagged(first, name)
-        cls, hints = origin_of(hint), field_hints(hint)
+        cls = origin_of(hint)
+        hints = field_hints(hint)
         for field, declared in unannotated_fields(cls).items():
             hints[field] = Optional[declared]  # noqa: UP045  # also without ``|``
         values = self.fields({**plain, **others}, hints)

@@ -275,7 +275,8 @@ def _as_base(value: Any, cls: Any) -> Any:
 
 
 def _kind_encoder(cls: type) -> Encode:
-    name, write = type_name(cls), KINDS[cls].write
+    name = type_name(cls)
+    write = KINDS[cls].write
 
     def encode(value: Any) -> Any:
         if type(value) is cls:
@@ -363,7 +364,8 @@ def _encode_any(value: Any) -> Any:
         return _with_class(value, base, CBORTag(OBJECT_TAG, tagged))
     if kind in TEXTS:
         name, write, _ = TEXTS[kind]
-        first, rest = CBORTag(OBJECT_TAG, (name, write(value))), zone_of(value)
+        first = CBORTag(OBJECT_TAG, (name, write(value)))
+        rest = zone_of(value)
         return first if rest is None else annotated(name, first, rest)
     if is_fielded(kind) and kind not in CONVERTERS:
         return _named(kind, to_wire(kind)(value))
@@ -719,7 +721,8 @@ def _stored_attributes(value: Any, layout: Layout) -> list[Any]:
             reason = f"its constructor does not accept its fields again ({first_mismatch(error)})"
             raise _lost_attribute(cls, min(left), reason) from error
         return [stored]
-    again, may_be_luck = vars(made), _draws_values(cls)
+    again = vars(made)
+    may_be_luck = _draws_values(cls)
     different = {
         name: item
         for name, item in state.items()
@@ -761,7 +764,8 @@ def _is_same(first: Any, second: Any) -> bool:
 
 def _storable(attributes: Mapping[str, Any]) -> dict[str, Any]:
     """The wire forms of the attributes that can be stored."""
-    found, is_nested = {}, CALL.in_attributes
+    found = {}
+    is_nested = CALL.in_attributes
     CALL.in_attributes = True
     try:
         for name, item in attributes.items():
@@ -823,7 +827,8 @@ def _constructed_attributes(value: Any, layout: Layout) -> list[Any]:
 
 
 def _typed_dict_encoder(hint: Any, _: Any) -> Encode:
-    cls, hints = origin_of(hint), field_hints(hint)
+    cls = origin_of(hint)
+    hints = field_hints(hint)
     hooks: dict[str, Encode] = {}
 
     def encode(value: Any) -> Any:
@@ -842,7 +847,8 @@ def _typed_dict_encoder(hint: Any, _: Any) -> Encode:
 
 
 def _named_tuple_encoder(hint: Any, _: Any) -> Encode:
-    cls, hints = origin_of(hint), field_hints(hint)
+    cls = origin_of(hint)
+    hints = field_hints(hint)
     hooks: list[Encode] = []
 
     def encode(value: Any) -> Any:

@@ -199,7 +199,8 @@ def own_state(value: Any, layout: Layout) -> dict[str, Any]:
     state = getattr(value, "__dict__", None)
     if not state or not layout.has_initializer:
         return {}
-    cls, names = type(value), layout.names
+    cls = type(value)
+    names = layout.names
     return {
         name: item
         for name, item in state.items()
@@ -311,7 +312,8 @@ def text_hints(hint: Any) -> dict[str, Any]:
     """The types of the fields whose declaration contains a type as text, such as
     ``Optional["Node"]``. cattrs does not resolve them.
     """
-    cls, is_generic = origin_of(hint), bool(typing.get_args(hint))
+    cls = origin_of(hint)
+    is_generic = bool(typing.get_args(hint))
     fields: Any = attrs.fields(cls) if attrs.has(cls) else dataclasses.fields(cls)
     hints = field_hints(hint)
     return {

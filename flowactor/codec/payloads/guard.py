@@ -101,7 +101,9 @@ def from_caller(source: str, decode: Callable[[*Ts], T], /, *args: *Ts) -> T:
     """
     call = CALL
     before = call.source, call.refusal, call.elements
-    call.source, call.refusal, call.elements = source, "", 0
+    call.source = source
+    call.refusal = ""
+    call.elements = 0
     try:
         value = with_work_limit(decode, *args)
         if call.refusal:

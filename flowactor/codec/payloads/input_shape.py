@@ -92,7 +92,8 @@ def _item_patterns() -> tuple[re.Pattern[bytes], re.Pattern[bytes]]:
     """One pattern for a run of items, and one that captures the first byte of each. The tag that
     names a class is read as a part of the array that follows it.
     """
-    others, named = (0, 1, 4, 5, 6, 7), rb"(?:\xd8\x1b(?=[\x82\x83]))?+"
+    others = (0, 1, 4, 5, 6, 7)
+    named = rb"(?:\xd8\x1b(?=[\x82\x83]))?+"
     item = b"|".join((_heads(others, *range(24), 31), _head_pattern(others), _string_pattern()))
     run = re.compile(rb"(?:%b(?:%b)){1,16384}+" % (named, item), re.DOTALL)
     return run, re.compile(rb"%b(?=(.))(?:%b)" % (named, item), re.DOTALL)
@@ -100,7 +101,8 @@ def _item_patterns() -> tuple[re.Pattern[bytes], re.Pattern[bytes]]:
 
 def _is_plain(data: bytes) -> bool:
     """True if there are no large maps and no unusual tags. Most values need only this one pass."""
-    at, plain = 0, _plain_pattern()
+    at = 0
+    plain = _plain_pattern()
     while (found := plain.match(data, at)) and (at := found.end()) < len(data):
         if not 0x40 <= data[at] < 0x80:
             return False
@@ -128,7 +130,9 @@ def _head_at(data: bytes, at: int) -> tuple[int, int]:
 
 def _first_bytes(data: bytes, items_max: int) -> bytearray:
     """The first byte of each item. It stops soon after ``items_max`` items."""
-    (run, item), found, at = _item_patterns(), bytearray(), 0
+    (run, item) = _item_patterns()
+    found = bytearray()
+    at = 0
     while at < len(data) and len(found) <= items_max:
         if span := run.match(data, at):
             found += b"".join(item.findall(data, at, span.end()))
@@ -188,7 +192,8 @@ class _Open:
     __slots__ = ("bytes_max", "hashes", "left", "start")
 
     def __init__(self, start: int, head: int, number: int) -> None:
-        is_map, is_tag = 0xA0 <= head < 0xC0, head >= 0xC0
+        is_map = 0xA0 <= head < 0xC0
+        is_tag = head >= 0xC0
         self.start = start
         if is_tag:
             self.left = 1
@@ -209,13 +214,17 @@ def _excess_in_keys(data: bytes) -> str:
     few integers of 64 bits share one, so only the other keys are decoded.
     """
     # The bottom of the stack is an imaginary array of indefinite length around the whole input.
-    at, room, stack = 0, 2 * len(data), [_Open(0, 0x9F, -1)]
+    at = 0
+    room = 2 * len(data)
+    stack = [_Open(0, 0x9F, -1)]
     while at < len(data) and stack:
         left = stack[-1].left
         if not left % _RUN and left != _RUN and (atoms := _atoms_pattern().match(data, at)):
-            at, stack[-1].left = atoms.end(), left - _RUN
+            at = atoms.end()
+            stack[-1].left = left - _RUN
             continue
-        start, head = at, data[at]
+        start = at
+        head = data[at]
         number, at = _head_at(data, at)
         if head == 0xFF:
             start = stack.pop().start

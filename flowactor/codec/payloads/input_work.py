@@ -87,7 +87,8 @@ class InputWork:
 
 def size_of(value: Any) -> int:
     """The number of items in a wire form. A long string counts as several."""
-    size, waiting = 0, [(value,)]
+    size = 0
+    waiting = [(value,)]
     while waiting:
         items = waiting.pop()
         size += len(items)

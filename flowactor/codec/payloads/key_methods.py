@@ -23,7 +23,8 @@ def only_reads_fields(method: object, owner: type, fields: frozenset[str]) -> bo
     """
     if not isinstance(method, types.FunctionType):
         return False
-    code, names = method.__code__, method.__globals__
+    code = method.__code__
+    names = method.__globals__
     own_name = {owner.__name__} if names.get(owner.__name__) is owner else set()
     # The file may have changed since it was imported, so check the compiled code too.
     known = {*fields, *own_name, *(_BUILTINS - names.keys()), "__class__"}
@@ -119,7 +120,8 @@ class _Grammar:
 
     def _outcome_for_instances(self, node: ast.expr) -> bool | None:
         """The result that proves ``other`` to be an instance. None for any other expression."""
-        text, other = ast.unparse(node), self.other
+        text = ast.unparse(node)
+        other = self.other
         for cls in self.classes:
             if text in (f"isinstance({other}, {cls})", f"not isinstance({other}, {cls})"):
                 return not isinstance(node, ast.UnaryOp)

@@ -79,7 +79,8 @@ _WIDE_RANGE: Final = re.compile(r"-(?:[^\x00-\u0fff]|\\[uUN])")
 
 
 def _pattern(plain: Any) -> re.Pattern[Any]:
-    source, flags = plain[0], 0 if len(plain) == 1 else plain[1]
+    source = plain[0]
+    flags = 0 if len(plain) == 1 else plain[1]
     if CALL.source and (len(source) > PATTERN_CHARACTERS_MAX or flags & re.DEBUG):
         raise TypeMismatch(
             f"a pattern may have at most {PATTERN_CHARACTERS_MAX} characters, and not re.DEBUG"
@@ -160,7 +161,8 @@ def zone_of(value: Any) -> list[Any] | None:
     """
     if not isinstance(value, dt.datetime | dt.time):
         return None
-    zone, fold = value.tzinfo, value.fold
+    zone = value.tzinfo
+    fold = value.fold
     if isinstance(zone, zoneinfo.ZoneInfo):
         return [_zone_key(zone), fold]
     is_fixed = (

@@ -90,7 +90,8 @@ def model_fields(model: Any) -> Iterator[tuple[str, Any, Any]]:
 
 def model_parts(model: Any, to_wire: Hook) -> list[Any]:
     """The fields, the names of those that were given, extra fields, and private attributes."""
-    declared, any_to_wire = declared_fields(type(model)), to_wire(Any)
+    declared = declared_fields(type(model))
+    any_to_wire = to_wire(Any)
     missing = [name for name in declared if name not in model.__dict__]
     if missing and level_in_effect(CALL.level) >= DESCRIBED_VALUES:
         raise TypeMismatch(
@@ -125,7 +126,8 @@ def model_from_parts(cls: Any, parts: Any, from_wire: Hook) -> Any:
         TypeMismatch: a required field is missing, or a value does not match its type.
     """
     plain, given, extra, private = parts
-    declared, any_from_wire = declared_fields(cls), from_wire(Any)
+    declared = declared_fields(cls)
+    any_from_wire = from_wire(Any)
     values: dict[str, Any] = {}
     for name, field in declared.items():
         if name not in plain:
@@ -172,7 +174,8 @@ def model_from_parts(cls: Any, parts: Any, from_wire: Hook) -> Any:
 
 def _default_in(model: Any, name: str) -> Any:
     """The value for a new field. ``model_construct`` has ignored ``validate_default``."""
-    cls, default = type(model), model.__dict__[name]
+    cls = type(model)
+    default = model.__dict__[name]
     validates = cls.model_fields[name].validate_default
     if validates is None:
         validates = cls.model_config.get("validate_default")

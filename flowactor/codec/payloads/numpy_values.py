@@ -47,7 +47,8 @@ _LISTS_PER_BYTE_MAX: Final = 2
 
 def numpy_class(hint: Any) -> Any:
     """``ndarray`` or the class of scalars that a hint names. None for any other hint."""
-    numpy, cls = sys.modules.get("numpy"), origin_of(hint)
+    numpy = sys.modules.get("numpy")
+    cls = origin_of(hint)
     cls = origin_of(getattr(cls, "__value__", cls))  # ``NDArray`` may be a ``type`` statement
     if not isinstance(cls, type) or not hasattr(numpy, "generic") or cls.__module__ != "numpy":
         return None
@@ -165,10 +166,12 @@ def _dtype_name(dtype: str) -> str:
 
 
 def _elements(dtype: str, data: bytes) -> list[Any]:
-    order, size = ">" if dtype[0] == ">" else "<", _item_bytes(dtype)
+    order = ">" if dtype[0] == ">" else "<"
+    size = _item_bytes(dtype)
     if dtype[1] != "U":
         return list(struct.unpack(f"{order}{len(data) // size}{_FORMATS[dtype[1:3]]}", data))
-    text, width = data.decode("utf-32-be" if order == ">" else "utf-32-le"), size // 4
+    text = data.decode("utf-32-be" if order == ">" else "utf-32-le")
+    width = size // 4
     return [text[start : start + width].rstrip("\0") for start in range(0, len(text), width)]
 
 
@@ -176,7 +179,8 @@ def from_json(plain: Any, hint: Any) -> Any:
     """An array or a scalar from what ``to_json`` shows, or from nested lists or a number. The
     latter get the dtype that the hint names, if it names one.
     """
-    numpy, name = _numpy(), SCALAR if numpy_class(hint) and _is_scalar_hint(hint) else ARRAY
+    numpy = _numpy()
+    name = SCALAR if numpy_class(hint) and _is_scalar_hint(hint) else ARRAY
     if isinstance(plain, CBORTag):
         name, plain = plain.value
     given = plain if isinstance(plain, dict) else {"values": plain, "dtype": _declared_dtype(hint)}

@@ -422,7 +422,8 @@ _CLOSINGS: Final = {"Optional[": " | None", "Union[": "", "[": "]"}
 
 def _with_bars(name: str) -> str:
     """The description of a hint, with all its unions written with ``|``."""
-    parts, opened = [], []
+    parts = []
+    opened = []
     for part in re.split(r"((?<![\w.])(?:Optional|Union)\[|\[|\]|, )", name):
         if part in _CLOSINGS:
             opened.append(part)

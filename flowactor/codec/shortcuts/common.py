@@ -207,7 +207,8 @@ def tree_parts(value: Any) -> list[Any] | None:
     are its items. The referents of a dict are its values, and also its keys unless they are all
     plain strings.
     """
-    items, budget = [value], PAYLOAD_BYTES_MAX
+    items = [value]
+    budget = PAYLOAD_BYTES_MAX
     parts: list[Any] = []
     for _ in range(SAFE_DEPTH // DICT_DEPTH - 1):
         found = set(map(type, items))

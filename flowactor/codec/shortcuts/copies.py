@@ -256,9 +256,12 @@ def _model_copier(cls: Any) -> Callable[[Any, _Parts], Any]:
     """Return a function that copies a Pydantic model without running any code of its class. It
     raises ``Unusual`` if the object's attributes differ from what the class declares.
     """
-    names, private_names = [*model_hints(cls)], cls.__private_attributes__.keys()
-    declared, allows_extra = set(names), cls.model_config.get("extra") == "allow"
-    is_plain, latest = not (allows_extra or private_names), set[str]()
+    names = [*model_hints(cls)]
+    private_names = cls.__private_attributes__.keys()
+    declared = set(names)
+    allows_extra = cls.model_config.get("extra") == "allow"
+    is_plain = not (allows_extra or private_names)
+    latest = set[str]()
     set_fields, set_given, set_extra, set_private = (
         slot_of(cls, f"__{name}__").__set__
         for name in ("dict", "pydantic_fields_set", "pydantic_extra", "pydantic_private")
@@ -266,8 +269,10 @@ def _model_copier(cls: Any) -> Callable[[Any, _Parts], Any]:
 
     def copy(model: Any, parts: _Parts) -> Any:
         nonlocal latest
-        fields, given = model.__dict__, model.__pydantic_fields_set__
-        extra, private = model.__pydantic_extra__, model.__pydantic_private__
+        fields = model.__dict__
+        given = model.__pydantic_fields_set__
+        extra = model.__pydantic_extra__
+        private = model.__pydantic_private__
         if [*fields] != names:
             raise Unusual
         if not (is_plain and extra is None and private is None and given <= declared):
@@ -277,7 +282,8 @@ def _model_copier(cls: Any) -> Callable[[Any, _Parts], Any]:
                 raise Unusual
             extra, private = _copy(extra, parts), _copy(private, parts)
         # Consecutive copies share an equal set of given fields until ``finish_models``.
-        made, shared = object.__new__(cls), latest
+        made = object.__new__(cls)
+        shared = latest
         if given != shared:
             shared = latest = {*given}
         set_fields(made, _dict(fields, parts))

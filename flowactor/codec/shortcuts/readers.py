@@ -132,7 +132,8 @@ class _Readers:
     def _root(self, hint: Any) -> Function:
         """The reader of a whole value. It returns a matching plain tree without converting it."""
         hint = bare(hint)
-        read, parts_of = self._by_hint[hint], tree_test(hint)
+        read = self._by_hint[hint]
+        parts_of = tree_test(hint)
         if parts_of is None:
             return read
         return lambda plain: read(plain) if parts_of(plain) is None else plain
@@ -143,7 +144,8 @@ class _Readers:
         return lambda x: decoder_of(hint, self._strict)(expanded(x) if self._short else x)
 
     def _make(self, hint: Any) -> Function:
-        shape, other = shape_of(hint), self._by_reference(hint)
+        shape = shape_of(hint)
+        other = self._by_reference(hint)
         if shape is None:
             return other
         source = Source(self._by_hint, {**_GLOBALS, "other": other, "cls": hint})
@@ -222,7 +224,8 @@ class _Readers:
 
     def _dict(self, hint: Any, source: Source) -> list[str]:
         item = bare(argument(hint, 1))
-        atoms, read = source.name(atom_types(item)), source.link(item)
+        atoms = source.name(atom_types(item))
+        read = source.link(item)
         return [
             *self._items(key_types(hint), source),
             f"if {atoms}.issuperset(map(type, items.values())): return items",
@@ -252,7 +255,8 @@ class _Readers:
         return lines
 
     def _object(self, cls: Any, source: Source) -> list[str]:
-        hints, layout = object_hints(cls) or {}, layout_of(cls)
+        hints = object_hints(cls) or {}
+        layout = layout_of(cls)
         lines = [f"if type(plain) not in MAPS or len(plain) != {len(hints)}: {_OTHER}"]
         if needs_check(cls):
             lines.append(f"{source.name(check_constructor)}(cls, plain.keys())")
@@ -267,7 +271,8 @@ class _Readers:
         short form is a map of the fields, plus a label with the class name and the unset fields.
         """
         announce(cls)
-        hints, name = model_hints(cls), type_name(cls)
+        hints = model_hints(cls)
+        name = type_name(cls)
         every, private_names = source.name(set(hints)), source.name(set(cls.__private_attributes__))
         short = [
             "fields, label, extra, private = plain, plain.get(MODEL_KEY), None, None",
@@ -359,7 +364,8 @@ class _Readers:
             f"tag = plain.value if type(plain) is CBORTag and plain.tag == {OBJECT_TAG} else ()"
         )
         for member, shape in zip(members, shapes, strict=True):
-            read, tag = source.link(member), tag_of(member)
+            read = source.link(member)
+            tag = tag_of(member)
             if shape is HintShape.MODEL:
                 is_allowed = "" if self._short else " and tag"
                 lines.append(f"if model == {tag!r}{is_allowed}: return {read}(plain)")

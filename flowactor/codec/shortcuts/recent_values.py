@@ -141,14 +141,18 @@ def write_value(
     value: Any, write: Function, level: int, out: bytearray, argument: int, where: str
 ) -> Copy | None:
     """Append the bytes of a value, as ``write`` does. Return a copy, if one is worth making."""
-    run, start, named = ACTIVE.scheduler, len(out), CALL.named
+    run = ACTIVE.scheduler
+    start = len(out)
+    named = CALL.named
     if run is None:
         return _write_for_run(value, write, level, out, argument, where)
-    watched, CALL.is_unusual = _WATCHED.get((id(run), write)), False
+    watched = _WATCHED.get((id(run), write))
+    CALL.is_unusual = False
     if watched and _write_again(value, watched, level, out):
         tree = None
     else:
-        watched, tree = None, write(value, out, 1 if start else 0)
+        watched = None
+        tree = write(value, out, 1 if start else 0)
     if len(out) - start < BYTES_MIN or CALL.is_unusual:
         return None
     wants_copy = where in _READ_HERE and run.live
@@ -177,7 +181,8 @@ def _write_for_run(
     any time. So it is copied first and the copy is encoded, which ensures that the two agree.
     """
     snapshot = snapshot_of(value, None, for_reader=True) if where in _READ_HERE else None
-    start, CALL.is_unusual = len(out), False
+    start = len(out)
+    CALL.is_unusual = False
     write(snapshot.peek() if snapshot else value, out, 1 if start else 0)
     if not snapshot or len(out) - start < BYTES_MIN or CALL.is_unusual:
         return None
@@ -189,7 +194,9 @@ def _write_again(value: Any, watched: _Watched, level: int, out: bytearray) -> b
     """Append the cached bytes if ``value`` is the watched value, or a list that begins with its
     items. Otherwise append nothing, and return False.
     """
-    known, is_list, count = watched.encoded, type(value) is list, len(watched.items)
+    known = watched.encoded
+    is_list = type(value) is list
+    count = len(watched.items)
     items = value if is_list else [value]
     if (known.level, watched.is_list) != (level, is_list) or len(items) < count:
         return False
@@ -198,7 +205,9 @@ def _write_again(value: Any, watched: _Watched, level: int, out: bytearray) -> b
     if more := items[count:]:
         # A CBOR array is a head with its length, followed by its items. Join the old and the new
         # items under a head with their total length.
-        rest, old, new = bytearray(), head(ARRAY, count), head(ARRAY, len(more))
+        rest = bytearray()
+        old = head(ARRAY, count)
+        new = head(ARRAY, len(more))
         known.write(more, rest, 1)
         if CALL.is_unusual or not (known.data.startswith(old) and rest.startswith(new)):
             return False
@@ -211,7 +220,8 @@ def _write_again(value: Any, watched: _Watched, level: int, out: bytearray) -> b
 
 def _watch(value: Any, copy: Copy) -> None:
     """Remember the value and its bytes for the run that is executing."""
-    encoded, is_list = copy.encoded, type(value) is list
+    encoded = copy.encoded
+    is_list = type(value) is list
     items = [*value] if is_list else [value]
     if test := copy.snapshot.watch(items):
         reusable = copy.snapshot if copy.snapshot.is_reusable else None

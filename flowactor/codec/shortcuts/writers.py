@@ -108,10 +108,8 @@ def _long_floats(values: Sequence[float]) -> bytes:
     """The same bytes as ``dumps(values)``, several times as fast."""
     if not math.isfinite(sum(values)):
         return dumps(values)
-    doubles, items = (
-        struct.pack(f">{len(values)}d", *values),
-        bytearray(b"\xfb") * (9 * len(values)),
-    )
+    doubles = struct.pack(f">{len(values)}d", *values)
+    items = bytearray(b"\xfb") * (9 * len(values))
     # Each item is the byte 0xFB and eight bytes of data. Fill in one byte of all items at a time.
     for index in range(8):
         items[index + 1 :: 9] = doubles[index::8]
@@ -253,7 +251,8 @@ class _Writers:
         value is inspected twice.
         """
         hint = bare(hint)
-        write, parts_of = self._by_hint[hint], tree_test(hint)
+        write = self._by_hint[hint]
+        parts_of = tree_test(hint)
         if parts_of is None or not self._compact:
             return write
 
@@ -267,7 +266,8 @@ class _Writers:
         return write_root
 
     def _make(self, hint: Any) -> Function:
-        shape, other = shape_of(hint), _by_reference(hint)
+        shape = shape_of(hint)
+        other = _by_reference(hint)
         if shape is None:
             return other
         source = Source(self._by_hint, {**self._globals, "other": other, "cls": hint})
@@ -278,7 +278,8 @@ class _Writers:
         the function named ``otherwise``, or by default to the writer for ``hint``.
         """
         hint = bare(hint)
-        shape, atoms = shape_of(hint), atom_types(hint)
+        shape = shape_of(hint)
+        atoms = atom_types(hint)
         function = "BY_CLASS[type(x)]" if shape is HintShape.ANY else otherwise or source.link(hint)
         lines = [
             f"elif type(x) is {cls.__name__}: {line}"
@@ -324,7 +325,8 @@ class _Writers:
         ]
 
     def _enum(self, cls: Any, source: Source) -> list[str]:
-        convert, known = to_wire(cls), source.name({})
+        convert = to_wire(cls)
+        known = source.name({})
         values = source.name({member.value for member in cls.__members__.values()})
         return [
             _fall_back_if(f"type(value) is not cls or value._value_ not in {values}"),
@@ -368,7 +370,8 @@ class _Writers:
         return lines
 
     def _dict(self, hint: Any, source: Source) -> list[str]:
-        keys, item = source.name(key_types(hint)), bare(argument(hint, 1))
+        keys = source.name(key_types(hint))
+        item = bare(argument(hint, 1))
         lines = [
             _fall_back_if(f"type(value) is not dict or not {keys}.issuperset(map(type, value))")
         ]
@@ -462,7 +465,8 @@ class _Writers:
         }
 
         def make(cls: type) -> Function:
-            other, member = _by_reference(hint), chosen.get(cls)
+            other = _by_reference(hint)
+            member = chosen.get(cls)
             if member is None:
                 return other
             tag = None if shape_of(member) is HintShape.MODEL else tag_of(member)
@@ -472,7 +476,8 @@ class _Writers:
 
     def _undeclared(self, cls: type) -> Function:
         """The writer for objects of exactly this class where any value is allowed."""
-        other, shape = _by_reference(Any), shape_of(cls)
+        other = _by_reference(Any)
+        shape = shape_of(cls)
         if cls in ATOMS or cls in (list, dict):
             return self._by_hint[cls]
         if shape is HintShape.TEXT or cls is tuple:

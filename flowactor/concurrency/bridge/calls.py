@@ -60,7 +60,8 @@ class LoopPortal:
         """
         if FORKS.depth != self._fork_depth:
             raise CallerError(_FORKED)
-        here, calls = current_loop(), self._calls
+        here = current_loop()
+        calls = self._calls
         reply = here.reply()
         if here is self._loop:
             await trio.lowlevel.checkpoint_if_cancelled()
@@ -206,7 +207,8 @@ class PortalCall:
     def cancel(self) -> None:
         """Abandon the call, because its caller no longer waits for the answer."""
         self._calls.open.pop(self, None)
-        on_cancel, self.on_cancel = self.on_cancel, None
+        on_cancel = self.on_cancel
+        self.on_cancel = None
         if on_cancel is not None:
             on_cancel()
 

@@ -50,15 +50,19 @@ class PacedBody:
         set_waiting: Callable[[bool], None],
         add_wait: Callable[[float], None],
     ) -> None:
-        self.launch, self.refuse = launch, refuse
-        self.set_waiting, self._add_wait = set_waiting, add_wait
+        self.launch = launch
+        self.refuse = refuse
+        self.set_waiting = set_waiting
+        self._add_wait = add_wait
         self.resumed: Final[SimpleQueue[None]] = SimpleQueue()
 
     def enter(self, thread: Enrolled) -> None:
         """The body begins in this thread."""
         self._began_at = self._accounted_until = monotonic()
         clock = thread_cpu_clock()
-        self._cpu_ns, self._cpu_clock, self.thread = cpu_ns_of(clock), clock, thread
+        self._cpu_ns = cpu_ns_of(clock)
+        self._cpu_clock = clock
+        self.thread = thread
 
     def begin_slice(self) -> None:
         """The body continues after a wait."""
@@ -100,7 +104,8 @@ class PacedBody:
         )
         self._waited += seconds
         if self._waited > _REPORTED_WAIT_SECONDS:
-            seconds, self._waited = self._waited, 0
+            seconds = self._waited
+            self._waited = 0
             self._add_wait(seconds)
 
     def has_run(self) -> bool:
@@ -113,7 +118,8 @@ class PacedBody:
         """
         if self.thread is None:
             return 0
-        before, self._cpu_ns = self._cpu_ns, cpu_ns_of(self._cpu_clock)
+        before = self._cpu_ns
+        self._cpu_ns = cpu_ns_of(self._cpu_clock)
         seconds = max(0, self._cpu_ns - before) / NANOSECONDS
         self.cpu_seconds += seconds
         self.slice_seconds += seconds
@@ -121,7 +127,8 @@ class PacedBody:
         self._quiet_looks += 1
         self.is_blocked = not seconds
         if self.is_blocked:  # it may wait for a lock, so it should not pause once it has the lock
-            self.is_interrupted, self.slice_seconds = False, 0
+            self.is_interrupted = False
+            self.slice_seconds = 0
         elif seconds > SWITCH_SECONDS_MAX / 2:
             self._quiet_looks = 0
         return seconds

@@ -29,7 +29,10 @@ class OnDemandThread:
         look: Callable[[], None],
         release: Callable[[], None],
     ) -> None:
-        self._name, self._has_work, self._look, self._release = name, has_work, look, release
+        self._name = name
+        self._has_work = has_work
+        self._look = look
+        self._release = release
         self._running: Final = Lock()
         self._reported: Final[set[type]] = set()
         self.is_running: Final = self._running.locked

@@ -92,7 +92,8 @@ class EngineLoop(trio.abc.Instrument):
         """Return the loop's CPU time since the last call, and how long its pass has taken so far.
         The pass does not count if the loop is blocked, since it may be waiting for a body.
         """
-        before, self._cpu_ns = self._cpu_ns, cpu_ns_of(self._cpu_clock)
+        before = self._cpu_ns
+        self._cpu_ns = cpu_ns_of(self._cpu_clock)
         seconds = (self._cpu_ns - before) / NANOSECONDS
         return seconds, now - self._pass_began if seconds else 0
 
@@ -218,13 +219,15 @@ class _Pacer:
         self._pauses.release()
         self._holders.clear()
         self._recent.clear()
-        self._limit, self._is_engine_behind = PERMITS_MAX, False
+        self._limit = PERMITS_MAX
+        self._is_engine_behind = False
         self._hand_out()
 
     # -- in the pacer's thread --------------------------------------------------------------------
 
     def _look(self) -> None:
-        began, cpu_time = monotonic(), process_time()
+        began = monotonic()
+        cpu_time = process_time()
         if not self.backlog()[0]:
             with suppress(Empty):
                 self._alarm.get(timeout=_REST_SECONDS)
@@ -255,7 +258,8 @@ class _Pacer:
         """Also tell each body how long it has waited for the others, so that it cannot time out."""
         used = {body: x for body in list(self._pauses.awake) if (x := body.measure())}
         now = monotonic()
-        seconds, self._measured_at = now - self._measured_at, now
+        seconds = now - self._measured_at
+        self._measured_at = now
         self._own_seconds += sum(used.values())
         if used:
             GIL_WATCH.stir()

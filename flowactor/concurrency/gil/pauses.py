@@ -68,7 +68,9 @@ class Pauses:
         self._pid: Final = os.getpid()
         self._standing: dict[tuple[FrameType, int], float] = {}
         self._wakeups = self._batch = 0
-        self._capacity, self._checked_at, self._crowd_woke_at = float(PERMITS_MAX), 0.0, 0.0
+        self._capacity = float(PERMITS_MAX)
+        self._checked_at = 0.0
+        self._crowd_woke_at = 0.0
 
     def remove(self, body: PacedBody) -> None:
         """Forget a body and its gate."""
@@ -148,7 +150,9 @@ class Pauses:
         """Bodies that have outlived their permits have turns of their own, so that a stream of new
         bodies cannot starve them. Each body runs at least for a moment, since it may have a lock.
         """
-        kept, running, over = 0 if self.is_hurrying else PERMITS_MIN, Counter[bool](), []
+        kept = 0 if self.is_hurrying else PERMITS_MIN
+        running = Counter[bool]()
+        over = []
         for body in computing:
             if body.is_favored:
                 over += [body] if body.slice_seconds > _FAVORED_SLICE_SECONDS else []
@@ -169,7 +173,8 @@ class Pauses:
 
     def _check_threads(self) -> None:
         """Hurry while a thread that is not paced may be waiting for a lock of a paused body."""
-        frames, now = current_frames() if self.paused else {}, monotonic()
+        frames = current_frames() if self.paused else {}
+        now = monotonic()
         frames.pop(get_ident(), None)
         for body in (*self.awake, *self.asleep, *self.paused):
             frames.pop(body.thread.hook.thread if body.thread else 0, None)

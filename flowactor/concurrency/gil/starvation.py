@@ -75,7 +75,8 @@ class Starvation:
         if now - self._window_start < _WINDOW_SECONDS:
             return None
         share = self._window_seconds / (now - self._window_start)
-        self._window_start, self._window_seconds = now, 0.0
+        self._window_start = now
+        self._window_seconds = 0.0
         if share < STARVED_SHARE or now - self._warned_at < STARVED_WARNING_SECONDS:
             return None
         self._warned_at = now

@@ -223,10 +223,12 @@ class _GilWatch:
         """Record a sample, and pause if that is due. All threads that have held the GIL pause
         together, since they would otherwise fill each other's pauses.
         """
-        suspect, may_pause = thread.suspect, frame is None or thread.is_interruptible(frame)
+        suspect = thread.suspect
+        may_pause = frame is None or thread.is_interruptible(frame)
         suspect.lines += frame is not None
         if suspect.lines == _LINES_MAX:
-            suspect.traced_until, suspect.holds = monotonic(), 0
+            suspect.traced_until = monotonic()
+            suspect.holds = 0
         pause_ends = monotonic() + 2 * GIL_PAUSE_SECONDS_MAX  # the thread may hold a lock
         while self._is_sampling:
             is_wanted = suspect.holds == _HOLDS_PROVEN - 1
@@ -244,13 +246,15 @@ class _GilWatch:
         sample = _Sample(now, self._cpu_reading[1], suspect, place)
         if sample.time < self._last.time:
             return sample  # other threads have run since this one read the clock
-        last, self._last = self._last, sample
+        last = self._last
+        self._last = sample
         holder = last.suspect
         is_traced = holder and last.time < holder.traced_until and not self._objections
         if holder and is_traced and self._is_hold(last, sample):
             seconds = sample.time - last.time
             until = sample.time + min(seconds, GIL_PAUSE_SECONDS_MAX) * _TRACED_HOLDS
-            holder.holds, holder.lines = holder.holds + 1, 0
+            holder.holds = holder.holds + 1
+            holder.lines = 0
             holder.traced_until = max(holder.traced_until, until)
             self._paused_until = sample.time + min(seconds * GIL_PAUSE_SHARE, GIL_PAUSE_SECONDS_MAX)
             if holder.holds == _HOLDS_PROVEN and last.place:
@@ -259,7 +263,8 @@ class _GilWatch:
 
     def _is_hold(self, earlier: _Sample, later: _Sample) -> bool:
         """A gap without CPU time counts only if it is long and the process was free to run."""
-        seconds, cpu_seconds = later.time - earlier.time, later.cpu_time - earlier.cpu_time
+        seconds = later.time - earlier.time
+        cpu_seconds = later.cpu_time - earlier.cpu_time
         if min(seconds, cpu_seconds) >= GIL_HELD_CPU_SECONDS:
             return True
         return seconds >= GIL_HELD_SECONDS and earlier.time > self._starved_until
@@ -273,7 +278,8 @@ class _GilWatch:
             self._trace()
 
     def _has_work(self) -> bool:
-        has_work, self._has_new_work = self._has_new_work or any(self._busy_threads()), False
+        has_work = self._has_new_work or any(self._busy_threads())
+        self._has_new_work = False
         return has_work
 
     def _busy_threads(self) -> Iterator[Enrolled]:
@@ -282,10 +288,13 @@ class _GilWatch:
     def _trace(self) -> None:
         """Record samples while there are long holds or starvation, or a thread is being traced."""
         sample = self._last = _Sample(monotonic(), process_time())
-        punctual, late, self._is_sampling = 0, 0, True
+        punctual = 0
+        late = 0
+        self._is_sampling = True
         while punctual < _PUNCTUAL_SAMPLES_MAX or self.traced:
             is_starved = self._sleep_between_samples()
-            before, sample = sample, self._sample()
+            before = sample
+            sample = self._sample()
             is_late = self._is_hold(before, sample) and not self._objections
             is_delayed = is_late or (is_starved and self._has_work())
             punctual = 0 if is_delayed or sample.time < self._paused_until else punctual + 1
@@ -325,13 +334,16 @@ class _GilWatch:
                 is_recent = now < suspect.traced_until + _EXEMPT_SECONDS
                 if exempts and is_recent and suspect.holds < _HOLDS_PROVEN:
                     continue
-                suspect.traced_until, suspect.holds, suspect.lines = now + _TRACED_SECONDS, 0, 0
+                suspect.traced_until = now + _TRACED_SECONDS
+                suspect.holds = 0
+                suspect.lines = 0
             if frame := frames.get(thread.hook.thread):
                 self.traced.add(thread)
                 thread.hook.attach(frame)
 
     def _report(self) -> None:
-        found, self._to_report = self._to_report, None
+        found = self._to_report
+        self._to_report = None
         if found is not None and found[0] not in self._reported:
             self._reported.add(found[0])
             warn(_WARNING, *found)

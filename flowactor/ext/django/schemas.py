@@ -55,7 +55,8 @@ def _home_of(connection: Any) -> str | None:
     """The schema of flowactor's tables. None if there are none, or this is not PostgreSQL."""
     if connection.vendor != "postgresql":
         return None
-    table, settings = "flowactor_start", connection.settings_dict
+    table = "flowactor_start"
+    settings = connection.settings_dict
     key = (connection.alias, *(str(settings[name]) for name in ("HOST", "PORT", "NAME")))
     if key not in _HOMES:
         schemas = _query(connection, home.ALL_SCHEMAS.format(table=table))

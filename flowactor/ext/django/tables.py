@@ -62,7 +62,8 @@ class Tables:
     def _call(self, function: Callable[[outbox.Tables], R]) -> R:
         """The transaction begins with the first write, so that polling never locks SQLite."""
         connection = connections[self.alias]
-        is_mysql, is_in_test_case = connection.vendor == "mysql", connection.in_atomic_block
+        is_mysql = connection.vendor == "mysql"
+        is_in_test_case = connection.in_atomic_block
 
         def begin() -> None:
             if not connection.in_atomic_block:
@@ -106,7 +107,8 @@ class Tables:
                     raw_query(connection, waking.NOTIFY)
 
         connection = connections[self.alias]
-        sql, clock = _Statement(connection), databases.CLOCKS.get(connection.vendor)
+        sql = _Statement(connection)
+        clock = databases.CLOCKS.get(connection.vendor)
         values = {
             sql.column(name): clock if clock and name == "created" else sql.listed([value])
             for name, value in {**_DEFAULTS[table], **row}.items()
@@ -127,7 +129,8 @@ class Tables:
 
     def has(self, table: outbox.Table) -> bool:
         """See ``outbox.Tables``. Some databases, such as another system's, are never migrated."""
-        connection, name = connections[self.alias], _name(table)
+        connection = connections[self.alias]
+        name = _name(table)
         if name not in _SEEN.get(connection, ()):
             _SEEN[connection] = table_names(self.alias)
         return name in _SEEN[connection]

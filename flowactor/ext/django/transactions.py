@@ -91,7 +91,8 @@ def _is_in_step() -> bool:
 
 
 def _transact(tables: Tables, call: OnceCall, function: Callable[[], Any]) -> Any:
-    alias, commits = tables.alias, list[bool]()
+    alias = tables.alias
+    commits = list[bool]()
     is_in_test_case = connections[alias].in_atomic_block
     tables.check_server()
     try:
@@ -189,7 +190,8 @@ def _store(tables: Tables, call: OnceCall, result: object) -> None:
             " nothing is committed. To catch a database error or to undo some writes, use"
             " an inner transaction.atomic block"
         )
-    data, steps = call.dump(result), tables.steps
+    data = call.dump(result)
+    steps = tables.steps
     with at_home(tables.alias):
         if connections[tables.alias].vendor == "postgresql":
             row = steps.model(**_row_of(call), result=data)

@@ -40,5 +40,6 @@ def as_delta(blob: Blob, base: bytes, channel: str, version: str, number: int = 
     size = len(blob[1])
     if min(size, len(base)) < BYTES_MIN or len(base) > 2 * size or size > _BYTES_MAX:
         return blob
-    data, delta = make_delta(blob[1], base), Delta(channel, version, number, blob[0], size)
+    data = make_delta(blob[1], base)
+    delta = Delta(channel, version, number, blob[0], size)
     return (_FORMAT + json.dumps(delta), data) if len(data) <= size * 3 // 4 else blob

@@ -116,7 +116,8 @@ async def _continue(
     if (state.metadata or {}).get(_MARK) == first.mark:
         if await _is_at_breakpoint(graph, state):
             return _output_of(graph, state)
-        given, config = None, config | latest
+        given = None
+        config = config | latest
     else:
         if state.config["configurable"].get("checkpoint_id") != first.checkpoint_id:
             await _check_not_begun(graph, latest, first.mark)
@@ -144,9 +145,11 @@ def _rest_of(command: Command[Any], first: _Progress, now: _Progress) -> Command
     answer = command.resume
     is_by_id = isinstance(answer, dict) and all(_INTERRUPT_ID.fullmatch(str(key)) for key in answer)
     if answer is not None and not (is_by_id and answer) and len(first.interrupts) == 1:
-        answer, is_by_id = dict.fromkeys(first.interrupts, answer), True
+        answer = dict.fromkeys(first.interrupts, answer)
+        is_by_id = True
     if now.commanded > first.commanded and now.checkpoint_id == first.checkpoint_id:
-        command, answer = Command(), answer if is_by_id else None
+        command = Command()
+        answer = answer if is_by_id else None
     if is_by_id and answer:
         unchanged = (key for key in answer if now.interrupts.get(key) == first.interrupts.get(key))
         answer = {key: answer[key] for key in unchanged} or None

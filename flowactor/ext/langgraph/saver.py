@@ -64,8 +64,10 @@ class Saver(BaseCheckpointSaver[str]):
         """The checkpoints of one thread, newest first."""
         config = config or {}
         thread, _ = _place_of(config)
-        wanted, only = config["configurable"].get("checkpoint_ns"), get_checkpoint_id(config)
-        end, count = get_checkpoint_id(before) if before else None, 0
+        wanted = config["configurable"].get("checkpoint_ns")
+        only = get_checkpoint_id(config)
+        end = get_checkpoint_id(before) if before else None
+        count = 0
         ids = await self._actor(thread).query(GraphThread.ids)
         for namespace, each in sorted(ids, key=lambda key: key[1], reverse=True):
             if limit is not None and count >= limit:
@@ -89,7 +91,8 @@ class Saver(BaseCheckpointSaver[str]):
         new_versions: ChannelVersions,
     ) -> RunnableConfig:
         """Store a checkpoint. It is committed when this returns."""
-        (thread, namespace), dump = _place_of(config), self.serde.dumps_typed
+        (thread, namespace) = _place_of(config)
+        dump = self.serde.dumps_typed
         values, versions = checkpoint["channel_values"], checkpoint["channel_versions"]
         stored = Stored(
             checkpoint["id"],
@@ -156,7 +159,8 @@ class Saver(BaseCheckpointSaver[str]):
         if len(blob[1]) < BYTES_MIN:
             return False
         latest = self._latest.copy()  # steps in several threads may share a saver
-        earlier, latest[place] = latest.pop(place, None), (key[2], blob[1])
+        earlier = latest.pop(place, None)
+        latest[place] = (key[2], blob[1])
         size = sum(len(data) for _, data in latest.values())
         while size > _LATEST_BYTES_MAX:
             size -= len(latest.pop(next(iter(latest)))[1])
@@ -195,7 +199,8 @@ class Saver(BaseCheckpointSaver[str]):
             blobs += page
         for key, blob in zip(found.values.values(), blobs, strict=False):
             self._remember(thread, key, blob)
-        load, stored = self.serde.loads_typed, found.stored
+        load = self.serde.loads_typed
+        stored = found.stored
         values = map(load, blobs)
         return CheckpointTuple(
             _config_of(thread, namespace, stored.id),

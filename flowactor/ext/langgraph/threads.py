@@ -103,7 +103,8 @@ class GraphThread:
     def _packed(self, namespace: str, channel: str, after: str | None, blob: Blob) -> Blob:
         """The stored form of a new value for a channel, which follows the checkpoint ``after``."""
         if sent := delta_of(blob):
-            version, blob = sent.version, self._whole(namespace, blob)
+            version = sent.version
+            blob = self._whole(namespace, blob)
         elif len(blob[1]) >= BYTES_MIN and (
             before := self.checkpoints.get((namespace, after or ""))
         ):
@@ -117,7 +118,8 @@ class GraphThread:
         if (wanted := base_number(number)) is None:
             return blob
         while (delta := delta_of(base)) and delta.number > wanted:
-            version, base = delta.version, self.blobs[_key(namespace, channel, delta.version)]
+            version = delta.version
+            base = self.blobs[_key(namespace, channel, delta.version)]
         return as_delta(blob, self._whole(namespace, base)[1], channel, version, number)
 
     def _whole(self, namespace: str, blob: Blob) -> Blob:

@@ -124,7 +124,8 @@ async def arrange(client: fa.Client, rows: Sequence[Pending], unordered: set[str
             view = await client.queues.describe(queues[line])
             (unordered.discard if view.queue.concurrency == 1 else unordered.add)(line)
 
-    ids, queues = ordering.ids_to_look_up(rows), ordering.queues_to_look_up(rows)
+    ids = ordering.ids_to_look_up(rows)
+    queues = ordering.queues_to_look_up(rows)
     await for_each(list(queues), look_up)
     holders = dict(zip(ids, await for_each(ids, holder_of), strict=True))
     return ordering.plan(rows, holders, unordered)
@@ -150,7 +151,8 @@ def mark(tables: Tables, batch: Batch, now: float) -> bool:
     Returns False if the batch is outdated, because a row has been deleted or given up since.
     """
     tables.commit_durably()  # or a crash of the database could undo the transaction of a row
-    rows, is_current = batch.rows, True
+    rows = batch.rows
+    is_current = True
     for table in sorted({row.table for row in rows}):
         keys = [row.key for row in rows if row.table == table]
         where: list[Condition] = [("key", "in", keys), IS_WAITING]
@@ -187,7 +189,8 @@ class _Sending:
         self._until = math.inf
 
     async def run(self) -> list[Outcome]:
-        last, before = dict[Chain, Pending](), dict[Pending, list[Pending]]()
+        last = dict[Chain, Pending]()
+        before = dict[Pending, list[Pending]]()
         for turn in self._turns:
             before[turn.pending] = [last[chain] for chain in turn.chains if chain in last]
             last.update(dict.fromkeys(turn.chains, turn.pending))
@@ -241,7 +244,8 @@ class _Sending:
         """A start shares the refusal of an earlier one that lacks the same workflow type or queue.
         Otherwise a deploy between the two requests would reverse their order.
         """
-        call, undeployed = turn.pending.call, self._undeployed[turn.chains[-1]]
+        call = turn.pending.call
+        undeployed = self._undeployed[turn.chains[-1]]
         for part, earlier in undeployed.items():
             if call and ordering.missing_part(earlier, call) == part:
                 return earlier
@@ -295,9 +299,12 @@ def _with_postponements(outcomes: list[Outcome]) -> list[Outcome]:
     """Let the starts that are stuck behind a refused row wait for its next attempt. Otherwise they
     would fill every batch. ``reading`` skips such messages by their workflow id.
     """
-    dues, moving, result = dict[Chain, float](), set[Chain](), list[Outcome]()
+    dues = dict[Chain, float]()
+    moving = set[Chain]()
+    result = list[Outcome]()
     for each in outcomes:
-        chains, due = each.turn.chains, each.due
+        chains = each.turn.chains
+        due = each.due
         is_given_up = due == NEVER or (each.remedy and not each.awaits_cleanup)
         if each.is_delivered or is_given_up or not (each.is_sent or moving.isdisjoint(chains)):
             moving.update(chains)
@@ -312,7 +319,8 @@ async def _start_together(client: fa.Client, turns: Sequence[Turn]) -> dict[str,
     """Send the starts that need no other request first, and return the answers by their keys."""
     calls = {}
     for turn in () if is_tracing() else turns:
-        row, call = turn.row, turn.pending.call
+        row = turn.row
+        call = turn.pending.call
         if not isinstance(row, Start) or call is None or turn.error:
             continue
         if not (row.attempted or row.not_before or row.policies):
@@ -363,7 +371,8 @@ def _is_recent(tables: Tables, start: Start, now: float) -> bool:
 
 def _give_up(tables: Tables, refused: Outcome) -> None:
     """Give up a row that has a remedy. The messages for the run of a start are given up with it."""
-    row, error = refused.turn.row, refused.error
+    row = refused.turn.row
+    error = refused.error
     assert row is not None
     assert error is not None
     text = f"Given up for a later start of this id, so you can delete this row. {_text_of(error)}"
@@ -512,7 +521,8 @@ async def _retention_of(client: fa.Client, row: Start) -> float:
     """The shorter retention period that the row's run gets. Only the cluster knows the defaults of
     the nodes, so this creates a run of the same call, and deletes it before it begins.
     """
-    call, probe_id = row.decoded(), f"outbox-probe-{row.key}"
+    call = row.decoded()
+    probe_id = f"outbox-probe-{row.key}"
     probe = await client.start(call, id=probe_id, delay=_PROBE_DELAY_SECONDS)
     filing = (await probe.describe()).filing
     await probe.terminate("the outbox has only looked up the retention period")

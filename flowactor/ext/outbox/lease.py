@@ -75,7 +75,8 @@ def claimed(
         is_scheduled: the relay will look again in a few seconds.
         is_gone: the holder is known to have stopped.
     """
-    now, is_related = own.renewed, lease.origin == own.origin
+    now = own.renewed
+    is_related = lease.origin == own.origin
     if lease.holder == own.holder:
         return evolve(lease, renewed=now)
     own = evolve(own, pruned=lease.pruned if is_related else 0)

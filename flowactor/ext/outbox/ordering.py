@@ -107,7 +107,8 @@ def plan(
     places = {each: float(index) for index, each in enumerate(rows)}
     sendable = set[Pending]()
     for name, own in by_id(rows).items():
-        first_start, holder = None, holders.get(name)
+        first_start = None
+        holder = holders.get(name)
         if name in holders and own[0].has_conflict:
             if freeing := freeing_cancellation(own[0], holder, own[1:]):
                 places[freeing] = places[own[0]] - 0.5
@@ -191,7 +192,8 @@ def is_conflict_over(refused: Pending, holder: RunView | None) -> bool:
     """True if the run that was in the way of a start has ended or been cancelled since the refusal,
     so that the start deserves another attempt before it is given up.
     """
-    start, call = refused.row, refused.call
+    start = refused.row
+    call = refused.call
     if not (isinstance(start, Start) and call and holder and holder.workflow_type == call.name):
         return False
     is_ending = holder.status.is_open and holder.cancel_requested

@@ -113,7 +113,8 @@ def read_batch(
     where: list[Condition] = [("due", "lte", due)]
     if overtaken and overtaken.ids:
         where.append(("id", "not in", sorted(overtaken.ids)))
-    messages, has_more_messages = list[Pending](), False
+    messages = list[Pending]()
+    has_more_messages = False
     if has_messages:
         is_postponed: list[Condition] = [("due", "gt", due), IS_WAITING]
         is_free: list[Condition] = [
@@ -165,7 +166,8 @@ def _from_all_lanes(
     """Choose from a backlog: the oldest starts, and a share for each lane. Negative priorities get
     the room that the other starts leave.
     """
-    lanes, chosen = _lanes(tables, limit), list[Pending]()
+    lanes = _lanes(tables, limit)
+    chosen = list[Pending]()
     low = {lane: end for lane, end in lanes.items() if lane > keys.LOW_LANES}
     usual = {lane: end for lane, end in lanes.items() if lane not in low}
     if not (low and usual):
@@ -182,7 +184,8 @@ def _lanes(tables: Tables, limit: int) -> dict[str, str]:
     """Map the key prefix of each lane that has rows to the end of its range of keys. Each query
     jumps past the previous lane, so the cost does not depend on the size of the backlog.
     """
-    lanes, end = dict[str, str](), ""
+    lanes = dict[str, str]()
+    end = ""
     while len(lanes) < limit and (
         found := tables.select("starts", ["key"], ("key", "gt", end), order=["key"], limit=1)
     ):
@@ -197,7 +200,8 @@ def _with_shares(
     tables: Tables, where: list[Condition], lanes: dict[str, str], oldest: list[Pending], limit: int
 ) -> list[Pending]:
     """Add the first starts of each lane that has less than its share of the ``oldest`` ones."""
-    oldest, others = _within_bytes(oldest), list[Pending]()
+    oldest = _within_bytes(oldest)
+    others = list[Pending]()
     share = max(1, limit // max(1, len(lanes)))
     for lane, end in lanes.items():
         if sum(lane < each.key < end for each in oldest) < min(share, len(oldest)):
@@ -225,12 +229,14 @@ class _Predecessors:
 
     def added_to(self, candidates: list[Pending]) -> list[Pending]:
         """Return the candidates with their direct and indirect predecessors, in order."""
-        new, chosen = set(map(self._unique, candidates)), set[Pending]()
+        new = set(map(self._unique, candidates))
+        chosen = set[Pending]()
         while new:
             chosen |= new
             self._read_ids({each.id for each in new}.difference(self._ids))
             self._read_lines({x.line for x in new}.difference(self._lines, self._unordered, [""]))
-            ordered, needed = _in_order(new), set[Pending]()
+            ordered = _in_order(new)
+            needed = set[Pending]()
             for last in {each.id: each for each in ordered}.values():
                 rows = self._ids[last.id]
                 has_refusal = last.id in self._refused_ids  # a later row may be its remedy
@@ -287,7 +293,8 @@ class _Predecessors:
         self, table: Table, column: str, values: Collection[str]
     ) -> tuple[defaultdict[str, list[Pending]], set[str]]:
         """Return the first rows of each id or line, and the ids or lines that may have more."""
-        first, have_more = defaultdict[str, list[Pending]](list), set[str]()
+        first = defaultdict[str, list[Pending]](list)
+        have_more = set[str]()
         order = ["number"] if table == "messages" else ["created", "key"]
         left = sorted(values)
         while some := left[:_VALUES_MAX]:
@@ -318,7 +325,8 @@ class _Predecessors:
         keys, the database sorts the whole range. Given a pattern, it can follow the index on
         ``created`` and stop after one page, which is faster for a long line.
         """
-        in_range, many = _between(lines[0], keys.end_of(lines[-1])), _SORTED_PAGES_MAX * self._page
+        in_range = _between(lines[0], keys.end_of(lines[-1]))
+        many = _SORTED_PAGES_MAX * self._page
         if len(lines) == 1:
             found = self._tables.select("starts", ["key"], *in_range, order=["key"], limit=many)
             if len(found) == many:

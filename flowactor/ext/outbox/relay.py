@@ -211,7 +211,8 @@ class Round:
         expired = anyio.current_time() + LEASE_SECONDS
         try:
             while has_lease:
-                own, began = Lease(origin, cluster, system.now()), anyio.current_time()
+                own = Lease(origin, cluster, system.now())
+                began = anyio.current_time()
                 other = await self._acquire(own, is_told=is_told, is_scheduled=is_scheduled)
                 if not other:
                     break
@@ -220,11 +221,13 @@ class Round:
                 # The caller expects a delivery, and the holder may be a test that has just ended.
                 await anyio.sleep(POLL_SECONDS)
                 until = anyio.current_time() + ROUND_SECONDS
-            state, is_pruning = await self._recover(restores), self._keep < math.inf
+            state = await self._recover(restores)
+            is_pruning = self._keep < math.inf
         except fa.Unavailable:  # the group with the state is stopped
             if has_lease and not await self._keeps_lease(Lease(origin, cluster, system.now())):
                 raise
-            state, is_pruning = State(), False
+            state = State()
+            is_pruning = False
         self._unreported = state
         self._counter = state.counter
         has_more = False
@@ -279,7 +282,8 @@ class Round:
 
     async def _acquire(self, own: Lease, *, is_told: bool, is_scheduled: bool) -> Lease | None:
         """Take or renew the lease. Returns the other cluster's lease if that is not allowed."""
-        lease, known = await self._read_lease(own), Watch(*(await self._state()).watch)
+        lease = await self._read_lease(own)
+        known = Watch(*(await self._state()).watch)
         is_own = lease.holder == own.holder
         watch = Watch() if is_own else known.seeing(lease, own)
         _HOLDERS.update(
@@ -351,7 +355,8 @@ class Round:
         Args:
             restores: the times of the backups from which the cluster was restored.
         """
-        origin, now = self._lease.origin if self._lease else "", system.now()
+        origin = self._lease.origin if self._lease else ""
+        now = system.now()
         # The journal is read first, because a concurrent relay advances the counter first.
         newest = await self._use(lambda x: journal.newest(x, origin)) if self._lease else 0
         state = await self._state()
@@ -361,7 +366,8 @@ class Round:
             await self._confirm(origin, None)
             await self._end_recovery()
             return state
-        newest, gap = await self._confirm(origin, max(newest, state.counter)), state.gap
+        newest = await self._confirm(origin, max(newest, state.counter))
+        gap = state.gap
         # Without a counter or a takeover, somebody has deleted the variable, and nothing is lost.
         if self._lease is not None and (state.counter or state.has_taken_over):
             await self._requeue(origin, state.counter, newest, min(new_restores, default=now))
@@ -481,7 +487,8 @@ class Round:
 
     async def _prune(self, state: State) -> bool:
         """Delete old rows. Returns True if there may be more."""
-        before, lease = system.now() - self._keep, self._lease
+        before = system.now() - self._keep
+        lease = self._lease
 
         def prune_journal(tables: Tables) -> bool:
             if lease is None or not tables.select(

@@ -71,7 +71,8 @@ class Start:
             raise fa.InvalidInput(
                 f"id is {workflow_id!r:.80}, but it must be a string of 1 to {ID_BYTES_MAX} bytes"
             )
-        data, now = call.in_current_context().to_shared_bytes(), system.now()
+        data = call.in_current_context().to_shared_bytes()
+        now = system.now()
         fa.Call.from_bytes(data)
         if if_running is not None or if_closed is not None:
             running = _checked_policy("if_running", if_running, get_args(IfRunning))

@@ -33,7 +33,8 @@ class ConnectionGuard:
         """Turn off autocommit, wherever it was turned on. This bypasses SQLAlchemy's execution
         options, because they would reset the connection to the engine's mode, not the driver's.
         """
-        dialect, pooled = self._connection.dialect, self._connection.connection
+        dialect = self._connection.dialect
+        pooled = self._connection.connection
         driver: Any = pooled.dbapi_connection
         sqlite: Any = getattr(pooled.driver_connection, "_conn", driver)  # inside aiosqlite
         if dialect.name == "sqlite" and getattr(sqlite, "autocommit", None) is True:
@@ -62,7 +63,8 @@ class ConnectionGuard:
 
     def end(self) -> None:
         """Roll back, and restore the connection. If that is not possible, discard it."""
-        connection, is_restored = self._connection, False
+        connection = self._connection
+        is_restored = False
         if connection.invalidated or connection.closed:
             self._syncing.close()
             return

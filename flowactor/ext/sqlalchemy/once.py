@@ -125,7 +125,9 @@ class _Transaction:
 
     def claim(self) -> sql.Row[Any] | None:
         """Begin the transaction with the step's row, or return the row that already exists."""
-        connection, table, call = self._connection, self._steps, self._call
+        connection = self._connection
+        table = self._steps
+        call = self._call
         self._connection_guard.begin()
         self._options = engines.home_options(connection.engine, table, connection)
         is_ours = table.c.key == call.key
@@ -143,7 +145,8 @@ class _Transaction:
 
     def commit(self, joined: JoinedSession, result: object) -> None:
         """Commit the session's writes together with the result, and call its listeners."""
-        data, is_committed = self._call.dump(result), False
+        data = self._call.dump(result)
+        is_committed = False
 
         def store_and_commit() -> None:
             nonlocal is_committed

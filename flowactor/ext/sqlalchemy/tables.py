@@ -34,7 +34,8 @@ class Tables:
 
     def has(self, table: outbox.Table) -> bool:
         """See ``outbox.Tables``. A database without any outbox makes the relay fail."""
-        own, connection = self._tables[table], self._connection
+        own = self._tables[table]
+        connection = self._connection
         schema = connection.schema_for_object(own)
         return table == "starts" or sql.inspect(connection).has_table(own.name, schema)
 

@@ -27,7 +27,8 @@ def wake_relay_later(connection: sql.Connection) -> None:
 def _notify(driver: Any, record: Any, state: Any) -> None:
     if record and record.info.pop(_HAS_ROWS, False) and state.asyncio_safe:
         with suppress(Exception):  # each driver has its own errors, and the relay also polls
-            before, driver.autocommit = driver.autocommit, True
+            before = driver.autocommit
+            driver.autocommit = True
             try:
                 driver.cursor().execute(waking.NOTIFY)
             finally:
@@ -42,7 +43,9 @@ async def listen(engine: Any) -> AsyncIterator[waking.Wait]:
         yield anyio.sleep_forever
         return
     call: Any = anyio.to_thread.run_sync if ours is engine else sql.util.greenlet_spawn
-    pool, driver, opened = ours.pool.recreate(), None, list[Any]()
+    pool = ours.pool.recreate()
+    driver = None
+    opened = list[Any]()
 
     def connect() -> Any:
         opened.append(pooled := pool.connect())

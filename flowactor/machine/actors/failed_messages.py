@@ -198,7 +198,8 @@ class FailedMessages:
                 for number, _ in self._next(run, after, backlog, count):
                     self._rows.put(KEPT_MESSAGES.name, (run.run_id, number), None)
             else:
-                after, room = self._discarded(run.run_id), max(0, _INBOX_SHARE - len(run.inbox))
+                after = self._discarded(run.run_id)
+                room = max(0, _INBOX_SHARE - len(run.inbox))
                 rows = self._next(run, after, backlog, min(count, room))
                 for _, data in rows:
                     self._enqueue(run, records.decode(data))

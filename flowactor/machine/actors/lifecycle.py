@@ -190,7 +190,8 @@ class KeyedActors:
 
     def create(self, workflow_id: str, salt: str) -> RunState:
         """Open the run of a new actor. ``salt`` makes its run id harder to guess."""
-        live, (name, _) = self._live, actor_of(workflow_id)
+        live = self._live
+        (name, _) = actor_of(workflow_id)
         seed = records.encode_plain((workflow_id, salt, live.clock_ns, live.journal.chain))
         run_id = RunId(blake2b(seed, digest_size=16).hexdigest())
         run = RunState(workflow_id, run_id, name, ACTOR_VERSION, b"", live.clock_ns, live.clock_ns)
@@ -218,14 +219,16 @@ class KeyedActors:
     @property
     def next_due_ns(self) -> int | None:
         """The time at which the next reminder falls due, or the next actor becomes idle."""
-        due_ns, clock_ns = self.reminders.next_ns, self._live.clock_ns
+        due_ns = self.reminders.next_ns
+        clock_ns = self._live.clock_ns
         if due_ns is not None and due_ns <= clock_ns:
             due_ns = clock_ns + REMINDER_PAUSE_NS
         return earliest(self._resting.next_ns, due_ns)
 
     def fire_due(self) -> None:
         """Deliver the first reminders that are due, and let actors become idle."""
-        live, resting = self._live, self._resting
+        live = self._live
+        resting = self._resting
         left = REMINDERS_AT_ONCE_MAX
         while left and (reminder := self.reminders.pop(live.clock_ns)):
             left -= 1
@@ -292,7 +295,8 @@ class KeyedActors:
 
     def advanced(self, advance: Advance, row: int) -> None:
         """Store the changes made by the messages of the activation in history row ``row``."""
-        run, state = self._live.open[advance.run_id], self.active[advance.run_id]
+        run = self._live.open[advance.run_id]
+        state = self.active[advance.run_id]
         ends = [command for command in advance.commands if isinstance(command, EndMessage)]
         for end in ends:
             self._change(run, end)
@@ -386,7 +390,8 @@ class KeyedActors:
         if len(rows) < (1 if self._live.level >= DELTAS else ACTOR_HISTORY_ROWS):
             return state
         self._live.history.forget(run.run_id, rows)
-        first, old_ns = state.first_answer, self._live.clock_ns - ANSWER_NS
+        first = state.first_answer
+        old_ns = self._live.clock_ns - ANSWER_NS
         while first < min(state.next_answer, state.first_answer + ACTOR_HISTORY_ROWS):
             kept = self._answers.require(run.run_id, str(first))
             if kept.answered_ns > old_ns:
@@ -424,7 +429,8 @@ class KeyedActors:
 
     def _skipping(self, run: RunState, message: BeginMessage, reason: str) -> tuple[Command, ...]:
         """The commands that end a skipped message, as if its handler had failed."""
-        event, name = message.event, handler_name(message.event)
+        event = message.event
+        name = handler_name(message.event)
         text = "an operator skipped the message" + (f": {reason}" if reason else "")
         failure = Failure(SKIPPED, text, retryable=False)
         end = EndMessage(message.number, name, self.active[run.run_id].idle_ns, failure=failure)

@@ -220,7 +220,8 @@ class ActorRows:
         rows = merged_page(present, (snapshot or {}).items(), (run_id, start), ACTOR_PAGE_ROWS)
         end = PAST_ALL if len(rows) < ACTOR_PAGE_ROWS else rows[-1][1] + b"\x00"
         if run_id in self.cleared.by_run:
-            is_obsolete, earlier = self.cleared.is_obsolete, snapshot or {}
+            is_obsolete = self.cleared.is_obsolete
+            earlier = snapshot or {}
             rows = [row for row in rows if row[:2] in earlier or not is_obsolete(run_id, row[1])]
             end = self.cleared.skip(run_id, end)
         return StatePage(tuple((key, value) for _, key, value in rows), end)

@@ -96,7 +96,8 @@ class Imports:
         checksum and the data. A form is used only if it expands to bytes with that checksum,
         because the earlier rows may have been imported again meanwhile.
         """
-        number, forms = self.rows_of(run_id), {each[0]: each[1:] for each in short}
+        number = self.rows_of(run_id)
+        forms = {each[0]: each[1:] for each in short}
         queue = self.unfinished[run_id].queue if number else ""
         for row in batch:
             if isinstance(row.fact, Held) and row.fact.place and self._live.level >= QUEUE_APART:

@@ -170,7 +170,8 @@ class Lineage:
         """The message that tells a run's origin, if it has one, that a descendant has completed."""
         if (origin := self.origin_of(run_id)) is None:
             return None
-        key, message = ((), "fork completed", 0), TellOrigin(RunStatus.COMPLETED, descendant)
+        key = ((), "fork completed", 0)
+        message = TellOrigin(RunStatus.COMPLETED, descendant)
         return Send(key, origin.workflow_id, origin.run_id, message, Wanted.NONE)
 
     def note_fork(self, origin: RunId, fork: NotedFork) -> None:

@@ -90,7 +90,8 @@ class StepProgress:
 
     def is_next(self, run: RunState, report: ReportProgress) -> bool:
         """False if the report is a duplicate, or its attempt is no longer current."""
-        step, last = run.steps.get(report.step), self.of(run.run_id, report.step)
+        step = run.steps.get(report.step)
+        last = self.of(run.run_id, report.step)
         if step is None or step.state is not StepState.RUNNING:
             return False
         number = last.number + 1 if last.attempt == step.attempt else 1
@@ -99,7 +100,8 @@ class StepProgress:
     def apply(self, report: ReportProgress, now_ns: int) -> None:
         """Record the next report of an attempt."""
         last = self.of(report.run_id, report.step)
-        details, holder = report.details or last.details, report.holder or last.holder
+        details = report.details or last.details
+        holder = report.holder or last.holder
         is_from_body = report.details or report.values or not (report.holder or report.has_begun)
         reported_ns = now_ns if is_from_body else last.reported_ns
         progress = Progress(report.attempt, report.number, details, reported_ns, holder)

@@ -164,7 +164,8 @@ class SignalIds:
         """Delete expired ids at the end of a log entry. An entry may delete more ids than it added,
         so deletion keeps up with any load.
         """
-        left, self.added = SIGNAL_IDS_SWEPT + self.added, 0
+        left = SIGNAL_IDS_SWEPT + self.added
+        self.added = 0
         while left and (expired := self.expiries.pop(now_ns)):
             workflow_id, digest = expired
             self._rows.put(SIGNAL_IDS.name, (slot_of(workflow_id), digest), None)

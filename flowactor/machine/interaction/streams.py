@@ -70,11 +70,14 @@ class Streams:
     def append(self, run_id: RunId, name: str, payloads: Iterable[bytes]) -> None:
         """Add values, and drop the oldest ones beyond the limits."""
         head = self.head(run_id, name)
-        dropped, last, size = head.dropped, head.last, head.size
+        dropped = head.dropped
+        last = head.last
+        size = head.size
         if not last and len(names := self.names(run_id)) < _NAMES_MAX:
             self._heads.put(run_id, _NAMES, StreamNames((*names, name)))
         for payload in payloads:
-            last, size = last + 1, size + len(payload)
+            last = last + 1
+            size = size + len(payload)
             self._values.put(run_id, _key(name, last), StreamValue(payload))
         self._tally["stream_values",] += last - head.last
         while last - dropped > STREAM_VALUES_MAX or size > STREAM_BYTES_MAX:

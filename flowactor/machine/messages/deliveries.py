@@ -65,7 +65,8 @@ class Route:
         ``now_ns`` is log time.
         """
         found: list[Delivery] = []
-        count, size = MESSAGES_AT_ONCE_MAX, DELIVER_BYTES_MAX
+        count = MESSAGES_AT_ONCE_MAX
+        size = DELIVER_BYTES_MAX
         for slot, lane, rows in self._due(outbox, slots, now_ns):
             move = self._stamp.move_of(slot)
             # One message is enough to find out whether a refusal still holds.
@@ -82,7 +83,8 @@ class Route:
             found.append(Delivery(lane, move, self._stamp.time_ns, floor, tuple(messages)))
             count -= len(messages) or 1
             if count <= 0 or size <= 0:
-                self._last_slot, self._last_lanes[slot] = slot, lane
+                self._last_slot = slot
+                self._last_lanes[slot] = lane
                 break
         return tuple(found)
 
@@ -93,7 +95,8 @@ class Route:
         stopped.
         """
         for slot in sorted(slots, key=lambda slot: (slot <= self._last_slot, slot)):
-            lanes, last = outbox.lanes[slot], self._last_lanes.pop(slot, None)
+            lanes = outbox.lanes[slot]
+            last = self._last_lanes.pop(slot, None)
             order = list(lanes)
             first = order.index(last) + 1 if last is not None and last in lanes else 0
             for lane in order[first:] + order[:first]:
@@ -110,7 +113,8 @@ class Route:
         by_lane = {settlement.lane: settlement for settlement in settlements}
         useful: list[Settlement] = []
         for delivery in sent:
-            settlement, pause = by_lane.get(delivery.lane), self._pauses.pop(delivery.lane, None)
+            settlement = by_lane.get(delivery.lane)
+            pause = self._pauses.pop(delivery.lane, None)
             if settlement is not None and (settlement.answers or not delivery.messages):
                 useful.append(settlement)
             else:

@@ -113,7 +113,8 @@ class MessageExchange:
 
     def _with_turn(self, lane: Lane, number: int, send: Send, start: StartChild) -> Send:
         """Announce a child to its queue, unless it is sure to join it in this entry."""
-        outbox, declarations = self._outbox, self._state.declarations
+        outbox = self._outbox
+        declarations = self._state.declarations
         is_direct = self._slots.serves_all and self._left > 2 * (len(outbox.new) + 1)
         if (is_direct and not outbox.unanswered) or self._live.level < CHILDREN_IN_TURN:
             return send
@@ -144,7 +145,8 @@ class MessageExchange:
         return Delivered(settlements, Stamp(self._live.clock_ns, self._slots.served()))
 
     def _deliver(self, delivery: Delivery) -> Settlement | None:
-        lane, clock_ns = delivery.lane, self._live.clock_ns
+        lane = delivery.lane
+        clock_ns = self._live.clock_ns
         placement = self._slots[slot_of(lane.target)]
         if placement.state is not SlotState.SERVED:
             return None

@@ -79,11 +79,13 @@ class Lanes:
         """Clean up the slots whose turn has come."""
         if self._sweep is None or clock_ns < self._sweep[1]:
             return
-        slot, due_ns = self._sweep[0], max(self._sweep[1], clock_ns - EXPIRY_NS)
+        slot = self._sweep[0]
+        due_ns = max(self._sweep[1], clock_ns - EXPIRY_NS)
         for _ in range(LANE_SWEEP_SLOTS_MAX):
             if due_ns <= clock_ns:
                 self._clean(slot, clock_ns)
-                slot, due_ns = (slot + 1) % SLOTS, due_ns + EXPIRY_NS // SLOTS
+                slot = (slot + 1) % SLOTS
+                due_ns = due_ns + EXPIRY_NS // SLOTS
         self._set_sweep(slot, due_ns)
 
     def _clean(self, slot: Slot, clock_ns: int) -> None:

@@ -118,7 +118,8 @@ def _note_fork(state: MachineState, fork: Address, send: Send, message: TellOrig
     """Record a fork's status with the run that it was forked from. If the fork has completed, pass
     the news on to that run's own origin.
     """
-    live, lineage = state.live, state.live.lineage
+    live = state.live
+    lineage = state.live.lineage
     needed = REPAIRED_ANCESTORS if message.descendant else message.level
     if live.level < needed:  # the fork's group was upgraded first
         return Rejected("Overloaded", f"the group of {send.target!r} is being upgraded")
@@ -145,7 +146,8 @@ def _signal(state: MachineState, sender: Address, send: Send, signal: SendSignal
 
 
 def _update(state: MachineState, caller: Address, send: Send, update: SendUpdate) -> Reply:
-    live, update_id = state.live, update.id or id_of_message(caller.run_id, caller.key)
+    live = state.live
+    update_id = update.id or id_of_message(caller.run_id, caller.key)
     if send.earlier is not None and not update.id:  # the origin of this fork may have sent it
         update_id = send.earlier.first_key or update_id
     reply = UpdateRun(

@@ -135,7 +135,8 @@ def _choice_of_fork(
     """The policy of a fork for a child of its origin. None if it acts like any other parent."""
     if not start.of_fork:
         return None
-    parent, rerun = state.live.lineage.parent_of(other.workflow_id, other.run_id), start.rerun
+    parent = state.live.lineage.parent_of(other.workflow_id, other.run_id)
+    rerun = start.rerun
     if parent is not None and parent.run_id == fork.run_id:
         return None  # its own child
     if rerun is None or fork.key in rerun.kept:  # the child was in progress at the fork point
@@ -144,7 +145,8 @@ def _choice_of_fork(
         is_orphan = parent is not None and parent.workflow_id == fork.workflow_id
         must_rerun = other.status is not RunStatus.COMPLETED
     elif is_repeated(state, fork, rerun, other):
-        is_orphan, must_rerun = parent is not None and rerun.has_ended, True
+        is_orphan = parent is not None and rerun.has_ended
+        must_rerun = True
     else:
         return None
     name = other.workflow_id
@@ -209,7 +211,8 @@ def _origin(state: MachineState, parent: Address) -> NodeId:
 
 def watch(state: MachineState, watcher: Address, send: Send, era: int) -> Reply:
     """Send the outcome of a run to ``watcher``, now or when the run ends."""
-    run, outbox = state.live.find(send.target, send.run_id), state.live.outbox
+    run = state.live.find(send.target, send.run_id)
+    outbox = state.live.outbox
     if run is None:
         return Rejected("NotFound", f"there is no workflow {send.target!r}")
     if run.version == ACTOR_VERSION:

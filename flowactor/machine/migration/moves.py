@@ -250,7 +250,8 @@ class SlotMigrations:
 
     def may_freeze(self, slots: Sequence[Slot]) -> bool:
         """True if freezing these slots would cut off no step."""
-        moving, steps = frozenset(slots), self._live.steps
+        moving = frozenset(slots)
+        steps = self._live.steps
         runs = self._live.open.values()
         return not any(
             run.steps and run.slot in moving and steps.may_be_executing(run) for run in runs
@@ -265,7 +266,9 @@ class SlotMigrations:
             return None
         self._prepare()
         rows: list[bytes] = []
-        place, complete, room = after.place, True, MOVE_PAGE_BYTES_MAX
+        place = after.place
+        complete = True
+        room = MOVE_PAGE_BYTES_MAX
         for reached, row in self._contents(move, after.place):
             encoded = records.encode_plain((row.table, row.key, row.values))
             room -= len(encoded)
@@ -301,7 +304,9 @@ class SlotMigrations:
         return ""
 
     def _import(self, operation: ImportRows) -> str:
-        move, after, then = self._moves.get(operation.move), operation.after, operation.then
+        move = self._moves.get(operation.move)
+        after = operation.after
+        then = operation.then
         if move is None or move.phase is not MigrationPhase.ARRIVING:
             return "this group does not expect its slots"
         if after != move.progress:

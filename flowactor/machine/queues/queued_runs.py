@@ -87,7 +87,8 @@ class QueuedRuns:
     def joined(self, run: RunState) -> None:
         """Tell the queue that the run now waits only for admission."""
         if queued := self.of(run):
-            ticket, place = queued.ticket + 1, queued.place
+            ticket = queued.ticket + 1
+            place = queued.place
             self.put(run, evolve(queued, ticket=ticket))
             self._tell(run, queued, TellQueue("joined", ticket, place.key, place.priority))
 

@@ -63,7 +63,8 @@ def in_turn(
     turns: StoredRecords[Turn], queue: RunId, sender: Address, message: TellQueue
 ) -> list[QueueEvent]:
     """Take a message that has a turn, and return the events that the queue may hear now."""
-    name, parent = message.turn, message.turn.rpartition(" ")[0]
+    name = message.turn
+    parent = message.turn.rpartition(" ")[0]
     known = turns.get(queue, name)
     turn = known or Turn()
     if message.what == "announced":
@@ -86,6 +87,7 @@ def in_turn(
         if not turn.next:
             turns.delete(queue, parent)
             return events
-        name, turn = turn.next, evolve(turns.require(queue, turn.next), is_first=True)
+        name = turn.next
+        turn = evolve(turns.require(queue, turn.next), is_first=True)
     turns.put(queue, name, turn)
     return events

@@ -33,7 +33,8 @@ class BuiltInWatch:
 
     def reset(self, now_ns: int) -> None:
         """Start again. Called at startup and whenever the served hash slots change."""
-        self._schedules, self._since_ns = None, now_ns
+        self._schedules = None
+        self._since_ns = now_ns
         self._suspects.clear()
         self._admitted_ns.clear()
 
@@ -81,7 +82,8 @@ class BuiltInWatch:
         """
         slot = -1
         while rows := self._rows.page(WORKFLOWS.name, (), slot + 1, 1):
-            slot, start = rows[0][0], _SCHEDULE
+            slot = rows[0][0]
+            start = _SCHEDULE
             while self._slots[rows[0][0]].state is SlotState.SERVED:
                 found = self._rows.page(WORKFLOWS.name, (slot,), start, 1)
                 if not found or not found[0][1].startswith(_SCHEDULE):

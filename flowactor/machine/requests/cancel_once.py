@@ -31,7 +31,8 @@ class CancelOnce:
 
     def apply(self, state: MachineState) -> Reply:
         """Cancel the run, unless the id is known."""
-        ids, now_ns = state.live.signal_ids, state.live.clock_ns
+        ids = state.live.signal_ids
+        now_ns = state.live.clock_ns
         reached = ids.find_cancellation(self.workflow_id, self.id, now_ns)
         if reached:
             return Done(changed=False)

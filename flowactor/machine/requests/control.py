@@ -373,7 +373,8 @@ class DeleteRun(_Control):
 
     def apply(self, state: MachineState) -> Reply:
         """Delete the run, if it is closed."""
-        run, name = state.live.find(self.workflow_id, self.run_id), self.workflow_id or self.run_id
+        run = state.live.find(self.workflow_id, self.run_id)
+        name = self.workflow_id or self.run_id
         if run is None:
             return Rejected("NotFound", f"there is no run {name!r}")
         if run.version == ACTOR_VERSION:

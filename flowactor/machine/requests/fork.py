@@ -140,7 +140,8 @@ class ForkRun:
 
     def apply(self, state: MachineState) -> Reply:
         """Open the run, and give it its history."""
-        live, plan = state.live, self.plan
+        live = state.live
+        plan = self.plan
         current = live.find(self.workflow_id, "")
         if earlier := self.malformed() or self.start.repeated(state) or self.conflict(current):
             return earlier
@@ -212,7 +213,9 @@ class ForkRun:
 
 def _note_rerun(live: "LiveState", run: RunState, plan: ForkPlan, *, takes_over: bool) -> None:
     """Note which children the fork starts again: those that the origin started after the point."""
-    lineage, origin, first = live.lineage, plan.origin, plan.events[0]
+    lineage = live.lineage
+    origin = plan.origin
+    first = plan.events[0]
     assert isinstance(first, events.RunStarted), "a plan without it is malformed"
     original = origin.run_id if first.origin is None else first.origin.seed
     if takes_over:  # the origin is in this group

@@ -64,7 +64,8 @@ class ImportRun:
 
     def apply(self, state: MachineState) -> Reply:
         """Add the rows, and with the last of them the run."""
-        imports, run_id = state.imports, self.run_id
+        imports = state.imports
+        run_id = self.run_id
         if reply := self._instead(state) or self._busy(state):
             return reply
         if run_id in state.deletion.unfinished:

@@ -116,7 +116,8 @@ class StartRun:
         """
         if not self.key:
             return self._start(state, scheduled, cause, turn, alert)
-        keys, now_ns = state.live.signal_ids, state.live.clock_ns
+        keys = state.live.signal_ids
+        now_ns = state.live.clock_ns
         if earlier := keys.find_start(self.workflow_id, self.key, now_ns):
             if contradict(earlier.fingerprint, self.fingerprint):
                 return KEY_REUSED
@@ -134,7 +135,8 @@ class StartRun:
         turn: QueueTurn | None,
         alert: Alert | None,
     ) -> Reply:
-        live, policy = state.live, self.policy or _DEFAULT
+        live = state.live
+        policy = self.policy or _DEFAULT
         existing = None if self._is_malformed else live.find(self.workflow_id, "")
         if existing is not None and state.dormancy.wake_if_overdue(existing.run_id):
             existing = live.find(self.workflow_id, "")  # it may have timed out
@@ -268,7 +270,8 @@ class StartRun:
         return version
 
     def _open(self, state: MachineState, version: int, digest: bytes, *, stays: bool) -> RunState:
-        live, ownership = state.live, state.ownership
+        live = state.live
+        ownership = state.ownership
         name = self.workflow_type
         begins_now = not (self.policy and (self.policy.delay_ns or self.policy.place))
         # ``for_start`` considers how busy the nodes are now, which is no guide for a later start.

@@ -109,18 +109,24 @@ class Deletion:
         The first entry of each period deletes one batch. Every entry may also delete as many runs
         as it closed, so that deletion keeps up with any load.
         """
-        retention, clock_ns = self._retention, self._live.clock_ns
-        runs, rows, retention.added = retention.added, SWEEP_ROWS * retention.added, 0
+        retention = self._retention
+        clock_ns = self._live.clock_ns
+        runs = retention.added
+        rows = SWEEP_ROWS * retention.added
+        retention.added = 0
         if clock_ns // SWEEP_NS > before_ns // SWEEP_NS:
-            runs, rows = runs + SWEEP_RUNS, rows + SWEEP_ROWS
+            runs = runs + SWEEP_RUNS
+            rows = rows + SWEEP_ROWS
         while runs and rows > 0 and self.unfinished:
-            runs, rows = runs - 1, rows - self._clear(min(self.unfinished))
+            runs = runs - 1
+            rows = rows - self._clear(min(self.unfinished))
         is_prepared = False
         while runs and rows > 0 and (expired := retention.expiries.pop(clock_ns)):
             if not is_prepared:
                 self._prepare()
                 is_prepared = True
-            runs, rows = runs - 1, rows - self._delete(expired[0], expired=True)
+            runs = runs - 1
+            rows = rows - self._delete(expired[0], expired=True)
 
     def delete(self, run_id: RunId) -> None:
         """Delete a closed run in a served hash slot."""

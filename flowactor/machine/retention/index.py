@@ -98,7 +98,8 @@ class RetentionIndex:
         return task_name(TASK_TYPE, self.filing_of(run.run_id))
 
     def declare(self, operation: DeclareRetention) -> None:
-        node, keep = operation.node, operation.keep
+        node = operation.node
+        keep = operation.keep
         self.declared.pop(node, None)
         if keep is not None:
             self.declared[node] = keep
@@ -128,10 +129,8 @@ class RetentionIndex:
         keeps = [self.declared[node.node] for node in holders if node.node in self.declared]
         if not keeps:
             return None
-        completed, failed = (
-            [keep.completed_ns for keep in keeps],
-            [keep.failed_ns for keep in keeps],
-        )
+        completed = [keep.completed_ns for keep in keeps]
+        failed = [keep.failed_ns for keep in keeps]
         # 0 means forever, so it wins over any other period.
         return Keep(min(completed) and max(completed), min(failed) and max(failed))
 

@@ -40,7 +40,8 @@ class Sweeper:
     @property
     def next_due_ns(self) -> int | None:
         """The time at which the next log entry is needed."""
-        old, cleared = self._history.old, self._cleared.by_run
+        old = self._history.old
+        cleared = self._cleared.by_run
         has_rows = (old or cleared) and self._first((*old, *cleared))
         if has_rows or (self._failed.backlogs and self._first_backlog()):
             return (self._live.clock_ns // SWEEP_NS + 1) * SWEEP_NS
@@ -52,8 +53,11 @@ class Sweeper:
         The first entry of each period deletes one batch. Every entry also deletes as many rows as
         it added, so that deletion keeps up with any load.
         """
-        live, history, cleared = self._live, self._history, self._cleared
-        added, cleared.added = cleared.added, 0
+        live = self._live
+        history = self._history
+        cleared = self._cleared
+        added = cleared.added
+        cleared.added = 0
         is_new_period = live.clock_ns // SWEEP_NS > before_ns // SWEEP_NS
         if self._failed.backlogs and is_new_period:
             self._continue_backlogs()

@@ -142,7 +142,8 @@ class HistoryRows:
 
     def change_version(self, run: RunState) -> None:
         """Write the run's new version into row 1, where exports, replays and forks read it."""
-        rows, key = self._rows(), (run.run_id, 1)
+        rows = self._rows()
+        key = (run.run_id, 1)
         row = rows.get(HISTORY.name, key)
         assert row is not None, "row 1 is never cut"
         opened = evolve(records.decode(row[-1]), version=run.version)
@@ -150,7 +151,8 @@ class HistoryRows:
 
     def newest_first(self, run: RunState) -> Iterator[HistoryRecord]:
         """Iterate backwards over the history, as far as the last truncation."""
-        rows, number = self._rows(), run.history_length
+        rows = self._rows()
+        number = run.history_length
         first = history_start(rows, run.run_id)
         while number >= first and (row := rows.get(HISTORY.name, (run.run_id, number))):
             yield records.decode(whole_row(rows, (run.run_id, *row))[-1])

@@ -38,7 +38,8 @@ class RowOverlay:
         """Remove and return all added rows, once each. The underlying reader must return them from
         now on.
         """
-        waiting, self._waiting = self._waiting, {}
+        waiting = self._waiting
+        self._waiting = {}
         return [write for rows in waiting.values() for write in rows.values()]
 
     def get(self, table: str, key: Sequence[Any]) -> tuple[Any, ...] | None:

@@ -99,7 +99,8 @@ class FailingSteps:
     def enter(self, run: RunState, step: PendingStep) -> None:
         """Index a step if it has failed, and queue its alert."""
         if step.last_failure is not None and not self.is_recovering(run, step):
-            key, failing = step.command.step, self.of(run, step)
+            key = step.command.step
+            failing = self.of(run, step)
             task = ""
             if run.workflow_type == TASK_TYPE:
                 task = task_name(TASK_TYPE, self._filings.get(run.run_id))

@@ -113,14 +113,16 @@ class _Walks(dict[type, _Walk | None]):
     def __missing__(self, cls: type) -> _Walk | None:
         walk = None
         if cls in BY_CLASS:
-            layout, hints = BY_CLASS[cls], typing.get_type_hints(cls, include_extras=True)
+            layout = BY_CLASS[cls]
+            hints = typing.get_type_hints(cls, include_extras=True)
             walk = _of_parts([hints[name] for name in layout.names], layout.get, cls)
         self[cls] = walk
         return walk
 
 
 def _of_hint(hint: Any) -> _Walk | None:
-    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    origin = typing.get_origin(hint)
+    arguments = typing.get_args(hint)
     if origin is Annotated:
         return _BY_MARK[arguments[1]]
     if origin is tuple and arguments[-1] is Ellipsis:

@@ -83,12 +83,14 @@ def with_large_values(
     for index, item in enumerate(items):
         name = _REPEATED.get(type(item))
         if name and len(value := getattr(item, name)) >= DELTA_BYTES_MIN:
-            items[index], is_changed = evolve(item, **{name: new(value, item)}), True
+            items[index] = evolve(item, **{name: new(value, item)})
+            is_changed = True
         elif type(item) is EndMessage and actor_type not in BUILT_IN_TYPES:
             rows = list(item.writes)
             for at, (key, value) in enumerate(item.writes):
                 if len(value) >= DELTA_BYTES_MIN and key.startswith(ATTRIBUTE):
-                    rows[at], is_changed = (key, new(value, item)), True
+                    rows[at] = (key, new(value, item))
+                    is_changed = True
             items[index] = evolve(item, writes=tuple(rows)) if is_changed else item
     if not is_changed:
         return advance

@@ -104,7 +104,8 @@ def pieces_of(data: bytes, row: int) -> list[Piece]:
         return [(row, 0, len(data))]
     shared: SharedAdvance | SharedRow = records.decode(data)
     # The field ``rest`` comes last in the record, which gives its offset in the stored bytes.
-    rest, done = len(data) - len(shared.rest), 0
+    rest = len(data) - len(shared.rest)
+    done = 0
     pieces: list[Piece] = []
     for value in shared.values:
         if value.offset > done:
@@ -119,7 +120,8 @@ def pieces_of(data: bytes, row: int) -> list[Piece]:
 
 def joined(pieces: Iterable[Piece], stored: Stored) -> bytes | None:
     """The bytes of these pieces, or None if one of their rows was deleted."""
-    parts, rows = [], dict[int, bytes]()
+    parts = []
+    rows = dict[int, bytes]()
     for row, start, size in pieces:
         if (source := rows.get(row) or stored(row)) is None:
             return None
@@ -131,7 +133,8 @@ def joined(pieces: Iterable[Piece], stored: Stored) -> bytes | None:
 def part_of(pieces: Iterable[Piece], offset: int, size: int) -> Iterator[Piece]:
     """Slice a sequence of pieces: yield those that cover ``size`` bytes from ``offset`` on."""
     for row, start, length in pieces:
-        first, stop = max(offset, 0), min(offset + size, length)
+        first = max(offset, 0)
+        stop = min(offset + size, length)
         if first < stop:
             yield row, start + first, stop - first
         offset -= length

@@ -100,7 +100,8 @@ def by_key(operations: Iterable[ObservedCall]) -> dict[str, list[ObservedCall]]:
 def describe(operation: ObservedCall) -> str:
     """One line with client, times, request and answer."""
     arguments = ", ".join(map(repr, operation.arguments))
-    begun, ended = operation.invoked_ns / 1e9, "..."
+    begun = operation.invoked_ns / 1e9
+    ended = "..."
     if operation.returned_ns is not None:
         ended = f"{operation.returned_ns / 1e9:.9f}"
     answer = "unknown" if operation.returned_ns is None else repr(operation.answer)

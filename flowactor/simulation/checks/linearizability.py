@@ -186,7 +186,9 @@ class Register:
 
     def step(self, state: Held, operation: ObservedCall) -> Sequence[Held]:
         """See ``Model``."""
-        answer, arguments, version = operation.answer, operation.arguments, max(state.version, 0)
+        answer = operation.answer
+        arguments = operation.arguments
+        version = max(state.version, 0)
         match operation.what:
             case "read":
                 return (state,) if answer in (None, Held(state.value, version)) else ()
@@ -320,7 +322,8 @@ def _moments(model: Model[Any], history: Sequence[ObservedCall]) -> list[_Moment
             bit = free.pop() if free else 1 << len(answered)
             answered[place] = _Candidate(bit, one, model.changes(one))
         elif model.changes(one):
-            request, bit = _request(one), 1 << len(opened)
+            request = _request(one)
+            bit = 1 << len(opened)
             opened.append(_Candidate(bit, one, changes=True, twin=twins.get(request, 0)))
             twins[request] = bit
     return moments
@@ -442,7 +445,8 @@ def _explained(
         prefix = list(range(len(history)))  # later reads are needed to prove it
     needed = prefix
     spare = [p for p in prefix if p != search.place and not model.changes(simplified[p])]
-    size, effort = len(spare), EXPLAINING_MAX
+    size = len(spare)
+    effort = EXPLAINING_MAX
     while size and effort > 0:
         left = []
         for first in range(0, len(spare), size):
@@ -454,7 +458,8 @@ def _explained(
             else:
                 left += chunk
             effort -= trial.visited
-        spare, size = left, size // 2
+        spare = left
+        size = size // 2
     return LinearizabilityViolation(
         key,
         history[search.place],

@@ -204,7 +204,8 @@ class RunsChecker:
 
     def applied(self, node: int, entry: Entry, outcome: Applied, machine: Machine) -> None:
         """A node has applied a committed entry."""
-        outcomes, index = self._outcomes, entry.index
+        outcomes = self._outcomes
+        index = entry.index
         if index <= len(outcomes) and (first := outcomes[index - 1]) is not None:
             if first is not outcome and first != outcome:
                 raise CheckFailed("I9", f"node {node} applied entry {index} with another result")
@@ -394,13 +395,15 @@ class RunsChecker:
         self._told(node, "opened", (run_id, run.workflow_id, run.workflow_type, run.owner, index))
 
     def _owner_changed(self, notice: notices.OwnerChanged) -> None:
-        book, epoch = self.runs[notice.run_id], notice.epoch
+        book = self.runs[notice.run_id]
+        epoch = notice.epoch
         if epoch != book.epoch + 1:
             raise CheckFailed("I21", f"run {notice.run_id}: epoch {epoch} after {book.epoch}")
         book.epoch, book.owner = epoch, notice.owner
 
     def _idled(self, book: RunBook, epoch: int, machine: Machine) -> None:
-        book.epoch, book.owner = epoch, 0
+        book.epoch = epoch
+        book.owner = 0
         book.status, book.idle_ns = RunStatus.RUNNING, machine.clock_ns
 
     def _unloaded(self, notice: notices.RunUnloaded, machine: Machine) -> None:
@@ -437,7 +440,8 @@ class RunsChecker:
 
     def _deleted(self, notice: notices.RunDeleted, machine: Machine) -> None:
         """I80: a run is deleted once, after its end, and unasked only after its retention."""
-        book, name = self.runs[notice.run_id], f"run {notice.run_id}"
+        book = self.runs[notice.run_id]
+        name = f"run {notice.run_id}"
         if book.actor and not book.is_deleted:
             in_use = book.actor.rows or book.actor.failed or book.owner
             if in_use or machine.clock_ns < book.idle_ns + ANSWER_NS:
@@ -454,7 +458,8 @@ class RunsChecker:
 
     def _imported(self, notice: notices.RunImported) -> None:
         """I93: a run comes back once, as it has ended, and takes its id from no other."""
-        run, book = notice.run, self.runs[notice.run.run_id]
+        run = notice.run
+        book = self.runs[notice.run.run_id]
         if not book.is_deleted or book.end not in (None, run):
             raise CheckFailed("I93", f"run {run.run_id} is imported twice, or has another end")
         if notice.is_current:
@@ -473,7 +478,8 @@ class RunsChecker:
 
     def _forked(self, fork: notices.RunForked) -> None:
         """Begin the record of a fork with what it has kept."""
-        book, plan = self.runs[fork.run_id], fork.plan
+        book = self.runs[fork.run_id]
+        plan = fork.plan
         self._marks["run forked"] += 1
         for kept in plan.kept:
             book.past.append(Activated(kept.now_ns, kept.events, kept.commands, kept.last_turn))
@@ -507,12 +513,15 @@ class RunsChecker:
             raise CheckFailed("I21", f"run {run_id} leaves a group, but is in none")
         if epoch != book.epoch + 1:
             raise CheckFailed("I21", f"run {run_id}: epoch {epoch} after {book.epoch}")
-        book.epoch, book.owner, book.away = epoch, 0, True
+        book.epoch = epoch
+        book.owner = 0
+        book.away = True
         book.left_ns = max(book.left_ns, machine.clock_ns)
 
     def _arrived(self, run_id: RunId, epoch: int, machine: Machine) -> None:
         """The run continues where it was. Nothing was lost, and no other group has it."""
-        book, run = self.runs[run_id], machine.runs.get(run_id)
+        book = self.runs[run_id]
+        run = machine.runs.get(run_id)
         if not book.away:
             raise CheckFailed("I21", f"run {run_id} arrives, but never left its group")
         if epoch != book.epoch:
@@ -529,7 +538,8 @@ class RunsChecker:
             self._marks["message moved with its sender"] += 1
 
     def _advanced(self, node: int, index: int, fact: notices.Advanced, machine: Machine) -> None:
-        advance, book = fact.advance, self.runs[fact.run_id]
+        advance = fact.advance
+        book = self.runs[fact.run_id]
         if not book.status.is_open:
             raise CheckFailed("I25", f"run {fact.run_id} advanced after its end")
         if (advance.epoch, advance.position) != (book.epoch, book.position):
@@ -544,7 +554,8 @@ class RunsChecker:
         )
         if book.actor is not None:
             # If this entry raises the level, the activation may have come before or after that.
-            is_on, has = self._level >= FAILED_MESSAGES, machine.actors.failed.has
+            is_on = self._level >= FAILED_MESSAGES
+            has = machine.actors.failed.has
             check_activation(book.actor, fact, lambda number: is_on or has(fact.run_id, number))
             book.past.clear()
         self.books.admissions.advanced(fact, book.actor)
@@ -637,7 +648,8 @@ class RunsChecker:
         Raises:
             CheckFailed: names the step or timer that can never end.
         """
-        book, where = self.runs[run.run_id], f"run {run.workflow_id!r} ({run.run_id}) waits for"
+        book = self.runs[run.run_id]
+        where = f"run {run.workflow_id!r} ({run.run_id}) waits for"
         for step in sorted(book.steps - run.steps.keys()):
             told = self.books.steps.describe(run.run_id, step)
             raise CheckFailed("I36", f"{where} {told}, and never gets its outcome", [run.run_id])

@@ -33,7 +33,8 @@ class SlotsChecker:
         if self._moves.get(group) == moves:
             return  # served slots only change with the migrations in progress
         self._moves[group] = moves
-        placement, serving = machine.placement, SlotState.SERVED
+        placement = machine.placement
+        serving = SlotState.SERVED
         served = frozenset([slot for slot in _ALL_SLOTS if placement(slot).state is serving])
         self.serves(group, served)
 
@@ -55,7 +56,8 @@ class SlotsChecker:
         """Compare the slots that a group serves with the wanted ones. Describes a difference; else
         empty.
         """
-        wanted, served = frozenset(slots), self._served.get(group, frozenset())
+        wanted = frozenset(slots)
+        served = self._served.get(group, frozenset())
         if missing := wanted - served:
             return f"group {group} does not serve slot {min(missing)}, but should"
         if more := served - wanted:

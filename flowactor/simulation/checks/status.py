@@ -45,7 +45,8 @@ class StatusChecker:
         """Check now, and from then on at regular intervals. These grow while all nodes are down, so
         that a month without events still costs nothing.
         """
-        nodes, topology = list(self._serving().values()), self._checkers.topology.topology
+        nodes = list(self._serving().values())
+        topology = self._checkers.topology.topology
         now = self._runtime.time.now_ns
         self._served_ns = now if nodes else self._served_ns
         self._runtime.time.at(now + max(_INTERVAL_NS, (now - self._served_ns) // 16), self.check)
@@ -56,7 +57,8 @@ class StatusChecker:
             return
         for group in sorted({MANAGEMENT_GROUP, *topology.slots}):
             committed = len(self._checkers.of(group).consensus.committed)
-            has_moved, self._committed[group] = committed != self._committed.get(group), committed
+            has_moved = committed != self._committed.get(group)
+            self._committed[group] = committed
             is_idle = any(x.last_index == committed for x in _leaders(nodes, group))
             self._stalled[group] = 0 if has_moved or is_idle else self._stalled[group] + 1
             if self._stalled[group] * _INTERVAL_NS < _PATIENCE_SECONDS * NANOSECONDS:

@@ -181,7 +181,8 @@ class StepsChecker:
         if book.ended or book.rule is None:
             raise CheckFailed("I22", f"{where} has two outcomes")
         book.ended = True
-        earlier, is_queued = book.call and book.call.earlier, book.call and book.call.place
+        earlier = book.call and book.call.earlier
+        is_queued = book.call and book.call.place
         match event:
             case _ if earlier and earlier.outcome:
                 if book.attempts or not isinstance(event, StepCompleted):

@@ -67,7 +67,8 @@ class ToleranceChecker:
             self._survives_zones = False  # the other zones may replace it
         if self._survives_zones and not survives_zones:
             yield "the cluster no longer survives the loss of any one zone"
-        self._failures, self._survives_zones = failures, survives_zones
+        self._failures = failures
+        self._survives_zones = survives_zones
 
 
 def _may_be_lower(topology: Topology) -> bool:

@@ -63,7 +63,8 @@ class CoreClients:
 
     def probe(self, served: Callable[[], None], *, changes: bool) -> None:
         """See ``WaitingClients``."""
-        client, at = self._numbered[PROBE], self._heap.now_ns / NANOSECONDS
+        client = self._numbered[PROBE]
+        at = self._heap.now_ns / NANOSECONDS
         read = partial(client.perform, scenario.Read(at, "probe", PROBE), served)
         if changes:
             client.perform(scenario.Write(at, "probe", 1, PROBE), read)

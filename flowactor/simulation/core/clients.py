@@ -359,7 +359,8 @@ class CoreClient:
             case scenario.Start():
                 definition = self._app.get(act.workflow, act.version)
                 arguments = definition.run.encode_json(list(act.arguments))
-                name, version = definition.name, definition.version
+                name = definition.name
+                version = definition.version
                 return StartRun(
                     act.id,
                     RunId(request.run_id),
@@ -534,9 +535,11 @@ class CoreClient:
             case scenario.Write(value=None):
                 what = "delete"
             case scenario.Write(value=value):
-                what, arguments = "write", (value,)
+                what = "write"
+                arguments = (value,)
             case scenario.CompareAndSet(value=value):
-                what, arguments = "compare_and_set", (request.expected, value)
+                what = "compare_and_set"
+                arguments = (request.expected, value)
             case _:
                 return
         heard = self._heard(act.name, what, answer)

@@ -75,7 +75,8 @@ class CoreCluster(Machines[CoreHost]):
         direct_messages: int,
         pools: CorePools | None = None,
     ) -> None:
-        numbers, vault = range(1, nodes + 1), SnapshotStore()
+        numbers = range(1, nodes + 1)
+        vault = SnapshotStore()
         compaction = draw_compaction(stream(seed, "compaction"))
         cache_bytes_max = min(windows.cache_bytes_max, compaction.cache_bytes_max)
         machines = {
@@ -252,7 +253,8 @@ class CoreCluster(Machines[CoreHost]):
     def kill(self, node: int, why: str, *, power_cut: bool = False) -> None:
         """See ``Machines``. Everything that counts as written here also survives a power cut."""
         machine = self.machines[node]
-        life, machine.life = machine.life, None
+        life = machine.life
+        machine.life = None
         if life is None:
             return
         self._handled += life.handled

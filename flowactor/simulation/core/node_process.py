@@ -96,7 +96,8 @@ class NodeProcess:
         memory: bytearray,
     ) -> None:
         self.node: Final = NodeId(node)
-        self.alive, self.paused = True, False
+        self.alive = True
+        self.paused = False
         self.woken = trio.Event()
         self.touched = True
         self.look_at_runs = True
@@ -131,7 +132,8 @@ class NodeProcess:
         self._answers: Final[deque[Callable[[], None]]] = deque()
         self.code: Final = self._open_code(chance)
         self.group: Final[ExecutionGroup] = self._recover(chance.getrandbits(64))
-        keys, salts = self.keys, SeededEntropy(Random(f"salts {node}.{life}"))
+        keys = self.keys
+        salts = SeededEntropy(Random(f"salts {node}.{life}"))
         self.group.sealer = Sealer(keys.of(node), compress=keys.compress, token_hex=salts.token_hex)
         self._ring = self.group.sealer.ring
         self._calls: Final = TrackedCalls(GROUP, FlightRecorder(memoryview(memory)))
@@ -283,7 +285,8 @@ class NodeProcess:
         wake_ns = self.group.ticking.wake_ns
         if wake_ns is None:
             return
-        now_ns, left_ns = self._heap.time.now_ns, wake_ns - self._clock.monotonic_ns()
+        now_ns = self._heap.time.now_ns
+        left_ns = wake_ns - self._clock.monotonic_ns()
         wanted_ns = now_ns + left_ns if left_ns > 0 else now_ns
         if not now_ns < self._alarm_ns <= wanted_ns:
             self._alarm_ns = wanted_ns

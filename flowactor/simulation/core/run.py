@@ -63,7 +63,8 @@ def _make(
     bodies = StepTasks(nursery, runtime.random("bodies"))
     if not scenario.real_steps:
         bodies.open_lifespan(scenario.app, runtime.fail)
-    plan, pools = FleetPlan.of(scenario), None
+    plan = FleetPlan.of(scenario)
+    pools = None
     if plan.has_workers:
         pools = CorePools(runtime, nursery, scenario.nodes, tuple(scenario.app.executors))
     cluster = CoreCluster(

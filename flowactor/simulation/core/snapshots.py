@@ -100,7 +100,9 @@ class CoreIncoming:
             done(_no_space())
             return
         if image != self.image:
-            self.image, self._offset, self._synced = image, 0, 0
+            self.image = image
+            self._offset = 0
+            self._synced = 0
         self.whole = False
         done(self._offset)
 
@@ -115,7 +117,8 @@ class CoreIncoming:
     def _finish(self, done: Callable[[WorldError | None], None]) -> None:
         assert self.image is not None, "begin first"
         assert self._offset == self.image.size_bytes, "finish when everything has arrived"
-        self._synced, self.whole = self._offset, True
+        self._synced = self._offset
+        self.whole = True
         done(None)
 
 

@@ -83,7 +83,8 @@ class StepRequests(trio.abc.Instrument):
         )
         entropy = SeededEntropy(Random(f"client of the steps of {incarnation}"))
         tasks: Any = self._tasks  # all that the client needs of a nursery is start_soon
-        library, sniffio.thread_local.name = sniffio.thread_local.name, "trio"
+        library = sniffio.thread_local.name
+        sniffio.thread_local.name = "trio"
         try:  # the first caller may be an asyncio body, but the client belongs to Trio's loop
             self.client: Final[Client] = inline_client(self.serve, entropy, tasks)
         finally:

@@ -110,10 +110,12 @@ class CoreLog:
         if term is None:
             self._answer(done, None)
             return
-        members, since = durable.configuration or founding, durable.configuration_index
+        members = durable.configuration or founding
+        since = durable.configuration_index
         for entry in durable.between(durable.previous_index + 1, index):
             if entry.kind is EntryKind.CONFIGURATION:
-                members, since = decode(entry.data), entry.index
+                members = decode(entry.data)
+                since = entry.index
         self._answer(done, Snapshot(index, term, members, since))
 
     def compact(self, index: int) -> None:
@@ -126,10 +128,12 @@ class CoreLog:
 
     def size(self) -> LogSize:
         """See ``Log``."""
-        first, last = self.durable.previous_index + 1, self.durable.last_index
+        first = self.durable.previous_index + 1
+        last = self.durable.last_index
         measured_first, measured_last, data_bytes = self._measured
         if measured_first != first:
-            measured_last, data_bytes = first - 1, 0
+            measured_last = first - 1
+            data_bytes = 0
         if measured_last != last:
             grown = self.durable.between(measured_last + 1, last)
             data_bytes += sum(len(entry.data) for entry in grown)
@@ -166,7 +170,8 @@ class CoreLog:
             self.failing_syncs -= self.failing_syncs != ALWAYS
             self._failed()
             return
-        synced, self._syncing = self._syncing, []
+        synced = self._syncing
+        self._syncing = []
         for write, _ in synced:
             self._persist(write)
         for _, done in synced:

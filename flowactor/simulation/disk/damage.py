@@ -52,7 +52,8 @@ def _guarded_wal_bytes(files: Mapping[str, SectorFile]) -> int:
         return 0
     content = files[WAL_FILE].content
     page_bytes: int = struct.unpack_from(">I", content, 8)[0]
-    salts, frame_bytes = content[16:24], FRAME_HEADER_BYTES + page_bytes
+    salts = content[16:24]
+    frame_bytes = FRAME_HEADER_BYTES + page_bytes
     ends = [0, 0]
     for frame in range(HEADER_BYTES, len(content) - frame_bytes + 1, frame_bytes):
         if content[frame + 8 : frame + 16] != salts:

@@ -156,9 +156,13 @@ class Device:
             self._operations_until_strike = strike
             dying()
             self._operations_until_strike = 0
-        survivor, self._struck = self._struck or self.copy(self._random), None
-        self.full, self.failing_syncs, self._misdirected_place = False, 0, None
-        random, self._random = self._random, Random(0)
+        survivor = self._struck or self.copy(self._random)
+        self._struck = None
+        self.full = False
+        self.failing_syncs = 0
+        self._misdirected_place = None
+        random = self._random
+        self._random = Random(0)
         if power_cut:
             survivor.statistics.power_cuts += 1
             survivor.memory.clear()

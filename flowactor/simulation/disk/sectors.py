@@ -93,7 +93,9 @@ class SectorFile:
 
         A file that has grown either ends after its last surviving sector or keeps its new size.
         """
-        odds, lost, end = chance.choice((0.0, 0.5, 0.99, 1.0)), 0, self.durable_bytes
+        odds = chance.choice((0.0, 0.5, 0.99, 1.0))
+        lost = 0
+        end = self.durable_bytes
         for sector, durable in (self._sorted() | self._forsaken).items():
             start = sector * SECTOR_BYTES
             stop = min(start + SECTOR_BYTES, len(self.content))

@@ -39,7 +39,8 @@ class DiskSpeed:
         assert self._stalls, "the disk is not stalled"
         self._stalls -= 1
         if not self._stalls:
-            waiting, self._waiting = self._waiting, []
+            waiting = self._waiting
+            self._waiting = []
             for action in waiting:
                 self.when_moving(action)
 

@@ -158,7 +158,8 @@ def _variables(chance: Random, seconds: float) -> Iterator[Act]:
     names = KEYS[: chance.randint(1, len(KEYS))]
     clients = CLIENTS[: chance.randint(1, len(CLIENTS))]
     for value in range(1, chance.randint(2, 40) + 1):
-        at, name = _between(chance, 0, seconds), chance.choice(names)
+        at = _between(chance, 0, seconds)
+        name = chance.choice(names)
         client = chance.choice(clients)
         match chance.choices(("read", "write", "compare", "delete"), (8, 5, 4, 1))[0]:
             case "read":
@@ -204,7 +205,8 @@ def _required_fields(hint: Any) -> dict[str, Any] | None:
         fields = hint.model_fields.items()
         return {f.alias or name: f.annotation for name, f in fields if f.is_required()}
     if is_fielded(hint):
-        hints, layout = field_hints(hint), layout_of(origin_of(hint))
+        hints = field_hints(hint)
+        layout = layout_of(origin_of(hint))
         names = [f.name for f in layout.fields if f.is_parameter and f.default is None]
         return {name: hints.get(name, Any) for name in names}
     return field_hints(hint) if is_typed_dict(hint) else None

@@ -86,7 +86,8 @@ def draw_leader_churn(
     at = chance.uniform(0.2, 1.5)
     while at < seconds - 0.5:
         until = at + chance.choice((chance.uniform(0.05, 0.5), chance.uniform(0.5, 2.0)))
-        node, end = chance.randint(1, nodes), round(min(until, seconds - LAST_SECONDS), 3)
+        node = chance.randint(1, nodes)
+        end = round(min(until, seconds - LAST_SECONDS), 3)
         struck = _strike(chance.choice(strikes), nodes, node, round(at, 3), end)
         if not isinstance(struck[0], (*DOWN, Pause)) or up_from[node] < at:
             if isinstance(struck[0], (*DOWN, Pause)):
@@ -160,7 +161,8 @@ def draw_traffic(chance: Random, faults: tuple[Fault, ...], seconds: float) -> I
             moments.append(at)
             at += chance.expovariate(15)
     for value, moment in enumerate(moments, FIRST_VALUE):
-        at, name = min(round(moment, 3), seconds), chance.choice(KEYS)
+        at = min(round(moment, 3), seconds)
+        name = chance.choice(KEYS)
         client = chance.choice(CLIENTS)
         match chance.choice(("read", "read", "write", "write", "compare")):
             case "read":
@@ -226,7 +228,8 @@ def draw_bursts(chance: Random, seconds: float) -> Iterator[Act]:
         yield Write(0.6, "x", FIRST_VALUE - client, client)
     for place, begin in enumerate(_rounds(seconds)):
         for number in range(BURST):
-            at, client = round(begin + 0.001 + 0.005 * number, 3), chance.choice(CLIENTS)
+            at = round(begin + 0.001 + 0.005 * number, 3)
+            client = chance.choice(CLIENTS)
             yield Write(at, chance.choice(KEYS), FIRST_VALUE + place * BURST + number, client)
 
 

@@ -181,7 +181,8 @@ def draw_fault_plan(seed: int, *, nodes: int, kinds: tuple[str, ...], seconds: f
         faults = draw_leader_churn(chance, nodes=nodes, kinds=kinds, seconds=short)
         acts = draw_traffic(chance, faults, short)
     if not faults:  # the special schedule is impossible with these nodes or kinds
-        schedule, acts = "mixed", ()
+        schedule = "mixed"
+        acts = ()
         faults = draw_faults(chance, nodes=nodes, kinds=kinds, seconds=seconds)
     core = draw_core(Random(f"core {seed}"), nodes, faults)
     lasting = [
@@ -423,7 +424,8 @@ class _FaultDrawer:
         return None
 
     def _network(self, kind: str, at: float, until: float | None) -> list[Fault] | None:
-        chance, links = self.chance, self._links()
+        chance = self.chance
+        links = self._links()
         match kind:
             case "partition":
                 sides = draw_partition(chance, len(self.everyone))

@@ -109,7 +109,9 @@ class Endpoint:
         """Connect this endpoint to its peer. Must be called first. ``key`` is unique among
         endpoints; for ``silence_ns`` see ``Flow``.
         """
-        self.peer, self._key, self._silence_ns = peer, key, silence_ns
+        self.peer = peer
+        self._key = key
+        self._silence_ns = silence_ns
         self.flow = Flow(self, peer, self.path, silence_ns)
 
     def begin(self) -> None:
@@ -330,7 +332,8 @@ class Endpoint:
             self._writer = None
             return trio.lowlevel.Abort.SUCCEEDED
 
-        self._writer, self._wanted = trio.lowlevel.current_task(), wanted
+        self._writer = trio.lowlevel.current_task()
+        self._wanted = wanted
         await trio.lowlevel.wait_task_rescheduled(abort)
 
     def wake(self) -> None:

@@ -99,7 +99,9 @@ class Flow:
     def attempt(self, now_ns: int) -> None:
         """Deliver all items that are due. Called by the path."""
         self.wake_ns = NEVER
-        items, path, target = self._items, self._path, self._target
+        items = self._items
+        path = self._path
+        target = self._target
         if self._unheard_ns != NEVER and not items and not path.blocked:
             # A retransmission. The other kernel answers with a reset if it has forgotten the flow.
             target.arrive(Sign.PROBE)
@@ -129,7 +131,8 @@ class Flow:
                 self.cut()
             return
         if self._unheard_ns == NEVER:
-            self._unheard_ns, self._tries = now_ns, 0
+            self._unheard_ns = now_ns
+            self._tries = 0
         retry_ns = now_ns + (RETRANSMIT_NS << self._tries)
         self._tries += 1
         if lost is not Sign.OPEN:

@@ -110,7 +110,8 @@ class Network:
         if place.frozen:
             place.frozen = False
             place.thawed.unpark_all()
-            missed, place.missed[:] = place.missed[:], []
+            missed = place.missed[:]
+            place.missed[:] = []
             for end in missed:
                 end.wake()
 
@@ -170,7 +171,8 @@ class Network:
 
     def _block(self, path: Path) -> None:
         path.blocks += 1
-        one, other = path.source.number, path.target.number
+        one = path.source.number
+        other = path.target.number
         for end in self._ends_between(self._machine(one), self._machine(other)):
             end.doubt()
 
@@ -181,7 +183,8 @@ class Network:
         endpoint.
         """
         self._connections += 1
-        number, path = self._connections, self._path(machine.number, target)
+        number = self._connections
+        path = self._path(machine.number, target)
         make = partial(
             Endpoint, number, window_bytes=self._window_bytes, whole=whole, told=self._told
         )

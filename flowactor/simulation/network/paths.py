@@ -107,7 +107,8 @@ class Path:
             self.event_queue.at(due_ns, self._arrive)
 
     def _arrive(self) -> None:
-        arrivals, now_ns = self._arrivals, self.event_queue.now_ns
+        arrivals = self._arrivals
+        now_ns = self.event_queue.now_ns
         self._armed_ns = BUSY
         while arrivals and arrivals[0][0] <= now_ns:
             due_ns, _, flow = heappop(arrivals)

@@ -53,7 +53,9 @@ async def update(
     client: Client, act: Update, new_id: str, now_ns: Callable[[], int]
 ) -> ObservedUpdate:
     """Send the update. Raises only errors that mean that it had no effect."""
-    update_id, invoked_ns, heard = act.update_id or new_id, now_ns(), None
+    update_id = act.update_id or new_id
+    invoked_ns = now_ns()
+    heard = None
     try:
         result = await client.get_handle(act.id).update_json(
             act.name, exact_json(act.arguments), id=update_id, timeout=ANSWER_SECONDS
@@ -69,8 +71,10 @@ async def update(
 
 async def send_with_key(client: Client, app: App, act: Keyed) -> ObservedKey:
     """Send a request with an idempotency key, as the HTTP API does."""
-    calls, values = EncodedCalls(client), list(act.arguments)
-    key, fingerprint = act.idempotency_key, fingerprint_of_act(act)
+    calls = EncodedCalls(client)
+    values = list(act.arguments)
+    key = act.idempotency_key
+    fingerprint = fingerprint_of_act(act)
     if isinstance(act, Start):
         definition = app.get(act.workflow, act.version)
         call = Call(act.workflow, definition.run.encode_json(values), Any, act.version)

@@ -208,7 +208,8 @@ class NodeClients:
         if not nodes:
             return await use(remote)
         machine, node = nodes[number // 2 % len(nodes)]
-        answer, scope = Promise[str](), trio.CancelScope()
+        answer = Promise[str]()
+        scope = trio.CancelScope()
 
         async def call() -> None:
             with scope:

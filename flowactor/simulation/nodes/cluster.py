@@ -308,7 +308,8 @@ class NodeCluster(Machines[NodeHost]):
         if number not in self._known_founders or self._has_taken_part(number):
             return False
         sound = {other for other in super().sound if not self._is_out(other)} - {number}
-        others, there = len(self._founders) - 1, self._known_founders & sound
+        others = len(self._founders) - 1
+        there = self._known_founders & sound
         is_told = 2 * sum(map(self._has_taken_part, there)) > others
         if number in self._late:
             return not is_told or self._has_met_others(number)
@@ -316,7 +317,8 @@ class NodeCluster(Machines[NodeHost]):
 
     def _has_met_others(self, number: int) -> bool:
         """True if this founder remembers other disks for the founders than the cluster does."""
-        node, topology = self.serving().get(number), self._checkers.topology.topology
+        node = self.serving().get(number)
+        topology = self._checkers.topology.topology
         known = {} if node is None else node.membership.disks
         nodes = {} if topology is None else topology.nodes
         return any(nodes[each].disk != disk for each, disk in known.items() if each in nodes)
@@ -336,7 +338,8 @@ class NodeCluster(Machines[NodeHost]):
         """True if this machine lost its disk, and its former node cannot be removed without risking
         a quorum.
         """
-        topology, node = self._checkers.topology.topology, NodeId(self._checkers.node_of(number))
+        topology = self._checkers.topology.topology
+        node = NodeId(self._checkers.node_of(number))
         return (
             topology is not None
             and self.machines[number].is_fresh
@@ -362,7 +365,8 @@ class NodeCluster(Machines[NodeHost]):
         if machine.life is not None or machine.held:
             return
         machine.lives += 1
-        runtime, name = self._runtime, f"{node}.{machine.lives}"
+        runtime = self._runtime
+        name = f"{node}.{machine.lives}"
         where = f"disk of node {node}"
         self.watch_writes(node, machine.disk)
         disk = SimulatedDisk(machine.disk, runtime.time, machine.clock, where)
@@ -499,8 +503,10 @@ class NodeCluster(Machines[NodeHost]):
         """Record that a process ended by itself. Restart it after ``restart_ns``, if given."""
         if not life.alive:
             return
-        number, time = machine.number, self._runtime.time
-        life.alive, machine.life = False, None
+        number = machine.number
+        time = self._runtime.time
+        life.alive = False
+        machine.life = None
         life.disk.close()
         self.network.kill(number)
         self._checkers.died(number)
@@ -517,7 +523,8 @@ class NodeCluster(Machines[NodeHost]):
 
     def take_down(self, node: int, why: str, *, power_cut: bool = False) -> None:
         """See ``Machines``."""
-        machine, state = self.machines[node], self._state_of(node)
+        machine = self.machines[node]
+        state = self._state_of(node)
         if machine.life is not None:
             joins = machine.seeds and (machine.is_fresh or state is NodeState.JOINING)
             self._checkers.marks["node killed while it joined"] += bool(joins)
@@ -527,7 +534,8 @@ class NodeCluster(Machines[NodeHost]):
     def kill(self, node: int, why: str, *, power_cut: bool = False) -> None:
         """See ``Machines``."""
         machine = self.machines[node]
-        life, machine.life = machine.life, None
+        life = machine.life
+        machine.life = None
         if life is None:
             return
         life.alive = False
@@ -579,7 +587,8 @@ class NodeCluster(Machines[NodeHost]):
                 self.lose_disk(node)
                 founded = self._checkers.topology.topology is not None
                 if founded or machine.seeds:
-                    machine.seeds, machine.lost = seeds, False
+                    machine.seeds = seeds
+                    machine.lost = False
                 else:  # there is no cluster to join yet, so it is a founder again
                     machine.lost = True
             case _:

@@ -85,7 +85,8 @@ class DisasterDrill:
 
     async def _make_backup(self, addresses: Sequence[str]) -> bool:
         """Make a backup and check its cut. Return False if it fails."""
-        checkers, before = self._context.checkers, dict(self._history.newest)
+        checkers = self._context.checkers
+        before = dict(self._history.newest)
         try:
             async with connect(
                 ",".join(addresses),
@@ -106,7 +107,8 @@ class DisasterDrill:
 
     async def lose_all_and_restore(self) -> None:
         """Replace the recovered cluster with a restored one, and wait until that is idle too."""
-        cluster, scenario = self._cluster, self._context.scenario
+        cluster = self._cluster
+        scenario = self._context.scenario
         while self._clients:  # noqa: ASYNC110  # virtual time
             await trio.sleep(LOOK_SECONDS)
         if not self._made:
@@ -144,7 +146,8 @@ class _RestoredCluster:
 
     async def run(self, store: MemoryStore, backup: Backup) -> None:
         """Restore the backup, let the cluster grow, and check it."""
-        runtime, first = self._runtime, NEW_MACHINES[0]
+        runtime = self._runtime
+        first = NEW_MACHINES[0]
         devices = {number: Device(runtime.random(f"disk {number}")) for number in NEW_MACHINES}
         for number, device in devices.items():
             self._old.watch_writes(number, device)
@@ -162,7 +165,8 @@ class _RestoredCluster:
         async with trio.open_nursery() as nursery:
             for number, device in devices.items():
                 disk = SimulatedDisk(device, runtime.time, self._clock, f"disk of node {number}")
-                life, chance = SimulatedProcess(number, disk), runtime.random(f"bodies {number}")
+                life = SimulatedProcess(number, disk)
+                chance = runtime.random(f"bodies {number}")
                 place = ProcessPlace(
                     life, self._world, runtime.time, chance, lambda *_: None, _cannot_exit
                 )
@@ -175,7 +179,9 @@ class _RestoredCluster:
             raise CheckFailed(failure.checker, f"{_AFTER}, {problem}")
 
     async def _live(self, life: SimulatedProcess) -> None:
-        number, scenario, keys = life.number, self._context.scenario, self._context.checkers.keys
+        number = life.number
+        scenario = self._context.scenario
+        keys = self._context.checkers.keys
         config = NodeConfig(
             data=Path(f"node-{number}"),
             listen=address_of(number),

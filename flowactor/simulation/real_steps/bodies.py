@@ -246,7 +246,8 @@ class RealBody:
 
     def _resume(self, action: Callable[[], object]) -> None:
         """Call ``action``, and block until the body ends or waits for the simulation again."""
-        outside, loop = self._outside, self._loop
+        outside = self._outside
+        loop = self._loop
 
         def go() -> None:
             action()

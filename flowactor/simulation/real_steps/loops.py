@@ -36,7 +36,8 @@ class RealLoop(trio.abc.Instrument):
     """
 
     def __init__(self, kind: LoopKind) -> None:
-        self.thread, self.has_ended = 0, False
+        self.thread = 0
+        self.has_ended = False
         self._kind: Final = kind
         self._when_idle: Final[list[Callable[[], None]]] = []
         self._passes = 0
@@ -132,7 +133,8 @@ class RealLoop(trio.abc.Instrument):
         """See ``trio.abc.Instrument``."""
         self._passes = self._passes + 1 if self._when_idle else 0
         if timeout != 0 or self._passes >= BUSY_PASSES_MAX:
-            due, self._when_idle[:] = self._when_idle[:], ()
+            due = self._when_idle[:]
+            self._when_idle[:] = ()
             for function in due:
                 function()
 

@@ -126,7 +126,9 @@ def simulate_real(
     if scenario.state is not None:  # first, so that the user can inspect what a failed run has left
         _reference(scenario, run_plainly, references)
     played = _play(scenario, run)
-    outcome, world, outside = played.outcome, played.world, played.outside
+    outcome = played.outcome
+    world = played.world
+    outside = played.outside
     if outcome.failure is not None or world is None:
         return outcome
     has_suffered = bool(outside.crashed or outside.repeated) and any(played.mishaps())
@@ -143,7 +145,9 @@ def simulate_real(
     has_raced = may_race and played.path != reference.played.path
     if reference.ignored is None or has_raced or outcome.marks.get(OUTCOME_UNKNOWN):
         return evolve(outcome, marks={**outcome.marks, NOT_COMPARED: 1})
-    cause, expected, found = _cause(outside), reference.played.state, played.state
+    cause = _cause(outside)
+    expected = reference.played.state
+    found = played.state
     if difference := describe_difference(expected or {}, found or {}, reference.ignored, cause):
         error = CheckFailed("state", difference)
     elif has_suffered and not may_race and (mishap := _new_mishap(reference.played, played)):
@@ -187,7 +191,8 @@ def _play(scenario: Scenario, run: Simulate) -> _Played:
             return _Played(outcome, outside, world)
         name = name_of(scenario.state)
         with blaming(f"the state function {name}"):
-            value, now_ns = outside.call(scenario.state), SystemClock().now_ns()
+            value = outside.call(scenario.state)
+            now_ns = SystemClock().now_ns()
             short = name.rpartition(".")[2]
             state = read_state(short if short.isidentifier() else "the state", value, now_ns / 1e9)
         return _Played(outcome, outside, world, state)

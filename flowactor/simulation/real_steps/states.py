@@ -111,7 +111,8 @@ class _Reader:
 
     def _is_recent(self, number: float | Decimal) -> bool:
         """In seconds, milliseconds, microseconds or nanoseconds."""
-        now, units = self._now_seconds, (1, 1e3, 1e6, 1e9)
+        now = self._now_seconds
+        units = (1, 1e3, 1e6, 1e9)
         return any(now - RECENT_SECONDS < float(number) / unit < now + 60 for unit in units)
 
 
@@ -181,7 +182,8 @@ def varying_columns(one: State, other: State) -> tuple[Ignored, Ignored]:
     """The columns that differ between two runs without faults: those that look generated, and those
     with other numbers, which may be measured, random, or left over from the earlier run.
     """
-    generated, measured = set[tuple[str, str]](), set[tuple[str, str]]()
+    generated = set[tuple[str, str]]()
+    measured = set[tuple[str, str]]()
     for name, column in columns_of(one) | columns_of(other):
         if name not in one or name not in other:
             continue
@@ -331,7 +333,8 @@ def _difference(
         return None
     if isinstance(expected, _Cell) or isinstance(found, _Cell):
         return f"{name} is {_shown(found)} instead of {_shown(expected)}", ""
-    extra, missing = after - before, before - after
+    extra = after - before
+    missing = before - after
     if after.total() == before.total():
         summary = f"{name} has {_rows(extra.total(), 'different ')}"
         return summary, _replacement(missing, extra)

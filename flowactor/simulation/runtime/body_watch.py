@@ -114,7 +114,8 @@ def bodies_watched(on_escape: Callable[[SimulationEscape], None]) -> Iterator[No
     """
     watch = _Watch(outside_lifespans(on_escape))
     open_resources = InlineSteps.open_resources
-    invoke, consume = StepCall.invoke, Interpreter.consume
+    invoke = StepCall.invoke
+    consume = Interpreter.consume
     owners_code: dict[str, WorkflowDefinition] = {}  # by run id
 
     async def watched_invoke(call: StepCall) -> bytes:
@@ -126,7 +127,8 @@ def bodies_watched(on_escape: Callable[[SimulationEscape], None]) -> Iterator[No
         await open_resources(steps, opens, *more)
 
     def watched_consume(interpreter: Interpreter, work: Any) -> None:
-        run_id, code = interpreter.info.run_id, interpreter.definition
+        run_id = interpreter.info.run_id
+        code = interpreter.definition
         if interpreter.live:
             owners_code[run_id] = code
         if interpreter.live or work.recorded is None or owners_code.get(run_id) is not code:
@@ -173,7 +175,8 @@ class _Watch(trio.abc.Instrument):
         """Watch the current task in this block, and the tasks that it starts. An asyncio body has
         a context of its own, so its Trio task is not recognized by ``IN_BODY``.
         """
-        mark, task = IN_BODY.set(True), trio.lowlevel.current_task()
+        mark = IN_BODY.set(True)
+        task = trio.lowlevel.current_task()
         if not self._bodies:
             trio.lowlevel.add_instrument(self)
         self._bodies[task] += 1
@@ -256,7 +259,8 @@ class _Watch(trio.abc.Instrument):
 
     def _check_entry(self, frame: FrameType, module: str) -> None:
         names, cure = PYTHON_ENTRIES[module]
-        code, caller = frame.f_code, frame.f_back
+        code = frame.f_code
+        caller = frame.f_back
         if code.co_name in names and caller is not None and top_package(caller) != "flowactor":
             self._refuse_anybody(frame, TARGETS[cure], cure)
 

@@ -70,7 +70,8 @@ class NodeClock(Clock):
         """See ``ports.Clock``. Schedules an event, which is cheaper than a cancel scope with a
         deadline. Sleeps by true time, as all deadlines do.
         """
-        task, awaited = trio.lowlevel.current_task(), True
+        task = trio.lowlevel.current_task()
+        awaited = True
 
         def wake() -> None:
             if awaited:

@@ -109,7 +109,8 @@ class LoopGuard:
         turns = 0 if scheduler is None else min(scheduler.loop_turns, LOOP_TURNS_MAX)
         progress = (self._steps(), turns)
         if progress != self._seen or self._is_suspended:
-            self._seen, self._looks = progress, 0
+            self._seen = progress
+            self._looks = 0
             return
         self._looks += 1
         if self._looks <= LOOKS:

@@ -47,7 +47,8 @@ _OWN_SOCKETS: Final = "trio._core._wakeup_socketpair"
 
 def use_of(method: Any, caller: FrameType) -> tuple[str, Cure] | None:
     """If a C method in ``C_METHODS`` reaches the outside world, return its name and the remedy."""
-    owner, name = getattr(method, "__self__", None), method.__name__
+    owner = getattr(method, "__self__", None)
+    name = method.__name__
     if name in _SENDS:
         is_socket = isinstance(owner, socket.socket)
         if is_socket and caller.f_globals.get("__name__") != _OWN_SOCKETS:

@@ -94,7 +94,9 @@ class VirtualClock(trio.abc.Clock, EventQueue):
         """Jump to the next event or deadline. Trio never has to sleep."""
         if is_idleness_awaited():
             return SHORT_REAL_SECONDS
-        heap, runnable, deadlines = self._heap, run_queue(), all_deadlines()
+        heap = self._heap
+        runnable = run_queue()
+        deadlines = all_deadlines()
         while heap and heap[0][0] <= deadline * NANOSECONDS:
             due_ns = heap[0][0]
             self._leap(due_ns, due_ns / NANOSECONDS)

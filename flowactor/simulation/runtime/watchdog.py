@@ -68,7 +68,8 @@ class StepWatchdog:
     def time_passed(self) -> None:
         """Virtual time has passed, so this is not a busy loop."""
         if self._gave_up is None:
-            bound, most = self.steps + self._limits.instant_steps_max, self._limits.steps_max
+            bound = self.steps + self._limits.instant_steps_max
+            most = self._limits.steps_max
             self._bound = bound if bound < most else most
 
     def stuck(self) -> None:

@@ -85,7 +85,8 @@ class WorldReader:
         healed = [at_ns for at_ns, name in self._phases if name in {HEALING, DONE}]
         last_ns = min([*healed, end_ns])
         told = self._bands or [self._planned(fault, last_ns) for fault in self._faults]
-        bands, rows = [], Rows(BAND_ROWS_MAX)
+        bands = []
+        rows = Rows(BAND_ROWS_MAX)
         for begin_ns, until_ns, word, source in sorted(told, key=lambda band: band[0]):
             if begin_ns > end_ns:
                 continue

@@ -107,7 +107,8 @@ def arrange(lanes: Iterable[Lane], struck: Collection[int], top: int) -> list[La
         top: top of the first lane.
     """
     places: list[LanePlace] = []
-    y, before = top, ""
+    y = top
+    before = ""
     for lane in lanes:
         kind, number = lane.key
         size = SIZES[kind]

@@ -80,8 +80,10 @@ class Timeline:
         end_ns = reading.last_ns
         bands = reading.world.bands(end_ns)
         lanes = reading.lanes(bands)
-        spans, points = reading.spans(bands), reading.points()
-        arrows, phases = reading.messages.finish(end_ns), reading.world.phases(end_ns)
+        spans = reading.spans(bands)
+        points = reading.points()
+        arrows = reading.messages.finish(end_ns)
+        phases = reading.world.phases(end_ns)
         moments = chain(
             (0, end_ns),
             (point.at_ns for point in points),

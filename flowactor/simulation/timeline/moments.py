@@ -82,7 +82,9 @@ def _failure(timeline: Timeline) -> Iterator[Moment]:
 
 
 def _span(span: Span, lane: Lane, timeline: Timeline) -> Iterator[Moment]:
-    begin_ns, end_ns, who = span.begin_ns, span.end_ns, lane.title
+    begin_ns = span.begin_ns
+    end_ns = span.end_ns
+    who = lane.title
     over = end_ns < timeline.end_ns
     match span.kind:
         case "role":
@@ -112,7 +114,8 @@ def _span(span: Span, lane: Lane, timeline: Timeline) -> Iterator[Moment]:
 
 
 def _point(point: Point, lanes: dict[LaneKey, Lane]) -> Iterator[Moment]:
-    who, details = lanes[point.lane].title, point.details
+    who = lanes[point.lane].title
+    details = point.details
     match point.kind:
         case "started":
             yield Moment(point.at_ns, f"{who} starts", "starts", node=point.node, state=UP)

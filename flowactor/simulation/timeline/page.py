@@ -82,7 +82,8 @@ def _failure(timeline: Timeline) -> str:
 
 
 def _data(timeline: Timeline) -> dict[str, Any]:
-    texts, fates = Texts(), Texts()
+    texts = Texts()
+    fates = Texts()
     numbers = {lane.key: number for number, lane in enumerate(timeline.lanes)}
     arrows = _arrows(timeline, texts, fates)
     axis = timeline.axis
@@ -187,7 +188,8 @@ def _arrows(timeline: Timeline, texts: Texts, fates: Texts) -> dict[str, Any]:
 
 def _deltas(times: Iterable[int]) -> list[int]:
     """Differences between consecutive times, which are shorter than the times."""
-    deltas, before = [], 0
+    deltas = []
+    before = 0
     for at_ns in times:
         deltas.append(at_ns - before)
         before = at_ns

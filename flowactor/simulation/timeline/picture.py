@@ -157,7 +157,8 @@ def _caption(ink: Ink, timeline: Timeline) -> int:
 
 
 def _wrapped(text: str, width: float) -> list[str]:
-    lines, line = [], ""
+    lines = []
+    line = ""
     for word in text.split():
         longer = f"{line} {word}".strip()
         if text_width(longer) > width and line:
@@ -232,7 +233,8 @@ def _names(ink: Ink, places: Sequence[LanePlace], top: int, bottom: int) -> None
         middle = place.y + min(place.height / 2, 13)
         x = EDGE
         if kind == NODE:
-            middle, x = place.bar_y + place.size.bar / 2, EDGE + 17
+            middle = place.bar_y + place.size.bar / 2
+            x = EDGE + 17
             ink.bar(f"swatch c{node}", EDGE, middle - 5, width=10, height=10, radius=3)
         room = NAMES_WIDTH - 16 - x
         title = "Faults" if kind == FAULTS else cut(place.lane.title, room * 0.66, 12.5)
@@ -293,7 +295,8 @@ def _apart(arrows: Sequence[Arrow]) -> tuple[list[Arrow], list[Arrow]]:
     if len(arrows) <= ARROWS_MAX:
         return list(arrows), []
     kinds = Counter(arrow.what for arrow in arrows)
-    rare, drawn = set(), 0
+    rare = set()
+    drawn = 0
     for what, times in sorted(kinds.items(), key=lambda kind: (kind[1], kind[0])):
         drawn += times
         if drawn <= RARE_ARROWS_MAX:

@@ -148,7 +148,9 @@ def _clock(at_ns: int, step_ns: int) -> str:
     whole = at_ns // SECOND
     if step_ns < 60 * SECOND and at_ns < 3600 * SECOND:
         return f"{whole}.{part} s" if part else f"{whole} s"
-    days, hours, minutes = whole // 86400, whole // 3600 % 24, whole // 60 % 60
+    days = whole // 86400
+    hours = whole // 3600 % 24
+    minutes = whole // 60 % 60
     text = f"{hours}:{minutes:02}:{whole % 60:02}" + (f".{part}" if part else "")
     return f"{days} d {text}" if days else text
 

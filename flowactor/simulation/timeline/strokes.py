@@ -78,7 +78,8 @@ class Strokes:
             x0, x1 = self._extent(band.begin_ns, band.end_ns)
             later = (other.begin_ns for other in bands[position + 1 :] if other.row == band.row)
             after = next(map(self._scale.x, later), self._scale.right)
-            y, height = place.row_y(band.row), place.size.row - 3
+            y = place.row_y(band.row)
+            height = place.size.row - 3
             self._ink.raw(f'<g class="{band.family}">')
             self._ink.bar("fault", x0, y, x1 - x0, height, 3)
             inside = max(x0, self._scale.left) + 6
@@ -109,7 +110,8 @@ class Strokes:
             vote = " vote" if "vote" in arrow.what.lower() else ""
             if lost:
                 share = min(0.6, LOST_LENGTH / abs(y1 - y0))
-                x1, y1 = x0 + (x1 - x0) * share, y0 + (y1 - y0) * share
+                x1 = x0 + (x1 - x0) * share
+                y1 = y0 + (y1 - y0) * share
                 crosses.append(f"M{number(x1 - 3)} {number(y1 - 3)}l6 6m0 -6l-6 6")
             elif arrow.fate != "in flight":
                 heads[vote].append(_head(x0, y0, x1, y1))
@@ -184,7 +186,8 @@ class Strokes:
         self._ink.bar(look, x0, y, x1 - x0, height, min(3, (x1 - x0) / 3))
         if span.kind == "step":
             self._step_marks(style, x0, x1, y, height)
-        begin, end = max(x0, self._scale.left) + (11 if span.kind == "owner" else 6), x1
+        begin = max(x0, self._scale.left) + (11 if span.kind == "owner" else 6)
+        end = x1
         if span.kind == "role":
             begin, end = self._clear_of_absences(span.lane, begin, x1)
         end -= 11 if span.kind == "step" and style != "completed" else 3
@@ -210,7 +213,8 @@ class Strokes:
 
     def _beside(self, span: Span, x0: float, x1: float, next_ns: int | None) -> None:
         """Write the name of a short span behind it, if there is space before the next one."""
-        row, place = (span.lane, span.row, span.kind), self._places[span.lane]
+        row = (span.lane, span.row, span.kind)
+        place = self._places[span.lane]
         shortest = [*labels_of(span.kind, span.form, span.details)][-1:]
         limit = self._scale.right if next_ns is None else self._scale.x(next_ns) - 4
         limit = min(limit, x1 + self._scale.room_after(x1))
@@ -235,7 +239,8 @@ class Strokes:
 
     def _step_marks(self, style: str, x0: float, x1: float, y: float, height: float) -> None:
         self._ink.bar("step-edge", x0, y, min(2.5, (x1 - x0) / 3), height)
-        x, middle = x1 - 8, y + height / 2
+        x = x1 - 8
+        middle = y + height / 2
         if x1 - x0 >= 12 and style == "failed":
             self._ink.path("bad", f"M{number(x - 2)} {number(middle - 3)}l6 6m0 -6l-6 6")
         if x1 - x0 >= 12 and style == "cut":
@@ -283,7 +288,9 @@ class Strokes:
                 self._mark(point, x, place)
 
     def _mark(self, point: Point, x: float, place: LanePlace) -> None:
-        ink, colour, at = self._ink, f"c{point.node}", number(x)
+        ink = self._ink
+        colour = f"c{point.node}"
+        at = number(x)
         bar = place.size.bar
         middle = place.bar_y + bar / 2
         match point.kind:
@@ -347,7 +354,9 @@ def _torn(x: float, top: int, bottom: int) -> list[str]:
 
 def _head(x0: float, y0: float, x1: float, y1: float) -> str:
     length = hypot(x1 - x0, y1 - y0) or 1
-    ux, uy = (x1 - x0) / length, (y1 - y0) / length
-    bx, by = x1 - ux * 6, y1 - uy * 6
+    ux = (x1 - x0) / length
+    uy = (y1 - y0) / length
+    bx = x1 - ux * 6
+    by = y1 - uy * 6
     corners = ((x1, y1), (bx - uy * 2.4, by + ux * 2.4), (bx + uy * 2.4, by - ux * 2.4))
     return "M" + "L".join(f"{number(x)} {number(y)}" for x, y in corners) + "z"

@@ -230,7 +230,8 @@ class Fleet:
     def _start(self, machine: _Machine) -> None:
         if machine.life is not None or machine.held or not self._is_open:
             return
-        runtime, plan = self._runtime, self.plan
+        runtime = self._runtime
+        plan = self.plan
         watched = WatchedWorker(machine.name, machine.label, plan.slots, plan.lease_seconds)
         life = machine.life = _Process(machine.number, watched)
         machine.lives += 1
@@ -249,7 +250,8 @@ class Fleet:
             entropy=SeededEntropy(runtime.random(name)),
         )
         worker._probe = _Probe(life, self._checkers, runtime.fail)  # noqa: SLF001  # not for users
-        chance, exited = runtime.random(f"bodies of {name}"), partial(self._exited, machine)
+        chance = runtime.random(f"bodies of {name}")
+        exited = partial(self._exited, machine)
         place = ProcessPlace(life, self._world, runtime.time, chance, self._point, exited)
         self._checkers.write(machine.number, Kind.WORKER, machine.name)
         with runtime.processes.of(machine.number), at_place(place):
@@ -265,7 +267,8 @@ class Fleet:
                 self._runtime.fail(error)
 
     def _kill(self, machine: _Machine, why: str) -> None:
-        life, machine.life = machine.life, None
+        life = machine.life
+        machine.life = None
         if life is None:
             return
         life.alive = False
@@ -298,7 +301,8 @@ class Fleet:
     def _look(self) -> None:
         if not self._is_open:
             return
-        time, is_paused = self._runtime.time, self._runtime.processes.is_paused
+        time = self._runtime.time
+        is_paused = self._runtime.processes.is_paused
         time.at(time.now_ns + round(LOOK_SECONDS * NANOSECONDS), self._look)
         pools = self._site.pools()
         for pool in pools.values():

@@ -105,7 +105,8 @@ def _used_by(function: FunctionType) -> Iterator[object]:
     if _is_standard(module) or module.startswith("flowactor."):
         return
     names = dict.fromkeys(names_in(function.__code__))
-    scopes, seen = [function.__globals__], {module}
+    scopes = [function.__globals__]
+    seen = {module}
     for scope in scopes:  # grows with each module that the code names
         for value in (scope[name] for name in names if name in scope):
             if not issubclass(type(value), ModuleType):

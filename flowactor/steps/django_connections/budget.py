@@ -237,12 +237,14 @@ class _Budget:
         """Ask the server for its usage over the connection that a step has just got."""
         is_new = claim.session is None or claim.session.idle_since is None
         with self._lock:
-            count, now = len(self.holders), monotonic()
+            count = len(self.holders)
+            now = monotonic()
             may_rise = is_new and count >= self._allowed() > self._usage.own
             is_due = claim.is_probe or may_rise or now - self._read_at > _READING_SECONDS
             if self.pool_size or count < CONNECTIONS_MIN or not is_due:
                 return
-            own, self._read_at = self._count_open(), now
+            own = self._count_open()
+            self._read_at = now
         usage = Usage(*_read_usage(connection), own)
         with self._lock:
             if self._read_at == now:  # otherwise a later reading counts
@@ -250,7 +252,8 @@ class _Budget:
             self._admit()
 
     def _allowed(self) -> int:
-        holders, long_ago = list(self.holders.values()), monotonic() - CONNECTIONS_LONG_SECONDS
+        holders = list(self.holders.values())
+        long_ago = monotonic() - CONNECTIONS_LONG_SECONDS
         long_held = sum([each.since < long_ago for each in holders])
         if self.pool_size:
             return self.pool_size if long_held == len(holders) else max(1, self.pool_size - 1)
@@ -278,7 +281,9 @@ class _Budget:
         if queue:
             self.waiters[line] = queue
         if not claim.is_cancelled:
-            claim.since, claim.is_probe, claim.is_extra = monotonic(), is_probe, is_extra
+            claim.since = monotonic()
+            claim.is_probe = is_probe
+            claim.is_extra = is_extra
             self.holders[id(claim.connection())] = claim
             claim.is_admitted = True
         claim.news.put(None)

@@ -58,7 +58,8 @@ def _give_up(connection: Any, *, may_reuse: bool) -> None:
         del db.connections[connection.alias]
     elif connection.in_atomic_block:  # Django never closes an in-memory database
         connection.in_atomic_block = False
-        connection.savepoint_ids, connection.atomic_blocks = [], []
+        connection.savepoint_ids = []
+        connection.atomic_blocks = []
         connection.rollback()
         connection.set_autocommit(connection.settings_dict["AUTOCOMMIT"])
 

@@ -113,7 +113,8 @@ class Spares:
         """Let Django connect, with a spare session if there is one. Returns the session if it may
         be passed on.
         """
-        sessions, open_new = list[Session](), connection.get_new_connection
+        sessions = list[Session]()
+        open_new = connection.get_new_connection
 
         def take_or_open(parameters: dict[str, Any]) -> Any:
             settings = (dict(parameters), dict(connection.settings_dict["OPTIONS"]))
@@ -176,7 +177,8 @@ class Spares:
 
 def reset_for_the_pool(connection: Any) -> None:
     """Reset a connection before it returns to Django's pool, which would pass its state on."""
-    driver, options = connection.connection, connection.settings_dict["OPTIONS"]
+    driver = connection.connection
+    options = connection.settings_dict["OPTIONS"]
     # Django sets these only when the pool opens a connection.
     initial = {"TimeZone": connection.timezone_name, "role": options.get("assume_role")}
     with suppress(connection.Database.Error):

@@ -197,7 +197,9 @@ class WorkerConformance:
 
     async def test_jobs_run_in_order(self, world: WorkerWorld) -> None:
         """Jobs run one after another, and their outcomes arrive in the same order."""
-        worker, ran, found = world.worker("test"), list[int](), list[Any]()
+        worker = world.worker("test")
+        ran = list[int]()
+        found = list[Any]()
 
         def job(number: int) -> int:
             ran.append(number)
@@ -212,7 +214,8 @@ class WorkerConformance:
 
     async def test_jobs_submitted_by_done_keep_their_order(self, world: WorkerWorld) -> None:
         """Several jobs that are submitted by one ``done`` run in the order of submission."""
-        worker, found = world.worker("test"), list[Any]()
+        worker = world.worker("test")
+        found = list[Any]()
 
         def done(_: Any) -> None:
             for number in range(10):
@@ -225,7 +228,8 @@ class WorkerConformance:
 
     async def test_an_error_is_an_outcome(self, world: WorkerWorld) -> None:
         """If a job raises, ``done`` gets the exception, and the next job runs."""
-        worker, found = world.worker("test"), list[Any]()
+        worker = world.worker("test")
+        found = list[Any]()
         worker.submit(lambda: 1 // 0, found.append)
         worker.submit(lambda: 2, found.append)
         await world.until(lambda: len(found) == 2)
@@ -237,7 +241,8 @@ class WorkerConformance:
         """A long chain of jobs, each submitted by the previous ``done``, does not exhaust the
         stack.
         """
-        worker, found = world.worker("test"), list[int]()
+        worker = world.worker("test")
+        found = list[int]()
 
         def done(number: Any) -> None:
             found.append(number)
@@ -253,7 +258,8 @@ class WorkerConformance:
         """When ``close`` returns, all jobs have run and all ``done`` functions were called,
         including jobs that a ``done`` submitted meanwhile.
         """
-        worker, found = world.worker("test"), list[int]()
+        worker = world.worker("test")
+        found = list[int]()
 
         def done(number: Any) -> None:
             found.append(number)
@@ -423,7 +429,9 @@ class LogStoreConformance:
         with closing(open_log()) as store:
             store.found(ONE, members(1))
             store.persist([(ONE, write(*log, hard_state=state()))])
-            founding, four, nine = (members(1), 0), (members(1, 2), 4), (members(1, 2, 3), 9)
+            founding = (members(1), 0)
+            four = (members(1, 2), 4)
+            nine = (members(1, 2, 3), 9)
             expected = {3: founding, 4: four, 8: four, 9: nine, 10: (members(7), 10)}
             for applied, newest in expected.items():
                 found = store.recover(ONE, applied, 0)

@@ -473,7 +473,8 @@ class GuardedTransportConformance(_Suite):
         async with trio.open_nursery() as nursery:
             address = await world.serve(nursery, echo, server)
             transport = world.transport()
-            first, second = await transport.dial(address), await transport.dial(address)
+            first = await transport.dial(address)
+            second = await transport.dial(address)
             with pytest.raises(Unavailable, match=r"takes no more connections: .*limit"):
                 await transport.dial(address)
             await first.aclose()

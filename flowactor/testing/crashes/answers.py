@@ -145,7 +145,8 @@ class StandInCall:
         """Mark the call as executing, so that nested observers can see it, and save its
         exception.
         """
-        token, self.is_open = ENCLOSING.set((*ENCLOSING.get(), self)), True
+        token = ENCLOSING.set((*ENCLOSING.get(), self))
+        self.is_open = True
         try:
             yield
         except Exception as error:

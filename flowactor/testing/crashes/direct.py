@@ -89,10 +89,12 @@ class _DirectCall:
     def attempt(self, args: Any, kwargs: Any) -> Iterator[tuple[Any, Any]]:
         """Surround the next attempt. A retry gets its arguments as they were at the start."""
         __tracebackhide__ = True
-        attempt, error = next(self._attempts), None
+        attempt = next(self._attempts)
+        error = None
         self.current = attempt
         attempt.parent = _ENQUEUED_BY.get()
-        args, kwargs = map(as_argument, args), {x: as_argument(kwargs[x]) for x in kwargs}
+        args = map(as_argument, args)
+        kwargs = {x: as_argument(kwargs[x]) for x in kwargs}
         token = _ENQUEUED_BY.set(None)
         try:
             if attempt.may_repeat:

@@ -214,7 +214,8 @@ class ObservedAttempt:
 
     def _finish_earlier(self) -> None:
         """Record the pending effect of ``lasts_until_next``, which may be the crash point."""
-        unfinished, self._unfinished = self._unfinished, None
+        unfinished = self._unfinished
+        self._unfinished = None
         if unfinished and not self.is_dead and self.recorder.record(self, *unfinished):
             self.die()
 

@@ -98,7 +98,8 @@ def kind_of(name: str) -> Kind:
     of a gRPC stub are capitalized too.
     """
     owner, _, last = name.rpartition(".")
-    last, is_rpc = last.strip("_"), owner.lower().removesuffix("()").endswith("stub")
+    last = last.strip("_")
+    is_rpc = owner.lower().removesuffix("()").endswith("stub")
     if (last[:1].isupper() and not is_rpc) or _CONSOLE.fullmatch(name):
         return "reads"
     words = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", last).lower()
@@ -217,10 +218,12 @@ def begin(
         is_same = name.rpartition(".")[2].endswith(written.rpartition(".")[2])
         if written and not hasattr(builtins, written) and (is_same or kind_of(name) == "unknown"):
             name = written.removeprefix("self.")
-        kind, given = kind_of(name), arguments()
+        kind = kind_of(name)
+        given = arguments()
         effect = _effect_of(f"{name}()", kind, given)
     if request := _request_in(name, given):
-        headers, body = given.get("headers"), given.get("json") or given.get("data")
+        headers = given.get("headers")
+        body = given.get("json") or given.get("data")
         effect = http.request(*request, headers if isinstance(headers, dict) else {}, body)
     if kind == "unknown" and any(each.source == "live" for each in ENCLOSING.get()):
         return None  # a helper of a fake
@@ -266,7 +269,8 @@ def _recorded(call: StandInCall, effect: Effect | None, *, is_direct: bool) -> I
     """Record the effect when the stand-in returns. If the attempt dies here, raise ``Crash`` only
     if the app made the call directly. A library is first allowed to finish what it is doing.
     """
-    attempt, error = call.attempt, None
+    attempt = call.attempt
+    error = None
     try:
         yield
     except Exception as raised:  # noqa: BLE001  # it is raised below

@@ -126,7 +126,8 @@ class CrashTest:
         """Join the reports that fail the test, with lost work first. Known findings are left out,
         unless the user has asked for one point with ``--crash-point``.
         """
-        option, pairs = self._config.option, zip(result.findings, result.reports, strict=True)
+        option = self._config.option
+        pairs = zip(result.findings, result.reports, strict=True)
         return "\n\n".join(
             text
             for each, text in sorted(pairs, key=lambda x: findings.KINDS.index(x[0].kind))
@@ -164,7 +165,8 @@ class CrashTest:
         """Run the test again with faults at ``targets``. ``seconds`` is how long the first trial
         took, from which the watchdog derives its timeout.
         """
-        trial, cached = Trial(targets, first, self._harmless), django.cached_keys()
+        trial = Trial(targets, first, self._harmless)
+        cached = django.cached_keys()
         trial.answers_reads = answers_reads
         if (timeout := self._timeout) is not None:  # each repetition gets the whole time
             item.config.hook.pytest_timeout_cancel_timer(item=item)
@@ -201,7 +203,8 @@ class CrashTest:
         if (trial := self._trial) is None or fixturedef.scope == "function":
             yield
             return
-        before, trial.is_in_wide_fixture = trial.is_in_wide_fixture, True
+        before = trial.is_in_wide_fixture
+        trial.is_in_wide_fixture = True
         yield
         trial.is_in_wide_fixture = before
 
@@ -251,7 +254,8 @@ class CrashTest:
         if (fakes.find_fake_classes() or first.real_savepoints) and not HOSTS.remote:
             again = self._repeat(item, first, seconds)
             first = first if again.error else again
-        judge, refusal = verdicts.Judge(first, options.ignore), ""
+        judge = verdicts.Judge(first, options.ignore)
+        refusal = ""
         try:
             if not HOSTS.remote:
                 self._crash(item, first, judge, seconds, result)
@@ -288,7 +292,8 @@ class CrashTest:
         seconds: float,
         result: Result,
     ) -> None:
-        names, wanted = _names_of(first.points), self._config.getoption("crash_point")
+        names = _names_of(first.points)
+        wanted = self._config.getoption("crash_point")
         paths = paths_of(first)
         if wanted:
             points = [each for each in first.points if names[each] == wanted]
@@ -434,13 +439,15 @@ def _unless_repeated(subtest: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _listed(item: pytest.Item, first: Trial, point: Point, name: str, verdict: str) -> str:
-    site, side = first.points[point], "before" if point.kind == "overlap" else "after"
+    site = first.points[point]
+    side = "before" if point.kind == "overlap" else "after"
     return f"{item.nodeid} {name} {side} {site.what} ({site.line}) {verdict}"
 
 
 def _names_of(points: Sequence[Point] | dict[Point, Any]) -> dict[Point, str]:
     """Names for ``--crash-point`` that do not depend on the order of concurrent steps."""
-    counts, names = Counter[str](), {}
+    counts = Counter[str]()
+    names = {}
     for point in sorted(points):
         prefix = f"{point.place.step}:{'overlap' * (point.kind == 'overlap')}"
         counts[prefix] += 1

@@ -119,7 +119,8 @@ def _is_helping_cleanup(caller: FrameType) -> bool:
     if not is_test_file(caller.f_code.co_filename) and not isinstance(sys.exception(), Crash):
         return False
     for frame in takewhile(lambda each: not begins_step(each), callers()):
-        code, is_generic = frame.f_code, frame.f_globals.get("__name__") == "contextlib"
+        code = frame.f_code
+        is_generic = frame.f_globals.get("__name__") == "contextlib"
         is_cleanup = code.co_name in _CLEANUP or code.co_name in _IMPLICIT_CLEANUP
         if is_cleanup and not is_generic and not is_users_file(code.co_filename):
             return True
@@ -128,7 +129,8 @@ def _is_helping_cleanup(caller: FrameType) -> bool:
 
 def _enters_other_code(frame: FrameType, caller: FrameType) -> bool:
     """False for the app's own functions, and for a coroutine that continues what it has begun."""
-    code, file = frame.f_code.co_code, frame.f_code.co_filename
+    code = frame.f_code.co_code
+    file = frame.f_code.co_filename
     # The low two bits of the argument of RESUME are 0 only at the start of a function.
     if code[frame.f_lasti] != _RESUME or code[frame.f_lasti + 1] & 3:
         return False
@@ -166,7 +168,9 @@ def tasks_stopped_when_dead(attempt: ObservedAttempt) -> Iterator[None]:
     if task is None:
         yield
         return
-    loop, before, cancelled = task.get_loop(), asyncio.all_tasks(), list[bool]()
+    loop = task.get_loop()
+    before = asyncio.all_tasks()
+    cancelled = list[bool]()
 
     def cancel() -> None:
         if not attempt.has_ended:

@@ -81,7 +81,8 @@ class Summary:
         """Also true for a test that no longer exists."""
         if test in self._ran:
             return test in self._results and self._results[test].is_complete
-        file, config = test.partition("::")[0], self._config
+        file = test.partition("::")[0]
+        config = self._config
         is_filtered = any(config.getoption(x, None) for x in _FILTERS) or "::" in str(config.args)
         has_file_run = not is_filtered and any(x.startswith(f"{file}::") for x in self._ran)
         return has_file_run or not (config.rootpath / file).exists()

@@ -204,7 +204,8 @@ class Trial:
         it.
         """
         place = self._place_of(call, info)
-        attempt, outcome = self._attempt_at(place, step.declared.function), None
+        attempt = self._attempt_at(place, step.declared.function)
+        outcome = None
         self.is_on_node = True
         if step.is_at_most_once:
             self._at_most_once.add(place)
@@ -275,7 +276,8 @@ class Trial:
     ) -> Iterator[ObservedAttempt]:
         """The attempts of a call that the test makes itself."""
         with self._lock:
-            call, self.steps[name] = self._counts[name], advice
+            call = self._counts[name]
+            self.steps[name] = advice
             self._counts[name] += 1
         for number in count(1):
             if self.has_timed_out:
@@ -304,7 +306,8 @@ class Trial:
     @contextmanager
     def living(self, attempt: ObservedAttempt, function: Any) -> Iterator[None]:
         """Surround the body of an attempt, and its hooks."""
-        attempt.thread, self.alive[attempt] = threading.get_ident(), None
+        attempt.thread = threading.get_ident()
+        self.alive[attempt] = None
         is_threaded = attempt.may_repeat and attempt.place in self._threaded
         tokens = IS_COVERED.set(False), ENCLOSING.set(())  # an eager task runs inside another
         try:
@@ -496,7 +499,8 @@ def _without(sites: list[Site], others: list[Site]) -> list[Site]:
     """Subtract ``others`` from ``sites``, counting duplicates. Sites are compared by their line and
     the first word of their description, because the rest may contain a generated name.
     """
-    counts, left = Counter((x.what.split()[0], x.line) for x in others), []
+    counts = Counter((x.what.split()[0], x.line) for x in others)
+    left = []
     for site in sites:
         key = (site.what.split()[0], site.line)
         counts[key] -= 1

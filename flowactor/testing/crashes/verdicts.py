@@ -151,7 +151,8 @@ class Judge:
         self._ignored |= generated | measured
         if difference := states.describe_difference(one, other, self._ignored):
             raise NotRepeatableError(f"a second run leaves other data: {difference}")
-        self._previous, self._has_learned = state, True
+        self._previous = state
+        self._has_learned = True
 
     def symptoms(self, trial: Trial) -> list[Symptom]:
         """The symptoms that a fault has left, the most direct damage first. Call this once for each
@@ -165,7 +166,8 @@ class Judge:
             # It may have had its effect or not, and its workflow gets an error.
             waits = Symptom("the wait", trial.stuck, (_FIX_OF_WAITING,), is_loss=True)
             return [waits] if trial.has_timed_out else []
-        advice, surplus = _advice(trial), [each for each in found if each.is_surplus]
+        advice = _advice(trial)
+        surplus = [each for each in found if each.is_surplus]
         outcome = self._other_outcome(trial)
         stuck = trial.stuck or (outcome if advice is STEP and "` then raises" in outcome else "")
         skips = bool(trial.skipped())
@@ -185,7 +187,8 @@ class Judge:
                 reason = re.sub("` then returns .*", "` then returns another value", reason)
                 self.notes.append(f"after a crash, the test stops early, because {reason}")
         elif trial.error:
-            text, is_loss = f"the test failed: {trial.error}", skips and not _has_loss(found)
+            text = f"the test failed: {trial.error}"
+            is_loss = skips and not _has_loss(found)
             if found and not (is_loss and misses_call):
                 found.append(Symptom("", text))
             else:
@@ -210,7 +213,8 @@ class Judge:
         """Describe how the retry of a direct call has ended, if that is not as usual."""
         for point in trial.struck:
             call = point.place._replace(attempt=0)
-            usual, found = self._first.outcomes.get(call, ""), trial.outcomes.get(call, "")
+            usual = self._first.outcomes.get(call, "")
+            found = trial.outcomes.get(call, "")
             is_same_error = usual.startswith("raises") and found.startswith(usual.partition(":")[0])
             if found and found != usual and not is_same_error:
                 return f"{_advice(trial).noun} `{call.step}` then {found}"
@@ -271,7 +275,8 @@ class Judge:
             if not is_lost and (found[what] == expected[what] or self._is_harmless(what)):
                 continue
             sent = _first_sent(what, trial, self._first)
-            line, effect = sent.line.partition(", called")[0], sent.effect
+            line = sent.line.partition(", called")[0]
+            effect = sent.effect
             if isinstance(effect, Uncertain) and not (is_lost and effect.is_write):
                 self.uncertain[
                     f"{line}: after a crash, {what} is {'skipped' if is_lost else 'repeated'}, and"
@@ -336,10 +341,8 @@ class Judge:
                     continue
                 found = 0
             if found < expected or (found > expected and not self._is_harmless(name)):
-                text, is_loss = (
-                    f"{name} gained {found} rows instead of {expected}",
-                    found < expected,
-                )
+                text = f"{name} gained {found} rows instead of {expected}"
+                is_loss = found < expected
                 fixes = self._for_loss(trial) if is_loss else _advice(trial).for_store(name, 1)
                 yield Symptom(name, text, fixes, is_loss=is_loss)
 
@@ -371,7 +374,8 @@ class Judge:
         retry has skipped an effect, or has moved on to another item.
         """
         expected, found = self._comparable(self._first.state), self._comparable(trial.state)
-        skipped, advice = trial.skipped(), _advice(trial)
+        skipped = trial.skipped()
+        advice = _advice(trial)
         for name in sorted(expected.keys() | found.keys()):
             gain = states.size_of(found, name) - states.size_of(expected, name)
             one, other = ({name: each.get(name, [])} for each in (expected, found))
@@ -492,7 +496,8 @@ def _possible(trial: Trial, symptoms: list[Symptom]) -> list[Symptom]:
 def finding_of(first: Trial, trial: Trial, symptoms: list[Symptom], test: str) -> findings.Finding:
     """The line for the summary, and the keys for the file of known findings."""
     [(point, site)] = trial.struck.items()
-    advice, kind = _advice(trial), kind_of(trial, symptoms)
+    advice = _advice(trial)
+    kind = kind_of(trial, symptoms)
     step = f"{advice.noun} `{point.place.step}`"
     if kind == findings.NOTE:
         rest = _listed([site, *trial.prevented()] if point.kind == "effect" else [])

@@ -50,7 +50,8 @@ async def result(versions: Sequence[WorkflowDefinition], exchange: Exchange) -> 
     """Get the result of a run, or wait for it."""
     view = await _run_of_type(versions[-1].name, exchange)
     definition = next((x for x in versions if x.version == view.version), versions[-1])
-    run, left = (view.workflow_id, view.run_id), exchange[parameters.RESULT_WAIT]
+    run = (view.workflow_id, view.run_id)
+    left = exchange[parameters.RESULT_WAIT]
     ended = await exchange.calls.status(run, min(left, POLL_SECONDS))
     while ended.status.is_open and (left := left - POLL_SECONDS) > 0:
         ended = await exchange.calls.status(run, min(left, POLL_SECONDS))
@@ -85,8 +86,10 @@ async def call_handler(
         except NotFound:
             await exchange.arguments(handler.signature)  # a wrong body is reported first
             raise
-        run, handler = (view.workflow_id, view.run_id), versions.get(view.version, handler)
-    arguments, calls = await exchange.arguments(handler.signature), exchange.calls
+        run = (view.workflow_id, view.run_id)
+        handler = versions.get(view.version, handler)
+    arguments = await exchange.arguments(handler.signature)
+    calls = exchange.calls
     key = exchange[parameters.IDEMPOTENCY_KEY]
     fingerprint = await exchange.fingerprint() if key else b""
     if handler.kind is HandlerKind.SIGNAL:
@@ -136,7 +139,8 @@ async def control(kind: type[RunControl], exchange: Exchange) -> Response:
 async def show_run(exchange: Exchange) -> Response:
     """Get the status of a run or an actor, and what it is waiting for."""
     handle = exchange.client.get_handle(exchange[parameters.ANY_ID], exchange[parameters.RUN])
-    view, failure = await handle.describe(), None
+    view = await handle.describe()
+    failure = None
     if view.status is RunStatus.FAILED:
         failure = (await exchange.calls.status((view.workflow_id, view.run_id), 0)).failure
     variables = {name: readable_json(value) for name, value in view.variables}
@@ -145,7 +149,8 @@ async def show_run(exchange: Exchange) -> Response:
 
 async def list_runs(exchange: Exchange) -> Response:
     """List runs, newest first."""
-    after, limit = None, exchange[parameters.LIMIT]
+    after = None
+    limit = exchange[parameters.LIMIT]
     if text := exchange[parameters.PAGE]:
         started_ns, run_id, workflow_id = text.split(":", 2)
         after = ListPlace(int(started_ns), workflow_id, run_id)

@@ -171,7 +171,8 @@ class Api:
         except WorldError as error:  # its message describes the cluster
             raise type(error)("the promise cannot be resolved right now: retry later") from None
         if not is_known:
-            remote, what = remote_of(request, "HTTP API"), f"POST {PROMISE_PATH}"
+            remote = remote_of(request, "HTTP API")
+            what = f"POST {PROMISE_PATH}"
             await self._visitors.report(
                 AccountRefused("unknown", "none", remote, what, "", _UNKNOWN)
             )
@@ -200,7 +201,8 @@ class Api:
 
     async def _admit(self, request: Request, path: str, operation: Operation | None) -> Account:
         """Return the caller, or report and raise ``Forbidden``."""
-        account, origin = self._caller_of(request, path), request.headers.get("origin")
+        account = self._caller_of(request, path)
+        origin = request.headers.get("origin")
         what = f"{request.method} {path:.200}"
         try:
             if account is None:

@@ -33,7 +33,9 @@ def document_of(
     app: App, operations: Iterable[Operation], *, has_tokens: bool, webhooks: bool
 ) -> dict[str, Any]:
     """The document without its ``servers``, which depend on the request."""
-    schemas, paths, ids = Schemas(PREFIX), {}, set[str]()
+    schemas = Schemas(PREFIX)
+    paths = {}
+    ids = set[str]()
     for operation in operations:
         described = {"operationId": _new_id(operation, ids)} | _described(operation, schemas)
         is_promise = operation.path == PROMISE_PATH

@@ -35,7 +35,8 @@ async def stream(exchange: Exchange) -> ASGIApp:
     first = await exchange.calls.stream(
         (workflow_id, exchange[parameters.RUN] or ""), name, after, 0
     )
-    run, seconds = (workflow_id, first.run_id), API_KEEPALIVE_SECONDS if follows else 0
+    run = (workflow_id, first.run_id)
+    seconds = API_KEEPALIVE_SECONDS if follows else 0
 
     async def respond(_scope: Scope, _receive: Receive, send: Send) -> None:
         async def write(text: str, *, is_last: bool = False) -> None:
@@ -43,7 +44,8 @@ async def stream(exchange: Exchange) -> ASGIApp:
             await send({"type": "http.response.body", **body})
 
         await send({"type": "http.response.start", "status": HTTPStatus.OK, "headers": [*_HEADERS]})
-        page, offset = first, after
+        page = first
+        offset = after
         try:
             while True:
                 await write(_events_of(page, offset) or _COMMENT)

@@ -98,7 +98,8 @@ _CHANGED: Final = _ok("Done. `changed` is false if there was nothing to do.", "C
 
 def _start_and_result(versions: Sequence[WorkflowDefinition]) -> list[Operation]:
     definition = versions[-1]
-    name, run = definition.name, definition.run
+    name = definition.name
+    run = definition.run
     start = Operation(
         "/start",
         f"Start a run of {name}.\n\n{_text_of(run.function) or _text_of(definition.cls)}",
@@ -138,7 +139,8 @@ def _handler(
     definition: WorkflowDefinition, versions: Mapping[int, HandlerDefinition]
 ) -> Operation:
     handler = versions[max(versions)]
-    kind, returns = handler.kind, handler.signature.returns
+    kind = handler.kind
+    returns = handler.signature.returns
     run = (p.KEY,) if isinstance(definition, ActorDefinition) else (p.ID, p.RUN)
     more = {
         HandlerKind.SIGNAL: (p.IDEMPOTENCY_KEY,),

@@ -65,13 +65,16 @@ class Parameter:
         pattern, wanted, parse = _FORMS[schema["type"]]
         value: Any = parse(text) if re.fullmatch(pattern, text) else None
         if "enum" in schema and value not in schema["enum"]:
-            value, wanted = None, f"one of {', '.join(schema['enum'])}"
+            value = None
+            wanted = f"one of {', '.join(schema['enum'])}"
         if not re.match(schema.get("pattern", ""), text):
-            value, wanted = None, f"a string like {schema['pattern']}"
+            value = None
+            wanted = f"a string like {schema['pattern']}"
         if "minimum" in schema and (
             value is None or not schema["minimum"] <= value <= schema["maximum"]
         ):
-            value, wanted = None, f"{wanted} from {schema['minimum']} to {schema['maximum']}"
+            value = None
+            wanted = f"{wanted} from {schema['minimum']} to {schema['maximum']}"
         if value is None:
             raise InvalidInput(f"{where} must be {wanted}, not {text!r:.80}")
         return value

@@ -40,7 +40,8 @@ def ended(result: Schema) -> Schema:
     """A closed run. Only a completed one has a result."""
     others = (each for each in RunStatus if not each.is_open and each is not RunStatus.COMPLETED)
     common = {"id": STRING, "run_id": STRING, "reason": STRING}
-    failure, null = _or_null(named("Failure")), {"type": "null"}
+    failure = _or_null(named("Failure"))
+    null = {"type": "null"}
     return {
         "anyOf": [
             having(**common, status=_status(RunStatus.COMPLETED), result=result, failure=null),

@@ -34,7 +34,8 @@ async def show(visit: Visit) -> Response:
     if status not in _STATUSES:
         raise InvalidInput(f"actors have no status {status!r:.40}; use one of: failing, parked")
     wanted = RunFilter(status, visit.asked("type"), key=visit.asked("key").strip(), kind=ACTORS)
-    kinds, after = await Kinds.of(visit), place_of(visit)
+    kinds = await Kinds.of(visit)
+    after = place_of(visit)
     sizes = Counter(dict.fromkeys(kinds.actors, 0))
     for name, _, count in (await RunFilter(kind=ACTORS).select(visit, kinds).page(0)).counts:
         sizes[name] += count

@@ -72,7 +72,8 @@ async def progress(visit: Visit) -> Response:
     """The progress of a bulk action, and the runs that refused it."""
     operation = visit.client.get_bulk(visit.asked("id"))
     report = await operation.report()
-    action, wanted = action_named(report.action or visit.asked("action")), RunFilter.of(visit)
+    action = action_named(report.action or visit.asked("action"))
+    wanted = RunFilter.of(visit)
     return visit.page(
         "applied.html",
         action=action,
@@ -84,7 +85,8 @@ async def progress(visit: Visit) -> Response:
 
 
 async def _asked(visit: Visit, name: str) -> tuple[Action, RunFilter]:
-    action, wanted = action_named(name), RunFilter.of(visit)
+    action = action_named(name)
+    wanted = RunFilter.of(visit)
     await visit.require(action.needs, action.name)
     if not wanted.among(action.statuses):
         why = "which the filter excludes" if "status=" in wanted.q else f"not {wanted.status} ones"

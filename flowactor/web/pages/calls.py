@@ -44,7 +44,8 @@ _START_OPTIONS: Final[Schema] = {
 async def start(visit: Visit) -> Response:
     """The types that can be started, or the form for one of them."""
     await visit.require(Role.OPERATOR, "start")
-    name, types = visit.asked("type"), await _types(visit)
+    name = visit.asked("type")
+    types = await _types(visit)
     if not name:
         return visit.page("calls/types.html", types=types)
     if types.get(name) == [ACTOR_VERSION]:
@@ -79,7 +80,8 @@ async def handlers_of(visit: Visit, run: RunView) -> Sequence[tuple[str, str]] |
 
 def kinds_of(page: RunPageData) -> list[str]:
     """The kinds of handlers that the visitor can call on a run, for the buttons on its page."""
-    run, handlers = page.run, page.handlers
+    run = page.run
+    handlers = page.handlers
     kinds = _allowed_kinds(page.visit, run.workflow_type, is_open=run.status.is_open)
     return [kind for kind in kinds if handlers is None or kind in dict(handlers)]
 
@@ -108,7 +110,8 @@ async def call_handler(visit: Visit) -> Response:
     """The form for a handler of a run, or of an actor that need not exist yet."""
     if not await visit.may_read_values():
         await visit.require(Role.OPERATOR, "a call in a cluster that encrypts values")
-    actor, run = visit.asked("actor"), None
+    actor = visit.asked("actor")
+    run = None
     if not actor:
         run = await visit.client.get_handle(visit.asked("id"), visit.asked("run")).describe()
     workflow_type, version = (run.workflow_type, run.version) if run else (actor, ACTOR_VERSION)

@@ -19,7 +19,8 @@ async def show(visit: Visit) -> Response:
 
 async def log_in(visit: Visit) -> Response:
     """Check the token, and go to the page that was asked for."""
-    logins, token = visit.site.visitors.logins, visit.form.get("token", "").strip()
+    logins = visit.site.visitors.logins
+    token = visit.form.get("token", "").strip()
     target = visit.form.get("next", "")
     account = None if logins is None else logins.tokens.find(token)
     if logins is None or account is None:

@@ -58,9 +58,11 @@ async def show(visit: Visit) -> Response:
     name = visit.asked("period") or _DEFAULT_PERIOD
     if name not in PERIODS:
         raise InvalidInput(f"{name!r:.40} is not a valid period: use one of {', '.join(PERIODS)}")
-    period, client = PERIODS[name], visit.client
+    period = PERIODS[name]
+    client = visit.client
     now_ns = visit.site.clock.now_ns()
-    start, now = period.start(now_ns), datetime.fromtimestamp(now_ns // NANOSECONDS, UTC)
+    start = period.start(now_ns)
+    now = datetime.fromtimestamp(now_ns // NANOSECONDS, UTC)
     found, unavailable = await _read_all(
         runs=lambda: client.cluster.statistics(start, period.bucket, period.buckets),
         recent=lambda: client.cluster.statistics(now - _TREND, _TREND, 1),
@@ -111,13 +113,15 @@ async def _read_all(
 
 async def _status(client: Client) -> ClusterView:
     """The status, with each group as its leader sees it, so that all nodes show the same."""
-    view, everywhere = await client.status(), await client.cluster.view(everywhere=True)
+    view = await client.status()
+    everywhere = await client.cluster.view(everywhere=True)
     return evolve(view, groups=everywhere.groups, nodes=everywhere.nodes, remote_groups=())
 
 
 def _alerts(visit: Visit, view: ClusterView) -> Iterator[OverviewAlert]:
     """The problems, followed by everything else that ``flowactor status`` shows as wrong."""
-    problems, cluster = view.problems, visit.url("/cluster")
+    problems = view.problems
+    cluster = visit.url("/cluster")
     for each in problems:
         if each.kind != "steps_failing":  # they have a table
             yield OverviewAlert(each.summary, _link(visit, each), each.advice)

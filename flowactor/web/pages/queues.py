@@ -23,7 +23,8 @@ _KEYS_SHOWN_MAX: Final = 20
 async def show_queues(visit: Visit) -> Response:
     """All queues."""
     queues = await visit.client.queues.list()
-    prefix, may_act = visit.asked("key"), visit.user.may(Role.OPERATOR)
+    prefix = visit.asked("key")
+    may_act = visit.user.may(Role.OPERATOR)
     keys = {
         view.name: await longest_lines(visit.client, view, prefix, _KEYS_SHOWN_MAX)
         for view in queues
@@ -51,7 +52,9 @@ async def _open_tasks(visit: Visit) -> tuple[OpenTasks, ...]:
 async def change_queue(visit: Visit) -> Response:
     """Pause, resume or change a queue or one of its keys."""
     await visit.require(Role.OPERATOR, "change a queue")
-    queues, name, get = visit.client.queues, visit.asked("name"), visit.form.get
+    queues = visit.client.queues
+    name = visit.asked("name")
+    get = visit.form.get
     key = visit.asked("key") or get("key")  # a browser changes the line breaks in a form's fields
     match get("action"):
         case "pause":
@@ -72,7 +75,8 @@ async def change_queue(visit: Visit) -> Response:
 
 async def show_schedules(visit: Visit) -> Response:
     """All schedules, or those whose names begin with a prefix."""
-    prefix, may_act = visit.asked("prefix").strip(), visit.user.may(Role.OPERATOR)
+    prefix = visit.asked("prefix").strip()
+    may_act = visit.user.may(Role.OPERATOR)
     views = await visit.client.schedules.list(prefix=prefix)
     problems = (await visit.client.cluster.view(everywhere=True)).problems
     undeclared = {each.name for each in problems if each.kind == "schedule_undeclared"}
@@ -89,7 +93,8 @@ async def show_schedules(visit: Visit) -> Response:
 async def change_schedule(visit: Visit) -> Response:
     """Pause, resume, trigger or backfill a schedule."""
     await visit.require(Role.OPERATOR, "change a schedule")
-    schedules, name = visit.client.schedules, visit.asked("name")
+    schedules = visit.client.schedules
+    name = visit.asked("name")
     match visit.form.get("action"):
         case "pause":
             await schedules.pause(name, visit.form.get("note", ""))

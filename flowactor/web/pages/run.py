@@ -83,7 +83,8 @@ async def history(visit: Visit) -> Response:
     """A long history from its beginning, page by page; or the value of one event."""
     if visit.asked("event"):
         return await _value(visit)
-    run, skip = await _handle(visit).describe(), visit.number("skip")
+    run = await _handle(visit).describe()
+    skip = visit.number("skip")
     events = await _events(visit, run, skip, _EVENTS_MAX + 1)
     events, has_more = events[:_EVENTS_MAX], len(events) > _EVENTS_MAX
     values = {"events": events, "start_ns": run.started_ns, "hidden": False, "types": types_of(run)}
@@ -94,7 +95,8 @@ async def history(visit: Visit) -> Response:
 
 async def _value(visit: Visit) -> Response:
     """One value of a history, which was too large for the page of its run."""
-    run, number = await _handle(visit).describe(), visit.number("event")
+    run = await _handle(visit).describe()
+    number = visit.number("event")
     events = await _events(visit, run, number - 1, 1) if number else []
     if not events or events[0].stamp_ns != visit.number("at"):
         raise NotFound(f"this value is not in the history of {run.workflow_id} any more")
@@ -140,7 +142,8 @@ async def act(visit: Visit) -> Response:
 async def answer_promise(visit: Visit) -> Response:
     """Resolve or reject a promise, and go back to the page of its run."""
     await visit.require(Role.OPERATOR, "resolve")
-    token, text = visit.form.get("promise", ""), visit.form.get("value", "").strip()
+    token = visit.form.get("promise", "")
+    text = visit.form.get("value", "").strip()
     if visit.form.get("answer") == "reject":
         changed = await visit.client.reject(token, PromiseRejected(text or "rejected"))
     else:
@@ -171,19 +174,22 @@ def fork_action(ended: Ended, history: DisplayRows, repair: str = "") -> Action:
         )
     sagas = [row for row in history.rows if row.kind == "saga"]
     if ended.status is RunStatus.CANCELLED:
-        title, does = (
-            "Continue from before the cancellation",
-            "continues as if it had not been cancelled",
-        )
+        title = "Continue from before the cancellation"
+        does = "continues as if it had not been cancelled"
     elif ended.status is not RunStatus.FAILED:
-        title, does, sagas = "Continue where it stopped", "repeats the unfinished ones", []
+        title = "Continue where it stopped"
+        does = "repeats the unfinished ones"
+        sagas = []
     elif (cause := _cause(ended.failure, history)) is None:
-        title, does = "Retry from the failure", "continues from just before the error"
+        title = "Retry from the failure"
+        does = "continues from just before the error"
     elif any(saga.start_ns >= cause.end_ns for saga in sagas):
-        title, does = "Retry from the first compensated step", "repeats what the saga has undone"
+        title = "Retry from the first compensated step"
+        does = "repeats what the saga has undone"
         sagas = []
     else:
-        title, does = f"Retry from the failed {cause.kind}", f"tries {cause.title} again"
+        title = f"Retry from the failed {cause.kind}"
+        does = f"tries {cause.title} again"
         sagas = []
     note = " If a saga has compensated because of this, its steps run again too." * bool(sagas)
     return evolve(FORK, title=title, help=f"{_KEEPS} {does}.{note}")
@@ -195,7 +201,8 @@ async def _parent_warning(visit: Visit, run: RunView) -> tuple[str, str, str] | 
     """
     if run.status is RunStatus.COMPLETED or not FORK.fits(run):
         return None
-    child, parent = run, None
+    child = run
+    parent = None
     with anyio.move_on_after(RELATIVES_SECONDS), suppress(FlowactorError):
         child = (await with_origins(visit.client, run))[-1]
         if child.family.parent:

@@ -28,7 +28,8 @@ _ONLY_FOR_ACTORS: Final = ("skip", "redeliver", "discard")
 
 async def show(visit: Visit) -> Response:
     """The runs that the filter chooses. A search that names one run leads to it."""
-    wanted, after = evolve(RunFilter.of(visit), kind=WORKFLOWS, key=""), place_of(visit)
+    wanted = evolve(RunFilter.of(visit), kind=WORKFLOWS, key="")
+    after = place_of(visit)
     kinds = await Kinds.of(visit)
     found, every = await _find(visit, kinds, wanted, after)
     is_only_text = wanted.q and wanted == RunFilter(q=wanted.q, kind=WORKFLOWS)
@@ -37,7 +38,8 @@ async def show(visit: Visit) -> Response:
     actors = await _actors(visit, kinds, wanted, found)
     if actors and wanted.type and wanted == RunFilter(type=wanted.type, kind=WORKFLOWS):
         return visit.redirect("/actors", type=wanted.type)
-    runs, columns = found.runs[:ROWS], [*filter(None, wanted.columns.split(","))]
+    runs = found.runs[:ROWS]
+    columns = [*filter(None, wanted.columns.split(","))]
     types = kinds.workflows | {wanted.type, *(name for name, _, _ in found.counts)} - {""}
     return visit.page(
         "run_list.html",

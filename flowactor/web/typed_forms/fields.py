@@ -323,10 +323,8 @@ class _Builder:
         for row in rows:
             name = f"{row.name}:key"
             key = self._form.get(name, "")
-            row.key, row.steps = (
-                FormField(name, "Key", (), "text", text=key),
-                (f".{key}", f"[{key!r}]"),
-            )
+            row.key = FormField(name, "Key", (), "text", text=key)
+            row.steps = (f".{key}", f"[{key!r}]")
             if not key or key in entries:
                 row.key.errors.append("Another row has this key." if key else _REQUIRED)
             else:

@@ -44,7 +44,8 @@ def _is_cancellation(error: BaseException) -> bool:
 
 def _related(error: BaseException) -> dict[int, BaseException]:
     """An error with its causes and its members, by identity."""
-    found, waiting = dict[int, BaseException](), [error]
+    found = dict[int, BaseException]()
+    waiting = [error]
     while waiting:
         if id(each := waiting.pop()) not in found:
             found[id(each)] = each

@@ -92,7 +92,8 @@ class Mismatch:
         return "\n".join((problem, self.sides, *self._advice()))
 
     def _advice(self) -> Iterator[str]:
-        recorded, produced = self.recorded, self.produced
+        recorded = self.recorded
+        produced = self.produced
         if advice := python_advice(self.python):
             yield advice
         yield _FIX

@@ -45,7 +45,8 @@ class _Constants:
 
     def _unset_names(self, program: Program) -> Iterator[tuple[Mapping[str, Any], str]]:
         for function in program.functions:
-            names, space = set(names_in(function.__code__)), function.__globals__
+            names = set(names_in(function.__code__))
+            space = function.__globals__
             yield from ((space, name) for name in names if space.get(name, ...) is None)
         for cls in program.objects:
             if issubclass(type(cls), type) and self.is_own(cls):

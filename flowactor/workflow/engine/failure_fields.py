@@ -25,7 +25,8 @@ def fitting(fields: dict[str, Any], room: int, level: int) -> tuple[dict[str, An
         return {}, 0
     if (size := size_of(fields, level)) <= room:
         return fields, int(size)
-    reduced, left = {}, room - _RESERVE_BYTES
+    reduced = {}
+    left = room - _RESERVE_BYTES
     by_size = sorted(fields, key=lambda name: (size_of({name: fields[name]}, level), name))
     for done, name in enumerate(by_size):  # large fields share the space that is left
         share = left // (len(fields) - done) - len(name) - _RESERVE_BYTES

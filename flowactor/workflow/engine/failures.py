@@ -170,7 +170,8 @@ def checked_failure(failure: Failure) -> Exception:
 def _decode_if_small(plain: tuple[Any, ...]) -> Exception:
     """Each group holds its members as bytes, so nested groups are copied once for each level."""
     failure: Failure = records.from_plain(plain)  # as a tuple, its size sets the limit of work
-    waiting, size = [(failure, 0)], 0
+    waiting = [(failure, 0)]
+    size = 0
     while waiting:
         item, depth = waiting.pop()
         size += len(item.details)
@@ -272,7 +273,8 @@ class _Encoder:
         self._markers_left = nested_errors.ERRORS_MAX
 
     def failure(self, error: BaseException, *, retryable: bool, depth: int = 0) -> Failure:
-        error_type, cause = _qualified(type(error)), error.__cause__
+        error_type = _qualified(type(error))
+        cause = error.__cause__
         was_handled = self._keeps_tracebacks and cause is None and not error.__suppress_context__
         if was_handled and isinstance(error.__context__, Exception):
             cause = error.__context__
@@ -321,7 +323,8 @@ class _Encoder:
             fields[_ARGS] = args
         fit = failure_fields.fitting if self._is_faithful else failure_fields.fitting_or_none
         restore = self._library_parts(error, fields) if self._restores else {}
-        given, (fields, size) = fields, fit(fields, max(0, self._left), self._level)
+        given = fields
+        (fields, size) = fit(fields, max(0, self._left), self._level)
         self._left -= size
         if self._restores and (lost := _not_stored(given, fields)):
             restore["lost"] = lost
@@ -356,7 +359,8 @@ class _Encoder:
         if len(self._enclosing) >= nested_errors.NESTING_MAX:
             return {}
         self._enclosing.append(error)
-        fields, found = dict(given), {}
+        fields = dict(given)
+        found = {}
         if (message := nested_errors.django_message(error)) is not None:
             fields["message"] = message
         for name, value in fields.items():
@@ -401,7 +405,8 @@ class _Encoder:
 
     def _library_parts(self, error: BaseException, fields: dict[str, Any]) -> dict[str, Any]:
         """The parts that ``library_errors`` can store. They get half of the space at most."""
-        room, parts = max(0, self._left // 2), dict[str, Any]()
+        room = max(0, self._left // 2)
+        parts = dict[str, Any]()
         if library_errors.is_validation_error(type(error)):
             entries = library_errors.validation_data(error)
             if failure_fields.size_of(entries, self._level) > room:

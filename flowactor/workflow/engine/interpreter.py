@@ -294,16 +294,16 @@ class Interpreter:
         self, now_ns: int, events: Sequence[RunEvent], recorded: Sequence[Command] | None
     ) -> None:
         """Decisions and the fork point also apply to the events before them."""
-        scheduler, decisions, is_forking = self._scheduler, [], False
+        scheduler = self._scheduler
+        decisions = []
+        is_forking = False
         scheduler.begin(now_ns, recorded)
         for event in events:
             if type(event) is CallDecided:
                 decisions.append(event)
             elif type(event) is Forked:
-                self._inherited, is_forking = (
-                    event.replayed and event.replayed + len(self._events),
-                    True,
-                )
+                self._inherited = event.replayed and event.replayed + len(self._events)
+                is_forking = True
         self._decisions = decisions
         if isinstance(scheduler.earlier, EarlierCalls):
             scheduler.earlier.begin(() if is_forking else decisions)
@@ -343,7 +343,8 @@ class Interpreter:
         """Call a function that activates this interpreter often. The driver then hides its event
         loop once, and not for each activation.
         """
-        call, self._call_user_code = self._call_user_code, call_directly
+        call = self._call_user_code
+        self._call_user_code = call_directly
         try:
             return call(function)
         finally:
@@ -486,7 +487,8 @@ class Interpreter:
         """Run the code until it has received all events, or has to be interrupted. This is the part
         of ``activate`` that calls user code.
         """
-        scheduler, root = self._scheduler, self._root
+        scheduler = self._scheduler
+        root = self._root
         try:
             while not root.done and (work.stop is _PAUSED or self._deliver_next(work)):
                 work.stop = scheduler.settle()
@@ -515,7 +517,8 @@ class Interpreter:
         """Deliver the signals held back for continue-as-new, if the run is ending instead."""
         if self._root.error is None and not self._scheduler.root.called:
             return False
-        unread, self._unread = self._unread, []
+        unread = self._unread
+        self._unread = []
         for event in unread:
             if isinstance(event, SignalReceived):
                 self._signal(event, work)
@@ -733,7 +736,8 @@ class Interpreter:
     def _cancel(self, reason: str) -> None:
         root = self._scheduler.root
         if not root.called:
-            root.called, root.reason = True, reason
+            root.called = True
+            root.reason = reason
             self._scheduler.deliver_cancellation(root)
 
     # -- the end --------------------------------------------------------------------------------
@@ -761,7 +765,8 @@ class Interpreter:
             error = Cancelled()
         if error is None:
             try:
-                returns, where = self.definition.run.returns, f"result of {self.definition.name}"
+                returns = self.definition.run.returns
+                where = f"result of {self.definition.name}"
                 level = self._scheduler.level
                 return CompleteRun(
                     payloads.encode_payload(root.result, returns, where, level=level), site
@@ -782,7 +787,8 @@ class Interpreter:
 
 def _warn_about_retry(scheduler: Scheduler, text: str, *values: str) -> None:
     """The origin has not logged this, even if it has handled the current event."""
-    before, scheduler.is_inherited = scheduler.is_inherited, False
+    before = scheduler.is_inherited
+    scheduler.is_inherited = False
     logger.warning(text, *values)
     scheduler.is_inherited = before
 

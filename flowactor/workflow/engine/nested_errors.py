@@ -25,7 +25,8 @@ def with_markers(field: Any, encode: Callable[[Exception], Any]) -> Any:
     """Return a field with markers for its exceptions, and with its lazy strings evaluated. Returns
     the field itself if it has neither. ``encode`` returns None for an exception to leave in place.
     """
-    left, has_changed = _PARTS_MAX, False
+    left = _PARTS_MAX
+    has_changed = False
 
     def replace(value: Any, depth: int) -> Any:
         nonlocal left, has_changed

@@ -52,7 +52,9 @@ def _uses_at(code: CodeType, offset: int) -> tuple[str, tuple[str, ...], str]:
     start = bisect_right(steps, offset, key=lambda each: each.offset) - 1
     if not _reads_attribute(steps[start]):
         return "", (), ""
-    name, at, uses = steps[start].argval, start + 1, list[str]()
+    name = steps[start].argval
+    at = start + 1
+    uses = list[str]()
     while True:
         step = steps[at]
         if _reads_attribute(step):

@@ -60,7 +60,8 @@ class Queued(Wait):
     __slots__ = ("_queue", "_task")
 
     def __init__(self, queue: dict[Task, None], task: Task) -> None:
-        self._queue, self._task = queue, task
+        self._queue = queue
+        self._task = task
         queue[task] = None
 
     def abort(self) -> bool:
@@ -91,7 +92,8 @@ class RunOutbox:
     ) -> None:
         """See ``Scheduler.claim``. Waiting for the end of a run has no effect to reuse."""
         if not isinstance(message, AwaitEnd):
-            arguments, scheduler = payload_of(message), self._scheduler
+            arguments = payload_of(message)
+            scheduler = self._scheduler
             _, sent.note, sent.earlier = scheduler.claim(
                 task, key, target, arguments, sent.signature
             )
@@ -128,7 +130,8 @@ class RunOutbox:
         identity = self._scheduler.identity_of(task, key) if calls_code else b""
         earlier = as_recorded(sent.earlier) if (sent := self._sent.get(key)) else None
         is_untyped = sent and sent.signature is None and self._scheduler.level >= COMPLETED_CALLS
-        given, site = payload_of(message) if is_untyped else b"", call_sites.here(task.site)
+        given = payload_of(message) if is_untyped else b""
+        site = call_sites.here(task.site)
         note = sent.note if sent else None
         command = Send(key, *to, message, wanted, site, identity, earlier, given, note=note)
         if sent:

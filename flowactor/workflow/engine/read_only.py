@@ -74,7 +74,8 @@ class _Shared:
 
     def restore(self) -> bool:
         """Undo a change. Returns False if there was none."""
-        value, before = self._value, self._before
+        value = self._value
+        before = self._before
         if type(value) not in _MUTABLE:  # a new attribute may be a cache
             now = _public_fields(value)
             changed = {name: x for name, x in before.items() if now.get(name, self) is not x}
@@ -125,7 +126,8 @@ class _Copies:
 
     def part(self, name: str, value: Any, uses: tuple[str, ...]) -> Any:
         """The object that the reader gets for a part of an attribute, given its next uses."""
-        use, kind = uses[0] if uses and id(value) not in self._memo else "", type(value)
+        use = uses[0] if uses and id(value) not in self._memo else ""
+        kind = type(value)
         if use == SIZE and kind in _COLLECTIONS:
             return value
         if (use in (ITEM, CONTAINS) and kind in _COLLECTIONS) or (use == GET and kind in _MAPPINGS):
@@ -177,7 +179,9 @@ class _Lookup:
     """Performs one lookup in a collection of the run. ``uses`` says how the item is used."""
 
     def __init__(self, real: Any, part: Any, uses: tuple[str, ...]) -> None:
-        self._real, self._part, self._uses = real, part, uses
+        self._real = real
+        self._part = part
+        self._uses = uses
 
     def _for_key(self, key: Any) -> Any:
         """An object that is compared by identity is found only among the copies."""

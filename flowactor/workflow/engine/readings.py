@@ -93,7 +93,8 @@ def recorded_result(
 
 def recorded_error(failure: Failure) -> Exception:
     """Like ``decode_failure``, for an outcome in the history of the calling run."""
-    scheduler, name = ACTIVE.scheduler, failure.error_type
+    scheduler = ACTIVE.scheduler
+    name = failure.error_type
     if scheduler is None or scheduler.level < RECORDED_READINGS:
         return decode_failure(failure)
     unknown = marked(scheduler, ReadingKind.UNKNOWN_ERROR, name)
@@ -101,7 +102,8 @@ def recorded_error(failure: Failure) -> Exception:
     error = decode_failure(failure, as_unknown=was_unknown)
     if type(error) is StepFailed and error.error_type == name and not was_unknown:
         if scheduler.recorded is None:
-            number, value = str(len(unknown)), _fingerprint(failure)
+            number = str(len(unknown))
+            value = _fingerprint(failure)
             mark(scheduler, MarkReading(ReadingKind.UNKNOWN_ERROR, name, number, value))
         elif not _awaits_import(name):
             park(

@@ -44,7 +44,8 @@ class RunTasks:
         """
         self._open += 1
         self._handlers += 1
-        path, status = (*self._scheduler.root_path, -self._handlers), scope or self._scheduler.root
+        path = (*self._scheduler.root_path, -self._handlers)
+        status = scope or self._scheduler.root
         return self._scheduler.spawn(body, path, parent or self, status, site)
 
     def begin_new_handlers(self) -> None:
@@ -73,7 +74,8 @@ class RunTasks:
             return
         root = self._scheduler.root
         if not root.called:
-            root.called, root.reason = True, "a signal handler failed"
+            root.called = True
+            root.reason = "a signal handler failed"
             self._scheduler.deliver_cancellation(root)
 
     def release(self) -> None:
@@ -83,7 +85,8 @@ class RunTasks:
     def exit(self, error: BaseException) -> None:
         """End the run now: suspended tasks are closed without waiting for them."""
         self.error = error
-        self._main_ended, self._open = True, 0
+        self._main_ended = True
+        self._open = 0
         self._scheduler.dispose()
 
     def end_loop(self, task: Task | None, turns: int) -> None:

@@ -79,7 +79,8 @@ def refusal_of(
         if handler.signature.defaults:
             bound = read_signature(handler.function).bind(None, *args, **kwargs)
             bound.apply_defaults()
-            args, kwargs = bound.args[1:], bound.kwargs
+            args = bound.args[1:]
+            kwargs = bound.kwargs
         seen = read_only_view(instance, caller) if copies else nullcontext(instance)
         with receiving(scheduler, arguments), seen as view:
             verdict = scheduler.read_only(caller, lambda: validator(view, *args, **kwargs))
@@ -176,7 +177,8 @@ class RunUpdates:
             or not self._root.waits_only_for(self._in_scope)
         ):
             return False
-        self._scope.called, self._scope.reason = True, _RUN_ENDED
+        self._scope.called = True
+        self._scope.reason = _RUN_ENDED
         self._scheduler.deliver_cancellation(self._scope)
         return True
 
@@ -186,7 +188,8 @@ class RunUpdates:
     def _answer(
         self, update_id: str, handler: HandlerDefinition, value: Any, error: BaseException | None
     ) -> None:
-        result, where = b"", f"result of update {handler.name}"
+        result = b""
+        where = f"result of update {handler.name}"
         if error is None:
             try:
                 returns = handler.signature.returns

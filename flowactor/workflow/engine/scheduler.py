@@ -308,18 +308,22 @@ class Scheduler:
     def begin(self, now_ns: int, recorded: Sequence[Command] | None = None) -> None:
         """Start an activation with an empty list of commands."""
         self.now_ns = now_ns
-        self.marks, self.recorded, self.unreadable = (), recorded, ""
+        self.marks = ()
+        self.recorded = recorded
+        self.unreadable = ""
         self.readings = None
         self.issued += len(self.commands)
         self.commands = []
         self._command_bytes = 0
-        self._turns, self._pause_at = 0, SLICE_TURNS_MAX
+        self._turns = 0
+        self._pause_at = SLICE_TURNS_MAX
 
     def expect_turns(self, turns_max: int) -> None:
         """Call after delivering an event. Tasks may now take ``turns_max`` turns before the next
         event or command.
         """
-        self._turns_before, self._turns_max = self._turns, turns_max
+        self._turns_before = self._turns
+        self._turns_max = turns_max
 
     def settle(self) -> StopReason:
         """Run tasks until none is ready and no condition is true, or until there is another reason
@@ -400,7 +404,8 @@ class Scheduler:
             function: the function of a ``compute``.
             declared: the ``after_repair`` option of a step.
         """
-        earlier, note = self.earlier, None
+        earlier = self.earlier
+        note = None
         is_noted = self.level >= CHECKED_RETRIES and self.info.version != ACTOR_VERSION
         if (is_noted or isinstance(earlier, EarlierCalls)) and self.recorded is None:
             context = NO_CONTEXT if target or task.values == self.values else task.values
@@ -458,7 +463,8 @@ class Scheduler:
         """Resume a blocked task with a value or an exception."""
         assert task.wait is not None, "only a blocked task can be woken"
         task.wait = None
-        task.value, task.error = value, error
+        task.value = value
+        task.error = error
         self._ready.append(task)
 
     def deliver_cancellation(self, status: CancelStatus) -> None:
@@ -468,17 +474,20 @@ class Scheduler:
                 self.wake(task, error=Cancelled(task.status.why()))
 
     def _resume(self, task: Task) -> None:
-        error, value = task.error, task.value
+        error = task.error
+        value = task.value
         task.error = task.value = task.wait = None
         self.task = task
-        run, body = task.context.run, task.coroutine
+        run = task.context.run
+        body = task.coroutine
         try:
             wait = run(body.send, value) if error is None else run(body.throw, error)
             while not isinstance(wait, Wait):
                 refusal = awaits.refusal(body, wait, self.level)
                 self._turns += 1
                 if self._must_return:  # the code may swallow the error and try again
-                    task.error, wait = refusal, _PAUSE
+                    task.error = refusal
+                    wait = _PAUSE
                     self._ready.appendleft(task)
                     break
                 wait = run(body.throw, refusal)
@@ -630,7 +639,8 @@ class Scheduler:
 
     def read_only(self, caller: str, function: Callable[[], Any]) -> Any:
         """Call user code that must not change the run."""
-        before, self._read_only = self._read_only, caller
+        before = self._read_only
+        self._read_only = caller
         try:
             return function()
         finally:
@@ -679,7 +689,8 @@ class Scheduler:
 
     def _with_values(self, values: Context, predicate: Callable[[], object]) -> object:
         """Evaluate a condition in the ``fa.context`` of its task, which is not running."""
-        before, self.values = self.values, values
+        before = self.values
+        self.values = values
         try:
             return predicate()
         finally:
@@ -705,7 +716,8 @@ class Scheduler:
         """Evaluate conditions until one is true. If a predicate raises, its task must resume, and
         gets the error. Every event evaluates all conditions, so keep this loop minimal.
         """
-        before, self._read_only = self._read_only, _CONDITION
+        before = self._read_only
+        self._read_only = _CONDITION
         try:
             for wait in waits:
                 try:
@@ -731,7 +743,8 @@ class Scheduler:
         flowactor's functions no longer work in them: the run continues elsewhere.
         """
         self.disposed = True
-        commands, self.commands = self.commands, []
+        commands = self.commands
+        self.commands = []
         closed = list(self._tasks)
         while self._tasks:
             self.task, _ = self._tasks.popitem()

@@ -88,7 +88,8 @@ def _recorded(frame: FrameType, line: int | None) -> Frame:
     known = frame.f_globals.get(_RECORDED)
     if isinstance(known, Frame):
         return known
-    code, line = frame.f_code, line or 0
+    code = frame.f_code
+    line = line or 0
     text = linecache.getline(code.co_filename, line, frame.f_globals)
     return Frame(
         _printable(_relative(code.co_filename, _module(frame))),

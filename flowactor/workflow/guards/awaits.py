@@ -124,7 +124,8 @@ class ForgottenAwaits:
             self._add_result(result)
         if not self._found:
             return None
-        found, self._found = self._found, ()
+        found = self._found
+        self._found = ()
         for each in found:
             if isinstance(each, str):
                 return self.failure(each)
@@ -160,7 +161,8 @@ class ForgottenAwaits:
             result.close()
 
     def _older_error(self, result: object) -> WorkflowMisuse | None:
-        suspects, self._suspects = self._suspects, ()
+        suspects = self._suspects
+        self._suspects = ()
         for suspect in suspects:
             body = suspect.body()
             if body is None or body is result:
@@ -531,7 +533,8 @@ def refuse_await(name: str) -> None:
     frame = sys._getframe(1).f_back  # noqa: SLF001
     if frame is None or not frame.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR):
         return
-    code, offset = frame.f_code.co_code, frame.f_lasti + 2
+    code = frame.f_code.co_code
+    offset = frame.f_lasti + 2
     if code[frame.f_lasti] == _UNPACKING_CALL:
         return  # in ``await f(*map(fa.get_handle, ids))``, what is awaited is the result of ``f``
     while code[offset] == _CACHE:
@@ -634,7 +637,9 @@ def translated(error: BaseException, level: int) -> BaseException:
     while traceback is not None:
         frame = traceback.tb_frame
         if _is_user_frame(frame, level):
-            user, called, complained = (frame, traceback.tb_lineno), "", False
+            user = (frame, traceback.tb_lineno)
+            called = ""
+            complained = False
         else:
             complained = complained or _top(frame) in _LIBRARIES
             called = called or (explains_all and _entered(frame)) or _called(frame)
@@ -694,7 +699,8 @@ def _called(frame: FrameType) -> str:
     """The name of the function that user code called to reach ``frame``. Empty for intermediate
     frames: the standard library, flowactor, and wrappers made by decorators.
     """
-    top, name = _top(frame), frame.f_code.co_qualname
+    top = _top(frame)
+    name = frame.f_code.co_qualname
     is_standard = top in sys.stdlib_module_names and top not in _LIBRARIES
     if top == "flowactor" or is_standard or "<locals>" in name:
         return ""

@@ -46,7 +46,8 @@ def _key(value: Any) -> tuple[Any, ...]:
     if kind is dict:
         return "mapping", *sorted(map(_key, value.items()))
     if issubclass(kind, enum.Enum):
-        members, names = value if issubclass(kind, enum.Flag) else [value], first_names(kind)
+        members = value if issubclass(kind, enum.Flag) else [value]
+        names = first_names(kind)
         listed = sorted(str(names.get(each._name_, each._name_)) for each in members)
         return "member", kind.__name__, listed, _key(value._value_)
     if (fields := _fields(value)) is not None:

@@ -57,7 +57,8 @@ def _callee(steps: Sequence[dis.Instruction], names: Mapping[str, Any]) -> objec
     """The global or module attribute that the last instruction calls, or None if it is unknown."""
     if not steps[-1].opname.startswith("CALL"):
         return None
-    first, depth = len(steps), 0
+    first = len(steps)
+    depth = 0
     while depth < 1:
         first -= 1
         if first < 0 or steps[first].opcode in dis.hasjrel:

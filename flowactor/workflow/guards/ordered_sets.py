@@ -65,7 +65,8 @@ class _SetIterator:
     __slots__ = ("_rest", "_set", "_size")
 
     def __init__(self, value: Any) -> None:
-        self._set, self._size = value, len(value)
+        self._set = value
+        self._size = len(value)
         self._rest = iter(in_order(list(value)))
 
     def __iter__(self) -> Self:
@@ -224,7 +225,8 @@ def _pop_next(value: set[Any]) -> Any:
     """Sort the set once, and pop these elements before any that are added meanwhile. Nothing
     reports additions, so finding the first element would mean searching the whole set every time.
     """
-    scheduler, key = ACTIVE.scheduler, id(value)
+    scheduler = ACTIVE.scheduler
+    key = id(value)
     assert scheduler is not None, "only workflow code gets this function"
     if scheduler.popping is None:
         scheduler.popping = {}

@@ -110,7 +110,8 @@ def _folder(module: str | None) -> str:
 
 def _distribution(module: str) -> frozenset[str]:
     """The top-level packages and modules that were installed together with ``module``."""
-    top, folder = _top(module), _folder(module)
+    top = _top(module)
+    folder = _folder(module)
     if not folder or top in _NEVER_PROGRAM:
         return frozenset()
     return frozenset({top}).union(*(tops for tops in _distributions(folder) if top in tops))
@@ -188,7 +189,8 @@ def _is_declaration(value: Any) -> bool:
 
 
 def _parts_of(declaration: Any) -> Iterator[Any]:
-    waiting, seen = [declaration], set()
+    waiting = [declaration]
+    seen = set()
     while waiting:
         item = waiting.pop()
         if id(item) in seen:
@@ -217,7 +219,8 @@ def _used_by(function: types.FunctionType) -> Iterator[Any]:
 
 def _through_modules(used: Iterable[Any], names: set[str]) -> Iterator[Any]:
     """Follows paths of any length, as in ``shop.rules.recipients(order)``."""
-    waiting, seen = list(used), set()
+    waiting = list(used)
+    seen = set()
     while waiting:
         item = waiting.pop()
         if not _is(item, types.ModuleType):

@@ -181,7 +181,8 @@ class _Orderer(ast.NodeTransformer):
 
 
 def _order_arguments(node: ast.Call, name: str) -> None:
-    function, args = node.func, node.args
+    function = node.func
+    args = node.args
     stars = [at for at, each in enumerate(args) if isinstance(each, ast.Starred)]
     iterated = [at for at in range(len(args))[_ITERATED.get(name, slice(None))] if at not in stars]
     is_path = all(isinstance(each, _PATH) for each in ast.walk(function))

@@ -161,7 +161,10 @@ class Map(MutableMapping[K, V], Generic[K, V]):
 
     def clear(self) -> None:
         """Remove all entries, without reading them."""
-        self._stored, self._used, self._given, self._length = None, {}, {}, 0
+        self._stored = None
+        self._used = {}
+        self._given = {}
+        self._length = 0
         self._classes = {}
 
 
@@ -264,7 +267,8 @@ class CollectionRows:
             self.value(packed)
 
     def _key_mismatch(self, packed: bytes) -> str:
-        mismatch, declared = key_mismatch(packed, self.key_hint), self.key_type
+        mismatch = key_mismatch(packed, self.key_hint)
+        declared = self.key_type
         if mismatch or declared is None or declared.is_plain or not _keeps_key_types():
             return mismatch
         return declared.mismatch(unpack_key(packed))
@@ -304,7 +308,8 @@ class CollectionRows:
             head |= self._about_keys(collection)
         replaces = collection._stored != self
         for packed, value in (Map(collection) if replaces else collection)._used.items():
-            data, key = b"", self.prefix + packed
+            data = b""
+            key = self.prefix + packed
             if value is not _DELETED:
                 if (mismatch := self._key_mismatch(packed)) and not self.has(packed):
                     raise InvalidInput(f"{self._place(packed)}: {mismatch}")

@@ -87,7 +87,8 @@ class ActorRef(Generic[A]):
 
         When called from one of the actor's own handlers, this works like ``fa.delete_actor()``.
         """
-        scheduler, handling = current("delete"), HANDLING.get(None)
+        scheduler = current("delete")
+        handling = HANDLING.get(None)
         if handling and scheduler.info.workflow_id == self.id and scheduler.level >= SELF_DELETION:
             delete_actor()  # a message to itself would wait for this handler
             return handling.has_state()

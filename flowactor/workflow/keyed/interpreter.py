@@ -98,7 +98,8 @@ class ActorInterpreter:
         self._rows.shrink(QUEUE_CACHE_BYTES_MAX if is_queue else ACTOR_CACHE_BYTES_MAX)
         pairs = list(zip(offered, events, strict=True))
         others = [pair for pair in pairs if not is_actor_message(pair[1])]
-        consumed, commands = [item for item, _ in others], list[Command]()
+        consumed = [item for item, _ in others]
+        commands = list[Command]()
         if self._message is not None:
             commands += yield from self._go_on(self._message, now_ns, [e for _, e in others])
         size = counted = 0
@@ -140,7 +141,8 @@ class ActorInterpreter:
                 self._follow(record, inbox)
 
     def _follow(self, advance: Advance, inbox: dict[int, RunEvent]) -> None:
-        recorded, events = advance.commands, list[RunEvent]()
+        recorded = advance.commands
+        events = list[RunEvent]()
         message = self._message
         if message is None:
             (begin,) = (command for command in recorded if isinstance(command, BeginMessage))
@@ -193,6 +195,7 @@ class ActorInterpreter:
 
     def close(self) -> None:
         """Remove the current message from memory."""
-        message, self._message = self._message, None
+        message = self._message
+        self._message = None
         if message is not None:
             message.close()

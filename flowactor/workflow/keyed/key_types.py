@@ -63,7 +63,8 @@ class KeyType:
 def key_type_of(hint: Any) -> KeyType | None:
     """The key type in an attribute's annotation, such as ``Map[Color, int] | None``, if any."""
     hint = _unwrapped(hint)
-    origin, arguments = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    arguments = get_args(hint)
     if origin in _UNIONS:
         return next(filter(None, map(key_type_of, arguments)), None)
     if isinstance(origin, type) and issubclass(origin, Mapping) and len(arguments) == 2:
@@ -100,7 +101,8 @@ def _is_plain(hint: Any) -> bool:
 def _typed(key: Any, hint: Any) -> Any:
     """The key as an object of the type. Raises ``ValueError`` if there is no equal one."""
     hint = _unwrapped(hint)
-    origin, arguments = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    arguments = get_args(hint)
     if origin in _UNIONS:
         # An enum member also passes for a str or an int, so enums are tried first.
         for option in sorted(arguments, key=lambda each: not isinstance(each, type(Enum))):

@@ -75,7 +75,8 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
             raise InvalidInput(match.question(cls.__qualname__, "attribute"))
         doubt(match.question(cls.__qualname__, "attribute"))
     earlier = {name: name for name, _ in keys} | {new: old for old, new in match.renamed.items()}
-    places, moved = {}, {}
+    places = {}
+    moved = {}
     for name, hint in keys:
         place = stored["places"].get(earlier[name], earlier[name])
         if not rows.get(HEAD + place.encode()):

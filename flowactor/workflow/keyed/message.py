@@ -82,8 +82,10 @@ class MessageInterpreter(Interpreter):
         self.name = handler_name(message.event)
         self.searchable: tuple[str, ...] = ()
         self._actor = definition
-        self._number, self._event = message.number, message.event
-        self._level, self._identity = message.level, message.identity
+        self._number = message.number
+        self._event = message.event
+        self._level = message.level
+        self._identity = message.identity
         self._rows = rows
         self._validates = validates
         self._refusal: Failure | None = None
@@ -111,7 +113,8 @@ class MessageInterpreter(Interpreter):
         return cause_of(event, 1, 0 if is_known else (self.info.run_id, self._number))
 
     async def _run(self) -> None:
-        event, rows = self._event, self._rows
+        event = self._event
+        rows = self._rows
         if isinstance(event, Reminder) and not event.redelivered:
             key = reminder_key(event.name, event.key)
             if rows.get(key) != records.encode(event):
@@ -138,7 +141,8 @@ class MessageInterpreter(Interpreter):
     def _arguments(self, handler: HandlerDefinition) -> tuple[tuple[Any, ...], dict[str, Any]]:
         if isinstance(end := self._event, ReplyReceived):
             sent = SentMessage(None, has_reply=True)
-            sent.answer, sent.reply = Done(), end
+            sent.answer = Done()
+            sent.reply = end
             returns, *_ = get_args(next(iter(handler.signature.hints.values()), Any)) or (Any,)
             return (RunHandle(end.workflow_id, end.run_id, returns, sent),), {}
         assert isinstance(self._event, SignalReceived | UpdateReceived | Reminder)
@@ -189,10 +193,14 @@ class MessageInterpreter(Interpreter):
     def _last_command(self) -> Command:
         if marks := self._scheduler.marks:  # a message that has ended is never replayed
             self._scheduler.marks = tuple(x for x in marks if not isinstance(x, MarkReading))
-        error, failure, site = self._root.error, self._refusal, self._root.site
+        error = self._root.error
+        failure = self._refusal
+        site = self._root.site
         if error is not None:
             failure = encode_failure(error, level=self._level)
-            self._result, self._writes, self._cleared = b"", {}, []
+            self._result = b""
+            self._writes = {}
+            self._cleared = []
         if isinstance(self._event, UpdateReceived):
             refused = failure is not None and not self._is_accepted
             self._scheduler.emit(
@@ -202,7 +210,8 @@ class MessageInterpreter(Interpreter):
         elif error is not None and self._rows.lost is None:
             self._log(error)
         writes = tuple(sorted((self._used | self._writes).items()))
-        idle_ns, cleared = self._actor.idle_ns, tuple(self._cleared)
+        idle_ns = self._actor.idle_ns
+        cleared = tuple(self._cleared)
         cause = self._scheduler.cause
         identity = self._identity if cause is not None and cause.is_used else b""
         end = EndMessage(
@@ -215,7 +224,8 @@ class MessageInterpreter(Interpreter):
         return end
 
     def _log(self, error: BaseException) -> None:
-        actor, text = self.info.workflow_id, "%s of %s failed and changed nothing"
+        actor = self.info.workflow_id
+        text = "%s of %s failed and changed nothing"
         if self._level >= FAILED_MESSAGES:
             text += f"; it is kept as failed message {self._number} for `flowactor redeliver`"
         with ActiveRun(self._scheduler):
@@ -233,7 +243,8 @@ def query_actor(
     level: int = LEVEL,
 ) -> bytes:
     """Answer a query from an actor's rows. Raises like ``Interpreter.query``."""
-    handler, caller = definition.query_named(name), f"query {name}"
+    handler = definition.query_named(name)
+    caller = f"query {name}"
     args, kwargs = handler.signature.decode(arguments)
     scheduler = _observer(info, now_ns, level)
     with ActiveRun(scheduler), receiving(scheduler, arguments):
@@ -277,5 +288,6 @@ def _object_of(definition: ActorDefinition, info: RunInfo, rows: StateRows) -> A
 def _observer(info: RunInfo, now_ns: int, level: int = LEVEL) -> Scheduler:
     """A scheduler for code that only looks."""
     scheduler = Scheduler(info)
-    scheduler.level, scheduler.now_ns = level, now_ns
+    scheduler.level = level
+    scheduler.now_ns = now_ns
     return scheduler

@@ -111,7 +111,8 @@ class StateRows:
         return self._keep(at, key, page)
 
     def _keep(self, at: int, start: bytes, page: StatePage) -> bytes:
-        end, cleared = min([page.end, *self._starts[at : at + 1]]), tuple(self._cleared)
+        end = min([page.end, *self._starts[at : at + 1]])
+        cleared = tuple(self._cleared)
         self._starts.insert(at, start)
         self._ends.insert(at, end)
         self._bytes += _ROW_BYTES

@@ -186,7 +186,9 @@ class ActorObject:
         return Optional[bare(hint)] if attribute.name in self._optional else hint  # noqa: UP045
 
     def _load(self, attribute: _Attribute) -> None:
-        rows, key, where = self._rows, attribute.row, attribute.where
+        rows = self._rows
+        key = attribute.row
+        where = attribute.where
         value: Any
         if key in rows.decoded:
             value = self._as_stored[attribute.name] = rows.decoded[key]
@@ -264,7 +266,9 @@ class ActorObject:
         """Add the changed rows of an attribute. Return True if its old entries are obsolete."""
         if attribute.plain and isinstance(value, attribute.plain):
             value = attribute.declared(value)
-        plain, head, replaces = b"", b"", True
+        plain = b""
+        head = b""
+        replaces = True
         if isinstance(value, Map | Log):
             sizes, replaces = attribute.entries(self._rows).store(value, writes)
             head = _write_head(*sizes.items())

@@ -129,7 +129,8 @@ async def _child(
     is_typed = isinstance(workflow, Call) and is_run and scheduler.level >= LONG_LIVES
     returns = workflow.result_type if is_typed else call.returns
     keeps_type = call.signature is not None
-    outbox, given = scheduler.outbox, options.get("id")
+    outbox = scheduler.outbox
+    given = options.get("id")
     key = outbox.key(task, f"start {call.name}")
     run_id = id_of_message(scheduler.info.run_id, key)
     if given is None:
@@ -139,7 +140,8 @@ async def _child(
     sent = SentMessage(call.signature, has_reply=not start.on_end)
     outbox.claim(task, key, ANY_TARGET if given is None else name, start, sent)
     if sent.earlier is not None and sent.earlier.is_reused:
-        name, arguments = sent.earlier.target, sent.earlier.arguments
+        name = sent.earlier.target
+        arguments = sent.earlier.arguments
         digest = digest_in_advance(arguments, scheduler.level)
         start = evolve(start, arguments=arguments, digest=digest)
     to = (name, run_id)
@@ -187,10 +189,8 @@ def _start_of(
         call = encoded(checked_name(workflow, "workflow type"), None, args)
     else:
         definition = definition_of(workflow)
-        call, version = (
-            encoded(definition.name, definition.run, args),
-            version or definition.version,
-        )
+        call = encoded(definition.name, definition.run, args)
+        version = version or definition.version
     check_keywords(workflow, args, options)
     given = (
         workflow if isinstance(workflow, Call) else Call(call.name, call.arguments, Any, version)

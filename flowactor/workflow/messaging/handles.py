@@ -229,7 +229,8 @@ def result_of(end: ReplyReceived, result_type: Any, keeps_type: bool) -> Any:
     """Return the result of another run, or raise how it ended. ``keeps_type`` is true if
     ``result_type`` comes from that run's own workflow; see ``decode_payload``.
     """
-    outcome, name = end.outcome, f"run {end.workflow_id!r}"
+    outcome = end.outcome
+    name = f"run {end.workflow_id!r}"
     if outcome.status is RunStatus.COMPLETED:
         where = f"result of {name}"
         return recorded_result(outcome.result, result_type, where, keeps_type=keeps_type)

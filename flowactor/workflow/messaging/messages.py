@@ -84,7 +84,8 @@ async def send(
     """
     name = describe_message(message)
     scheduler, task = await sender(name)
-    outbox, sent = scheduler.outbox, SentMessage(signature, has_reply=has_reply)
+    outbox = scheduler.outbox
+    sent = SentMessage(signature, has_reply=has_reply)
     wanted = Wanted.REFUSAL if has_reply else Wanted.ANY
     key = outbox.key(task, name)
     outbox.claim(task, key, to[0], message, sent)

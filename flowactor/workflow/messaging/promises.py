@@ -107,7 +107,8 @@ def promise(type: Any) -> Promise[Any]:  # noqa: A002 - the name in the public A
     scheduler.check_writable("fa.promise")
     scheduler.check_not_actor("fa.promise", "let a child wait for it, with on_end=")
     expects = check_type("fa.promise", type)
-    task, info = scheduler.task, scheduler.info
+    task = scheduler.task
+    info = scheduler.info
     place = len(scheduler.promises) if task is None else task.next_key("", "promise ")
     # The run id is the secret. The rest tells the promises of a run apart.
     drawn = scheduler.random.getrandbits(128)

@@ -149,7 +149,8 @@ class Call:
         if not isinstance(start, StartChild) or start.workflow_type in BUILT_IN_TYPES:
             raise InvalidInput(f"this {worded('is not a valid workflow call')}")
         check_filing(start.filing or Filing())
-        place, arguments = start.place, start.arguments
+        place = start.place
+        arguments = start.arguments
         if start.digest:  # see ``to_shared_bytes``
             value = HEAD + without_context(arguments) + start.digest
             arguments = with_context(value, context_of(arguments))

@@ -77,7 +77,8 @@ class Cron:
         skipped, and at its first occurrence if it is repeated. If the minute or the hour begins
         with ``*``, the expression matches whenever the clock shows one of its times.
         """
-        moment, zone = moment.astimezone(dt.UTC), zone_named(self.timezone)
+        moment = moment.astimezone(dt.UTC)
+        zone = zone_named(self.timezone)
         minute, hour = self.fields[-5:-3]
         is_fixed = not minute.startswith("*") and not hour.startswith("*")
         times = self._fixed(moment, zone) if is_fixed else self._on_the_clock(moment, zone)

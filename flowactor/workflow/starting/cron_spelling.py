@@ -142,7 +142,8 @@ def _term(name: str, term: str) -> str:
 
 def _wrapped(name: str, term: str, ends: tuple[int, int], step: str) -> str:
     """Translate a range that passes the end of its field, such as ``FRI-MON``."""
-    (first, last), values = ends, _RANGES[name]
+    (first, last) = ends
+    values = _RANGES[name]
     if name == _WEEKDAY and first == 7:
         return f"0-{last}{step}"
     if first not in values or last not in values:

@@ -15,7 +15,8 @@ async def admit(workflow_id: str, entry: str, ticket: int, *, reports: bool) -> 
     """
     run_id, _, step = entry.partition(" ")
     scheduler, task = await sender("admit")
-    outbox, message = scheduler.outbox, Admit(ticket, reports, step)
+    outbox = scheduler.outbox
+    message = Admit(ticket, reports, step)
     outbox.emit(task, outbox.key(task, "admit"), (workflow_id, run_id), message, Wanted.NONE)
 
 

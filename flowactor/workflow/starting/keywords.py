@@ -86,7 +86,9 @@ def _fits(value: Any, hint: Any) -> bool:
 
 def _caller_level() -> int:
     """The ``stacklevel`` of the first frame outside flowactor."""
-    level, frame = 0, inspect.currentframe()
+    level = 0
+    frame = inspect.currentframe()
     while frame is not None and frame.f_globals.get("__name__", "").startswith("flowactor."):
-        level, frame = level + 1, frame.f_back
+        level = level + 1
+        frame = frame.f_back
     return level

@@ -93,7 +93,8 @@ def _completed(signature: Signature, arguments: list[_Part], count: int) -> Iter
         if index < len(arguments) and arguments[index].value is not payloads.LEFT_OUT:
             yield arguments[index]
             continue
-        default, hint = signature.defaults[name], signature.hints[name]
+        default = signature.defaults[name]
+        hint = signature.hints[name]
         try:  # the default 0 of a float becomes 0.0, as it does when it is sent
             default = payloads.decode_payload(
                 payloads.encode_exact(default, hint, name), hint, name
@@ -125,7 +126,8 @@ def _is_same(a: _Part, b: _Part, *, is_default: bool = False) -> bool:
     if kind is list or isinstance(a.value, tuple):
         return len(a.value) == len(b.value) and all(map(_is_same, a.items(), b.items()))
     if kind is dict:
-        left, right = a.entries(), b.entries()
+        left = a.entries()
+        right = b.entries()
         return left.keys() == right.keys() and all(_is_same(left[x], right[x]) for x in left)
     return _is_equal(a.again, b.again)
 
@@ -134,7 +136,8 @@ def _is_same_model(a: _Part, b: _Part) -> bool:
     if a.again.model_fields_set != b.again.model_fields_set:
         return False  # ``exclude_unset`` would tell them apart
     for name in type(a.value).model_fields:
-        left, right = a.attribute(name), b.attribute(name)
+        left = a.attribute(name)
+        right = b.attribute(name)
         was_sent = [name in each.value.model_fields_set for each in (a, b)]
         if was_sent[0] != was_sent[1]:  # a new field, which was sent and must equal its default
             left, right = _Part(left.again, left.again), _Part(right.again, right.again)

@@ -239,7 +239,8 @@ class Schedule(_Unstored):
         """
         if self.since:
             moment = max(moment, self.since - dt.timedelta.resolution)
-        zone, times = zone_named(self.timezone), self._all_times_after(moment)
+        zone = zone_named(self.timezone)
+        times = self._all_times_after(moment)
         while (time := next(times, None)) and not (self.until and time > self.until):
             if not self.skip or (day := time.astimezone(zone).date()) not in self.skip:
                 yield time

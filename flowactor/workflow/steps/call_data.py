@@ -102,7 +102,8 @@ class _Walk:
     def __init__(
         self, room: float, seen: _Seen, seen_captured: _Seen, nesting: int = _RECORD_DEPTH_MAX
     ) -> None:
-        self._room, self._nesting = room, nesting
+        self._room = room
+        self._nesting = nesting
         self._seen: Final = seen
         self._seen_captured: Final = seen_captured  # these digests may be incomplete
 

@@ -143,7 +143,8 @@ class StepCall:
         if self.signature is not None:
             args, kwargs = self.signature.decode(self.arguments)
         else:
-            args, kwargs = tuple(payloads.decode_payload(self.arguments, None, self.where)), {}
+            args = tuple(payloads.decode_payload(self.arguments, None, self.where))
+            kwargs = {}
         return self.function(*args, **kwargs)
 
     def _encoded(self, result: Any) -> bytes:
@@ -377,11 +378,13 @@ class SagaMarks:
     @contextmanager
     def covering(self) -> Iterator[None]:
         """The calls in this block have a compensation."""
-        scheduler, first = current("saga"), _commands_so_far()
+        scheduler = current("saga")
+        first = _commands_so_far()
         assert scheduler.task is not None, "the caller has just passed a checkpoint"
         if self._first is None:
             self._first = first
-        index, place = len(self._covered), (scheduler.task.path, scheduler.task.spawned, first)
+        index = len(self._covered)
+        place = (scheduler.task.path, scheduler.task.spawned, first)
         self._covered.append((*place, _UNFINISHED))
         try:
             yield
@@ -392,7 +395,8 @@ class SagaMarks:
         """A compensation was registered alone, so it may belong to any step of the block."""
         if self._first is None:
             self._unexplained = _commands_so_far()
-        self._first, self._covers_block = self._entered, True
+        self._first = self._entered
+        self._covers_block = True
 
     def compensating(self, error: BaseException) -> None:
         """Record that the compensations begin, if there are any. Actors cannot be forked."""

@@ -155,7 +155,8 @@ def digest_of(inputs: tuple[Any, ...]) -> bytes:
     such as clients are left out, and so are floats and times, which are often timestamps. Whether
     the checkpoint with that number has the call's data is checked afterwards.
     """
-    digest, is_empty = blake2b(digest_size=8), True
+    digest = blake2b(digest_size=8)
+    is_empty = True
     waiting = list(inputs)
     for _ in range(_PARTS_MAX):
         if not waiting:

@@ -81,7 +81,8 @@ class _Results:
                 f" {CHECKPOINTS_BYTES_MAX >> 20} MiB in total, and this result does not fit. Split"
                 " the step, or store large results with fa.Blobs and return the reference"
             )
-        self._size, self.values[key] = size, value
+        self._size = size
+        self.values[key] = value
         self.uncommitted.add(key)
 
     async def commit(self, key: str) -> None:
@@ -194,7 +195,8 @@ class _Attempt:
                 counts[name] = max(calls.count, counts.pop(name, 0))
             else:
                 self.recent.pop(name, None)
-        room, kept = positions.POSITION_BYTES_MAX - _NAME_BYTES * 2, {}
+        room = positions.POSITION_BYTES_MAX - _NAME_BYTES * 2
+        kept = {}
         for name in reversed(counts):
             room -= len(name.encode()) + _NAME_BYTES
             if room >= 0:
@@ -258,7 +260,8 @@ class Checkpoints:
 
         ``info`` describes the caller, and ``returns`` is the type hint of the result.
         """
-        calls, attempt = self._begin(name, function, args), self._attempt
+        calls = self._begin(name, function, args)
+        attempt = self._attempt
         full_name = self.prefix + name.translate(_ESCAPES)
         try:
             results = attempt.results or await attempt.load(cast("CheckpointStore", info.reporter))
@@ -285,7 +288,8 @@ class Checkpoints:
                     attempt.report_other_data(info, name, key)
             if key in results.uncommitted:
                 await results.commit(key)
-            calls.count, calls.failed = calls.count + 1, None
+            calls.count = calls.count + 1
+            calls.failed = None
         except BaseException:
             calls.failed = _inputs(function, args)
             raise
@@ -366,7 +370,8 @@ def _skip(
 
 async def compute_in_step(name: str, function: object, args: tuple[Any, ...], retry: object) -> Any:
     """``fa.compute`` for a caller that is not workflow code."""
-    info, where = current_step(), f"compute {checked_name(name, 'compute')}"
+    info = current_step()
+    where = f"compute {checked_name(name, 'compute')}"
     if info is None:
         raise outside_a_step(f"{where} works only inside a workflow's run and handlers, or")
     if info.checkpoints is None:

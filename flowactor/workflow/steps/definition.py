@@ -416,7 +416,8 @@ class Step(Generic[P, R]):
         if on is not None:
             STEPS_WITH_LABELS.add(self.name)
         functools.update_wrapper(self, function)
-        self._origin, self._declared = self, (function, process)
+        self._origin = self
+        self._declared = (function, process)
         self._replacements: list[Callable[..., Any]] = []
         vars(self)["function"] = function  # where ``mock.patch`` looks for the value to restore
 
@@ -441,7 +442,8 @@ class Step(Generic[P, R]):
 
     def _choose_body(self) -> None:
         """Make runs execute the latest replacement, or else the declared function."""
-        plan, (declared, process) = self._plan.declared or self._plan, self._declared
+        plan = self._plan.declared or self._plan
+        (declared, process) = self._declared
         plan.is_replaced = bool(self._replacements)
         plan.function = self._replacements[-1] if plan.is_replaced else declared
         plan.is_plain = not looks_async(plan.function)
@@ -481,7 +483,8 @@ class Step(Generic[P, R]):
             ConfigurationError: a setting is invalid.
             InvalidInput: the queue, the key or the priority is invalid.
         """
-        plan, where = self._plan, self._plan.where
+        plan = self._plan
+        where = self._plan.where
         changes: dict[str, Any] = {"declared": plan.declared or plan}
         if retry is not None:
             changes["retry"] = _step_rule(where, retry, plan.retry.at_most_once)
@@ -839,7 +842,8 @@ class AwaitedStep(Wait):
         identity: bytes,
     ) -> None:
         self._scheduler = scheduler
-        self._identity, self._first_arguments = identity, arguments
+        self._identity = identity
+        self._first_arguments = arguments
         self.task = task
         self.key = key
         self.plan = plan
@@ -872,7 +876,8 @@ class AwaitedStep(Wait):
 
     def call(self, run_id: str) -> StepCall:
         """The call that executes the step in this run, with its own copy of the arguments."""
-        plan, prefix = self.plan, ""
+        plan = self.plan
+        prefix = ""
         if self._scheduler.level >= STABLE_KEYS:
             prefix = key_prefix(run_id, self.key, self._identity, self._first_arguments)
         body = plan.declared or plan
@@ -915,17 +920,21 @@ async def _perform(
         raise
     if plan.retry.at_most_once:
         note_call(plan.name)
-    key, note, earlier = task.next_key(plan.name), None, None
+    key = task.next_key(plan.name)
+    note = None
+    earlier = None
     if scheduler.earlier or plan.local or task.values or handled_error() is not None:
         function = plan.function if plan.local else None
         key, note, earlier = scheduler.claim(
             task, key, "", arguments, signature, function, plan.after_repair
         )
-    site, identity = call_sites.here(task.site), scheduler.identity_of(task, key)
+    site = call_sites.here(task.site)
+    identity = scheduler.identity_of(task, key)
     size = len(arguments)
     scheduler.note_call(key)
     if earlier:  # its checkpoints belong to these bytes
-        arguments, earlier = earlier.arguments, as_recorded(earlier)
+        arguments = earlier.arguments
+        earlier = as_recorded(earlier)
     scheduler.emit(
         ScheduleStep(
             key,

@@ -20,14 +20,16 @@ def graph_task() -> str:
     module = sys.modules.get("langchain_core.runnables.config")
     variable = getattr(module, "var_child_runnable_config", None)  # it may be half imported
     config = (variable and variable.get()) or {}
-    metadata, options = config.get("metadata") or {}, config.get("configurable") or {}
+    metadata = config.get("metadata") or {}
+    options = config.get("configurable") or {}
     if "langgraph_checkpoint_ns" not in metadata:
         return ""
     parents = metadata["langgraph_checkpoint_ns"].rpartition("|")[0]
     saver, thread = options.get("__pregel_checkpointer"), options.get("thread_id")
     is_lasting = saver is not None and type(saver).__name__ != "InMemorySaver"
     if not (is_lasting or _INVOKE_MARK in metadata):  # a new attempt may get new ids
-        parents, thread = _TASK_ID.sub("", parents), None
+        parents = _TASK_ID.sub("", parents)
+        thread = None
     execution = getattr(options.get("__pregel_runtime"), "execution_info", None)
     place = (
         str(thread),

@@ -98,7 +98,8 @@ async def await_in_hooks(
     """Like ``call_in_hooks``, for an async function."""
     if not hooks:
         return await function()
-    manager, errors = hooks[0](call), list[BaseException]()
+    manager = hooks[0](call)
+    errors = list[BaseException]()
     try:
         if call.kind == "step" and isinstance(manager, AbstractAsyncContextManager):
             async with manager:

@@ -70,7 +70,8 @@ class SyncedLog:
 
     def between(self, first: int, last: int) -> list[Entry]:
         """The existing entries from ``first`` to ``last``."""
-        start, stop = first - self.previous_index - 1, last - self.previous_index
+        start = first - self.previous_index - 1
+        stop = last - self.previous_index
         return self.entries[start if start > 0 else 0 : stop if stop > 0 else 0]
 
     def persist(self, write: LogWrite) -> None:
@@ -141,4 +142,5 @@ class SyncedLog:
             if entry.kind is EntryKind.CONFIGURATION:
                 self.configuration, self.configuration_index = decode(entry.data), entry.index
         del self.entries[: index - self.previous_index]
-        self.previous_index, self.previous_term = index, term
+        self.previous_index = index
+        self.previous_term = term

@@ -110,7 +110,8 @@ class WindowChecker:
             peers = self._sent[node, append.term] = {}
         sent = peers.get(peer) or peers.setdefault(peer, _Sent())
         sent.goes_back_to(append.previous_index)
-        windows, size = self._windows, sum(map(size_bytes, append.entries))
+        windows = self._windows
+        size = sum(map(size_bytes, append.entries))
         if len(append.entries) > 1 and size > windows.append_bytes_max:
             raise CheckFailed("windows", f"node {node} sends an append of {size} bytes to {peer}")
         # An append that probes for the matching index may exceed the window by one.

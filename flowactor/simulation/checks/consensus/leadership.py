@@ -168,7 +168,8 @@ class LeadershipChecker:
     def recovered(self, node: int, restored: Restored, clock: Clock) -> None:
         """A replica has started with what its disk held, on a machine with this clock."""
         members = Members(restored.configuration, restored.entries)
-        state, now_ns = restored.hard_state, clock.monotonic_ns()
+        state = restored.hard_state
+        now_ns = clock.monotonic_ns()
         saved = state.term, state.vote
         view = _NodeView(
             members, state.term, clock, saved=saved, restored_term=state.term, begun_ns=now_ns
@@ -242,7 +243,9 @@ class LeadershipChecker:
 
     def _take(self, node: int, view: _NodeView, events: Sequence[RaftEvent]) -> bool:
         """Count messages and ticks. Returns True if time passed."""
-        ticked, slept, leader = False, view.quiet, view.leader
+        ticked = False
+        slept = view.quiet
+        leader = view.leader
         for event in events:
             if type(event) is Receive:
                 if view.has_begun:
@@ -352,7 +355,8 @@ class LeadershipChecker:
         """Check how long the node's failure detector claims not to have heard a peer. By the node's
         own clock, right or wrong, that must not exceed the time since the group heard it.
         """
-        peer, ticks = wake.node, wake.silent_ticks
+        peer = wake.node
+        ticks = wake.silent_ticks
         passed_ns = view.clock.monotonic_ns() - view.heard_ns.get(peer, view.begun_ns)
         if ticks * _TICK_NS > passed_ns + _SLACK_NS:
             raise CheckFailed(
@@ -391,7 +395,8 @@ class LeadershipChecker:
         if status.role is Role.LEADER and not (same_term and view.role is Role.LEADER):
             view.led_ticks = view.slowest = 0
             view.uncommitted.clear()
-            view.has_led, view.reshaped = True, False
+            view.has_led = True
+            view.reshaped = False
         if status.role is not Role.LEADER:
             view.removed_candidates.clear()
             view.spoken.clear()

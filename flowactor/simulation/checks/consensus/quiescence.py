@@ -149,7 +149,8 @@ class QuietChecker:
         serving = self._serving()
         for (machine, group), sleep in self._asleep.items():
             if machine not in serving:
-                sleep.since_ns, sleep.overdue = self._event_queue.now_ns, 0
+                sleep.since_ns = self._event_queue.now_ns
+                sleep.overdue = 0
                 continue
             self._look_at_others(machine, group, sleep)
             if group == serving[machine].group and serving[machine].is_leader:

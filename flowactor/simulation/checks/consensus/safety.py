@@ -162,7 +162,8 @@ class ConsensusChecker:
         self._members.found(configuration)
 
     def _find(self, node: int, restored: Restored) -> None:
-        durable, writing = self.disks[node], self._views[node].writing
+        durable = self.disks[node]
+        writing = self._views[node].writing
         durable.check_kept(restored.hard_state)
         synced = durable.last_index
         while not durable.is_found_in(restored):
@@ -207,7 +208,8 @@ class ConsensusChecker:
 
     def copied(self, node: int) -> CopiedLog | None:
         """Record what a copy of the node's disk contains, including writes in progress."""
-        view, disk = self._views.get(node), self.disks.get(node)
+        view = self._views.get(node)
+        disk = self.disks.get(node)
         if view is None or disk is None:
             return None
         return evolve(disk, entries=list(disk.entries)), evolve(view, writing=deque(view.writing))
@@ -224,7 +226,8 @@ class ConsensusChecker:
         appends: list[_FromLeader] = []
         for event in events:
             if type(event) is Receive:
-                sender, message = event.sender, event.message
+                sender = event.sender
+                message = event.message
                 if isinstance(message, AppendReply):
                     if message.term == view.term and message.round >= view.rounds.get(sender, 0):
                         view.rounds[sender] = message.round
@@ -340,7 +343,8 @@ class ConsensusChecker:
                 self._promotes(node, view, entry)
 
     def _promotes(self, node: int, view: _View, entry: Entry) -> None:
-        before, after = view.members.at(entry.index - 1)[1], view.members.at(entry.index)[1]
+        before = view.members.at(entry.index - 1)[1]
+        after = view.members.at(entry.index)[1]
         # A node that lost its log after this change was requested may have confirmed it before.
         lost = self._lost.keys() - view.lost_before_change
         for voter in set(after.voters).difference(before.voters, before.outgoing, lost):
@@ -428,7 +432,8 @@ class ConsensusChecker:
 
     def _verify(self, node: int, view: _View, last: int, name: str) -> None:
         for index in range(view.verified, last):
-            entry, committed = view.log[index], self.committed[index]
+            entry = view.log[index]
+            committed = self.committed[index]
             if entry is not committed and entry != committed:
                 raise CheckFailed(name, f"node {node} has a different entry {index + 1}")
         if last > view.verified:
@@ -515,7 +520,8 @@ class ConsensusChecker:
         state = durable.hard_state
         match message:
             case Append():
-                previous, entries = message.previous_index, message.entries
+                previous = message.previous_index
+                entries = message.entries
                 if message.round > view.round:
                     view.round = message.round
                 if state.term < message.term:

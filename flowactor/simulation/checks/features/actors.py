@@ -138,7 +138,8 @@ def check_activation(book: ActorBook, fact: Advanced, keeps: Callable[[int], boo
 
 
 def _repeat(book: ActorBook, fact: Advanced) -> None:
-    advance, definition = fact.advance, book.definition
+    advance = fact.advance
+    definition = book.definition
     bounds = (each for each in advance.commands if isinstance(each, BeginMessage | EndMessage))
     interpreter = ActorInterpreter(definition, book.info, state_rows(book.rows), strict=True)
     interpreter.identity = max((each.identity for each in bounds), default=b"")
@@ -175,7 +176,8 @@ def check_removal(book: ActorBook | None, notice: MessageRedelivered | MessagesD
 
 def _check_failed(book: ActorBook, machine: Machine, keys: ClusterKeys) -> None:
     """I73: an actor has, and counts, exactly the failed messages that no operator removed."""
-    run_id, failed = book.info.run_id, machine.actors.failed
+    run_id = book.info.run_id
+    failed = machine.actors.failed
     kept = {each.number: each.event for each in failed.after(run_id, 0)}
     while kept and (more := [*failed.after(run_id, max(kept))]):
         kept |= {each.number: each.event for each in more}
@@ -190,7 +192,8 @@ def check_state(book: ActorBook, machine: Machine, keys: ClusterKeys) -> None:
     consumed, also after it was idle or has moved. Its reminders will fall due, or are in its inbox.
     """
     _check_failed(book, machine, keys)
-    run, fired = machine.runs.get(book.info.run_id), []
+    run = machine.runs.get(book.info.run_id)
+    fired = []
     stored = tuple(machine.actors.rows.between(book.info.run_id, b"", PAST_ALL))
     rows = dict(keys.opened_rows(stored))
     for key, _ in sorted(rows.items() ^ book.rows.items()):

@@ -138,8 +138,10 @@ class AdmissionsChecker:
             elif isinstance(event, SignalReceived | UpdateReceived):
                 is_changed |= event.name in ("declare", "redeclare", "change", "change_key")
                 if event.name == "resume_key":
-                    shard.holds, shard.held_ns = [], {}
-        before, state = shard.queue, shard.actor.at_rest()
+                    shard.holds = []
+                    shard.held_ns = {}
+        before = shard.queue
+        state = shard.actor.at_rest()
         shard.queue = state.queue
         shard.own_limits = {
             key: {name: per_key if name == "per_key" else rate for name in names}

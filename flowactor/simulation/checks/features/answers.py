@@ -131,7 +131,8 @@ def check_answers(calls: Iterable[Observed], group: ExecutionGroup, keys: Cluste
             continue
         if run.version == ACTOR_VERSION:
             continue  # see I72
-        rows, machine = kept_rows(group.state, run.run_id), group.machine
+        rows = kept_rows(group.state, run.run_id)
+        machine = group.machine
         history = [keys.opened(records.decode(row[-1])) for row in rows]
         updates = [call for call in own if isinstance(call, ObservedUpdate)]
         resolves = [call for call in own if isinstance(call, ObservedResolve)]

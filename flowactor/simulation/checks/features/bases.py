@@ -28,7 +28,8 @@ def check_bases(group: ExecutionGroup, keys: ClusterKeys) -> None:
             continue
         if number < (first := history_start(rows, run_id)):
             continue
-        place, whole = f"row {number} of run {run_id}", whole_row(rows, row)[-1]
+        place = f"row {number} of run {run_id}"
+        whole = whole_row(rows, row)[-1]
         if whole is None or any(piece[0] < first for piece in pieces_of(data, number)):
             raise CheckFailed("I82", f"{place} refers to a row that is deleted or obsolete")
         try:

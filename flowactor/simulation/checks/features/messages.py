@@ -82,7 +82,8 @@ class MessagesChecker:
 
     def _forked(self, fork: notices.RunForked) -> None:
         """A message that a fork sends again is answered again."""
-        run_id, again = fork.run_id, dict(fork.plan.again)
+        run_id = fork.run_id
+        again = dict(fork.plan.again)
         for send in fork.plan.commands:
             if isinstance(send, Send):
                 self._asked[run_id, send.key] = _Asked(send)
@@ -134,7 +135,8 @@ class MessagesChecker:
             raise _failed("I50", run_id, event.key, "is answered twice")
 
     def _handled(self, fact: notices.MessageHandled) -> None:
-        lane, waiting = fact.lane, self._on_the_way[fact.lane]
+        lane = fact.lane
+        waiting = self._on_the_way[fact.lane]
         if not waiting or waiting[0] != fact.number:
             how = f"before message {waiting[0]}" if fact.number in waiting else "twice"
             raise CheckFailed(

@@ -32,7 +32,8 @@ def check_idle_slots(machine: Machine, run_ids: Iterable[RunId]) -> None:
 
 
 def _check_own_slot(machine: Machine, run: RunState) -> None:
-    hold, is_parked = machine.hold_of(run.run_id), run.status is RunStatus.PARKED
+    hold = machine.hold_of(run.run_id)
+    is_parked = run.status is RunStatus.PARKED
     is_job = any(step.command.is_job for step in run.steps.values())
     if is_parked and (is_job or not run.position) and not (hold and hold.queue):
         raise CheckFailed("I95", f"run {run.run_id} is parked, and blocks a slot of its queue")
@@ -45,14 +46,13 @@ def _check_own_slot(machine: Machine, run: RunState) -> None:
 
 def check_queues(machines: Iterable[Machine]) -> None:
     """``machines`` has one of each group."""
-    actual, counted = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
+    actual = Counter[tuple[str, str]]()
+    counted = Counter[tuple[str, str]]()
     for machine in machines:
         for run in open_runs(machine):
             run_id = run.run_id
-            queued, hold = (
-                machine.records.table(QUEUED_RUNS).get(run_id, ""),
-                machine.hold_of(run_id),
-            )
+            queued = machine.records.table(QUEUED_RUNS).get(run_id, "")
+            hold = machine.hold_of(run_id)
             if queued and hold and hold.queue:
                 actual[queued.place.queue, "waiting"] += hold.is_in_line
             elif queued:

@@ -24,9 +24,11 @@ from flowactor.simulation.failure import CheckFailed
 def check_retention(group: ExecutionGroup, deleted: Collection[RunId]) -> None:
     """Check the rows of one replica, and raise ``CheckFailed`` if they are inconsistent."""
     group.hand_over_rows()
-    rows, machine = group.state, group.machine
+    rows = group.state
+    machine = group.machine
     for run_id, _, data in rows.scan("filings"):
-        run, filing = machine.find("", run_id), records.decode(data)
+        run = machine.find("", run_id)
+        filing = records.decode(data)
         if run is None:
             continue
         place = (run.workflow_type, "open" if run.status.is_open else run.status.value)

@@ -39,7 +39,8 @@ class SchedulesChecker:
         text, _, trigger = workflow_id.rpartition("@")[2].partition("~")
         if trigger:
             return
-        state, time = actor.at_rest(), dt.datetime.fromisoformat(text)
+        state = actor.at_rest()
+        time = dt.datetime.fromisoformat(text)
         if (actor.info.run_id, time) in self._times and not state.backlog:
             raise actor.failure("I98", f"starts {workflow_id}, but that time has had its run")
         self._times.add((actor.info.run_id, time))

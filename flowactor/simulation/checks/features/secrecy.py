@@ -42,7 +42,8 @@ def marked_kinds(data: bytes) -> Iterator[str]:
 
 def _inflated(data: bytes, start: int) -> bytes:
     """Decompress as much as possible, because a page of a file may hold only part of a stream."""
-    inflater, parts = zlib.decompressobj(), []
+    inflater = zlib.decompressobj()
+    parts = []
     for offset in range(start, len(data), _INFLATE_STEP_BYTES):
         try:
             parts.append(inflater.decompress(data[offset : offset + _INFLATE_STEP_BYTES]))

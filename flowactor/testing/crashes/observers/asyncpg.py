@@ -78,10 +78,8 @@ def _observing(describe: Callable[..., tuple[Any, str]]) -> Callable[[Any], Any]
 
 def install() -> None:
     """Register the patches."""
-    connection, statement = (
-        "asyncpg.connection:Connection",
-        "asyncpg.prepared_stmt:PreparedStatement",
-    )
+    connection = "asyncpg.connection:Connection"
+    statement = "asyncpg.prepared_stmt:PreparedStatement"
     direct = _observing(lambda db, query="", *_, **kwargs: (db, query or kwargs["command"]))
     prepared = _observing(lambda own, *_, **__: (own._connection, own.get_query()))  # noqa: SLF001
     copying = _observing(lambda db, table_name, **_: (db, f"COPY {table_name} FROM STDIN"))

@@ -56,7 +56,8 @@ def _duplicate(response: Any) -> Any:
     """
     if not hasattr(response, "raw"):
         return response
-    content, other = response.content, copy.copy(response)
+    content = response.content
+    other = copy.copy(response)
     response.raw, other.raw = io.BytesIO(content), io.BytesIO(content)
     return other
 

@@ -38,7 +38,8 @@ def _commands(client: Any, commands: Sequence[Sequence[Any]]) -> Effect | None:
 
 def _connect(pool: Any) -> Any:
     """Use a new connection, which needs no event loop and does not decode."""
-    redis, given = import_module("redis"), pool.connection_kwargs
+    redis = import_module("redis")
+    given = pool.connection_kwargs
     options = {name: given[name] for name in _OPTIONS if name in given}
     if hasattr(pool, "sentinel_manager"):  # it has no host, and the default is another server
         raise LookupError("the address of a Redis server behind Sentinel is not known")

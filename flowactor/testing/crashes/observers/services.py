@@ -28,7 +28,8 @@ def _calling_aws(original: Callable[..., Any]) -> Callable[..., Any]:
         if begun is None:
             return original(client, operation, parameters)
         call, around = begun
-        call.source, call.is_atomic = "service", False
+        call.source = "service"
+        call.is_atomic = False
         return call.make(around, partial(original, client, operation, parameters))
 
     return called

@@ -268,7 +268,8 @@ def _write(attempt: ObservedAttempt, work: _Transaction, sql: str) -> bool:
     commit.
     """
     nested = _NESTED_WRITE.search(sql) if sql[:4].lower() == "with" else None
-    found, connection = _TABLE.search(sql, nested.start() if nested else 0), work.connection
+    found = _TABLE.search(sql, nested.start() if nested else 0)
+    connection = work.connection
     table = found[1] if found else ""
     is_shared = id(connection.raw) in IN_TEST_CASE
     if work.tables or is_shared:  # a second attempt would wait for locks, or share this connection
@@ -276,7 +277,8 @@ def _write(attempt: ObservedAttempt, work: _Transaction, sql: str) -> bool:
         attempt.here()
     else:
         attempt.before_write(f"the write to {table}" if table else "a write")
-    is_first, work.tables[table] = not work.tables, None
+    is_first = not work.tables
+    work.tables[table] = None
     if connection.in_transaction():
         if work.is_inherited and not work.savepoints and not is_shared and is_first:
             if not work.inner:
