@@ -34,8 +34,8 @@ from flowactor.ext.pydantic_ai import Durable, chat_workflow
 
 
 def words(seed: int) -> str:
-    chance = Random(seed)
-    return " ".join(f"{Random(chance.randrange(5000)).getrandbits(28):x}" for _ in range(100))
+    rng = Random(seed)
+    return " ".join(f"{Random(rng.randrange(5000)).getrandbits(28):x}" for _ in range(100))
 
 
 class Message(pydantic.BaseModel):

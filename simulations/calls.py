@@ -117,37 +117,35 @@ class Recital:
 WORKFLOWS: Final = (Auction, Recital, Till)
 
 
-def draw_calls(chance: Random, seconds: float) -> Iterator[Act]:
+def draw_calls(rng: Random, seconds: float) -> Iterator[Act]:
     """The requests of a few runs, all within ``seconds``."""
-    for number in range(chance.choice((1, 2, 4))):
-        moments = sorted(round(chance.uniform(0, seconds), 3) for _ in range(6))
-        yield from chance.choice((_till, _till, _auction, _recital))(
-            chance, f"{PREFIX}{number}", moments
-        )
+    for number in range(rng.choice((1, 2, 4))):
+        moments = sorted(round(rng.uniform(0, seconds), 3) for _ in range(6))
+        yield from rng.choice((_till, _till, _auction, _recital))(rng, f"{PREFIX}{number}", moments)
 
 
-def _till(chance: Random, till: str, moments: list[float]) -> Iterator[Act]:
+def _till(rng: Random, till: str, moments: list[float]) -> Iterator[Act]:
     """Updates come in bursts. Some are sent by two clients, and some race with the end."""
     yield Start(moments[0], "Till", till)
-    for receipt in range(chance.choice((4, 12))):
-        name = chance.choice(("pay_in", "bank", "pay_out", "pay_out"))
-        arguments = (receipt, chance.randint(0, 5))
-        for client in chance.sample(range(1, 5), chance.choice((1, 1, 2))):
-            yield Update(chance.choice(moments), till, name, arguments, f"r{receipt}", client)
-    end = chance.choice(moments[-2:])
+    for receipt in range(rng.choice((4, 12))):
+        name = rng.choice(("pay_in", "bank", "pay_out", "pay_out"))
+        arguments = (receipt, rng.randint(0, 5))
+        for client in rng.sample(range(1, 5), rng.choice((1, 1, 2))):
+            yield Update(rng.choice(moments), till, name, arguments, f"r{receipt}", client)
+    end = rng.choice(moments[-2:])
     close = Signal(end, till, "close")
     ends: tuple[Act, ...] = (close, close, Cancel(end, till), Terminate(end, till))
-    yield chance.choice(ends)
+    yield rng.choice(ends)
 
 
-def _auction(chance: Random, auction: str, moments: list[float]) -> Iterator[Act]:
+def _auction(rng: Random, auction: str, moments: list[float]) -> Iterator[Act]:
     yield Start(moments[0], "Auction", auction, (2,))
     for bid in range(6):
-        yield Resolve(chance.choice(moments[:3]), auction, bid, bid % 4 + 1)
+        yield Resolve(rng.choice(moments[:3]), auction, bid, bid % 4 + 1)
 
 
-def _recital(chance: Random, recital: str, moments: list[float]) -> Iterator[Act]:
-    yield Start(moments[0], "Recital", recital, (chance.choice((0.001, 0.1)),))
+def _recital(rng: Random, recital: str, moments: list[float]) -> Iterator[Act]:
+    yield Start(moments[0], "Recital", recital, (rng.choice((0.001, 0.1)),))
 
 
 def check_calls(world: World) -> None:

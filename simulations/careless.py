@@ -152,38 +152,36 @@ def with_careless(scenario: Scenario, depth: Depth) -> Scenario:
     """Add some of these workloads. Nodes of the first release cannot run them."""
     if scenario.old:
         return scenario
-    chance = Random(f"careless {scenario.seed}")
+    rng = Random(f"careless {scenario.seed}")
 
     def start(workflow: str, name: str, *arguments: Any) -> Start:
-        at = round(chance.uniform(0, scenario.seconds / 2), 3)
-        return Start(at, workflow, f"careless:{name}", arguments, client=chance.randint(1, 4))
+        at = round(rng.uniform(0, scenario.seconds / 2), 3)
+        return Start(at, workflow, f"careless:{name}", arguments, client=rng.randint(1, 4))
 
-    exits = chance.randint(1, RESTARTS + 1)
-    strategy = chance.choice(("one_for_one", "one_for_all", "rest_for_one"))
+    exits = rng.randint(1, RESTARTS + 1)
+    strategy = rng.choice(("one_for_one", "one_for_all", "rest_for_one"))
     acts: list[Act] = [
         start("Quitter", "quitter:step", True),
         start("Quitter", "quitter:code", False),
         start("Nurse", f"nurse:{exits}", strategy, exits),
     ]
-    if chance.random() < 0.5:
+    if rng.random() < 0.5:
         acts.append(start("Killer", "killer"))
-    if chance.random() < POLLER_SHARE:
-        how = chance.choice(("told", "alone"))
+    if rng.random() < POLLER_SHARE:
+        how = rng.choice(("told", "alone"))
         acts.append(poller := start("Poller", f"poller:{how}", 1))
         if how == "told":
             acts.append(Signal(poller.at, poller.id, "finish", client=poller.client))
     for number in range(RUSHERS):
         rusher = start("PingPong", f"rusher:{number}", "ping")
-        at, key = round(acts[0].at + number / 20, 3), chance.choice("ab")
-        acts.append(evolve(rusher, at=at, queue="rush", key=key, priority=chance.randrange(2)))
+        at, key = round(acts[0].at + number / 20, 3), rng.choice("ab")
+        acts.append(evolve(rusher, at=at, queue="rush", key=key, priority=rng.randrange(2)))
     scenario = evolve(
         scenario,
-        app=ward(chance.choice(("cancel_other", "terminate_other"))),
+        app=ward(rng.choice(("cancel_other", "terminate_other"))),
         acts=tuple(sorted((*scenario.acts, *acts), key=lambda act: act.at)),
         invariants=(*scenario.invariants, check_careless),
     )
     if depth is Depth.CORE:
-        return evolve(scenario, direct_messages=chance.choice((0, 1, scenario.direct_messages)))
-    return evolve(
-        scenario, changes=(*scenario.changes, *moves_near(chance, acts, scenario.seconds))
-    )
+        return evolve(scenario, direct_messages=rng.choice((0, 1, scenario.direct_messages)))
+    return evolve(scenario, changes=(*scenario.changes, *moves_near(rng, acts, scenario.seconds)))

@@ -102,10 +102,10 @@ class Teller:
 WORKFLOWS: Final = (Tally, MovingTally, MovedTally, Teller)
 
 
-def draw_tallies(chance: Random, seconds: float) -> Iterator[Act]:
+def draw_tallies(rng: Random, seconds: float) -> Iterator[Act]:
     """One such pair."""
-    at, name = round(chance.uniform(0, seconds / 2), 3), f"continuing/{chance.randrange(100)}"
-    bursts = [chance.randint(1, 3) for _ in range(5)]
+    at, name = round(rng.uniform(0, seconds / 2), 3), f"continuing/{rng.randrange(100)}"
+    bursts = [rng.randint(1, 3) for _ in range(5)]
     workflow = "MovingTally" if sum(bursts) % 2 else "Tally"
     yield Start(at, workflow, name, (bursts,), version=1)
     yield AskQuery(at + 0.1, name, "counted")

@@ -69,21 +69,21 @@ def draw_disaster(seed: int) -> Scenario:
     So a backup often reaches some leaders much later than others, while messages between the groups
     take a faster way. Half of the seeds add random faults.
     """
-    chance = Random(f"disaster {seed}")
-    order, delay = chance.sample(range(1, 5), 4), chance.choice((0.15, 0.4, 0.5))
+    rng = Random(f"disaster {seed}")
+    order, delay = rng.sample(range(1, 5), 4), rng.choice((0.15, 0.4, 0.5))
     faults: list[Fault] = [
         Disaster(BEGIN),
         SlowLink(order[0], order[1], delay, BEGIN),
         SlowLink(order[2], order[3], delay, BEGIN),
     ]
-    if chance.random() < 0.5:
+    if rng.random() < 0.5:
         faults += draw_fault_plan(seed, nodes=4, kinds=KINDS, seconds=SECONDS).faults
-    late = round(chance.uniform(BEGIN + 1, SECONDS), 3)
+    late = round(rng.uniform(BEGIN + 1, SECONDS), 3)
     changes: list[Change] = [
         Tune((("automatic", 0), ("balanced", 0)), 0.1),
-        Found(tuple(chance.sample(range(1, 5), 3)), 0.2),
+        Found(tuple(rng.sample(range(1, 5), 3)), 0.2),
         Shift(1, 0.3),
-        chance.choice(
+        rng.choice(
             (Shift(0, late, 8), Shift(1, late, 8, 1), Found((1, 2, 3), late), Drain(0, late))
         ),
     ]

@@ -168,37 +168,35 @@ def with_families(scenario: Scenario, depth: Depth) -> Scenario:
     """Add some of these workloads. Mostly their messages need a courier: at node depth because
     groups split and slots move meanwhile.
     """
-    chance = Random(f"families {scenario.seed}")
+    rng = Random(f"families {scenario.seed}")
     acts: list[Act] = []
-    for number in range(chance.randint(1, 3)):
-        at, kind = round(chance.uniform(0, scenario.seconds / 2), 3), chance.choice((*_WORKLOADS,))
-        name = f"family:{kind}:{number}" + "!" * (chance.random() < 0.2)
+    for number in range(rng.randint(1, 3)):
+        at, kind = round(rng.uniform(0, scenario.seconds / 2), 3), rng.choice((*_WORKLOADS,))
+        name = f"family:{kind}:{number}" + "!" * (rng.random() < 0.2)
         acts.append(Start(at, kind, name, _WORKLOADS[kind][0], client=number + 1))
         if name.endswith("!"):
-            acts.append(Cancel(round(at + chance.uniform(0, 1.5), 3), name, number + 1))
+            acts.append(Cancel(round(at + rng.uniform(0, 1.5), 3), name, number + 1))
     scenario = evolve(
         scenario,
         acts=tuple(sorted((*scenario.acts, *acts), key=lambda act: act.at)),
         invariants=(*scenario.invariants, check_families),
     )
-    if chance.random() < 0.5:  # a fault seldom hits a delivery that takes a millisecond
+    if rng.random() < 0.5:  # a fault seldom hits a delivery that takes a millisecond
         slow = (DiskSlow(node + 1, 0.04, 0.0, scenario.seconds) for node in range(scenario.nodes))
         scenario = evolve(scenario, faults=(*slow, *scenario.faults))
-    if chance.random() < 0.2:
+    if rng.random() < 0.2:
         return scenario
     if depth is Depth.CORE:
-        return evolve(scenario, direct_messages=chance.choice((0, 1, 2)))
-    return evolve(
-        scenario, changes=(*scenario.changes, *moves_near(chance, acts, scenario.seconds))
-    )
+        return evolve(scenario, direct_messages=rng.choice((0, 1, 2)))
+    return evolve(scenario, changes=(*scenario.changes, *moves_near(rng, acts, scenario.seconds)))
 
 
-def moves_near(chance: Random, acts: list[Act], seconds: float) -> list[Change]:
+def moves_near(rng: Random, acts: list[Act], seconds: float) -> list[Change]:
     changes: list[Change] = [Split(0, min(0.5, seconds))]
-    for _ in range(chance.randint(0, 4)):
-        at = round(min(chance.choice(acts).at + chance.uniform(0, 3), seconds - 0.1), 3)
-        every = chance.choice((1, 2, 3))
-        shift = Shift(chance.randrange(2), at, every, chance.randrange(every))
+    for _ in range(rng.randint(0, 4)):
+        at = round(min(rng.choice(acts).at + rng.uniform(0, 3), seconds - 0.1), 3)
+        every = rng.choice((1, 2, 3))
+        shift = Shift(rng.randrange(2), at, every, rng.randrange(every))
         kinds: list[list[Change]] = [[shift], [shift, Abort(round(at + 0.03, 3))], [Drain(0, at)]]
-        changes += chance.choices(kinds, (4, 2, 1))[0]
+        changes += rng.choices(kinds, (4, 2, 1))[0]
     return changes

@@ -364,13 +364,13 @@ def check_forked(world: World) -> None:
 
 def with_forked(scenario: Scenario) -> Scenario:
     """Add one run of each workload, and its forks."""
-    chance = Random(f"forked {scenario.seed}")
-    begins = chance.uniform(0, scenario.seconds / 4)
+    rng = Random(f"forked {scenario.seed}")
+    begins = rng.uniform(0, scenario.seconds / 4)
     wrong = ClockDrift | ClockJump | ClockOffset
     has_right_clocks = not any(isinstance(fault, wrong) for fault in scenario.faults)
     acts = (
         evolve(act, at=round(min(begins + act.at, scenario.seconds), 3))
-        for act in _acts(chance, has_right_clocks=has_right_clocks)
+        for act in _acts(rng, has_right_clocks=has_right_clocks)
     )
     return evolve(
         scenario,
@@ -379,31 +379,31 @@ def with_forked(scenario: Scenario) -> Scenario:
     )
 
 
-def _acts(chance: Random, *, has_right_clocks: bool) -> Iterator[Act]:
+def _acts(rng: Random, *, has_right_clocks: bool) -> Iterator[Act]:
     booking, call, bank = (f"{PREFIX}{name}" for name in ("booking", "call", "bank"))
     yield Start(0, "Booking", booking)
-    yield Fork(chance.uniform(0.5, 2), booking, client=3)
+    yield Fork(rng.uniform(0.5, 2), booking, client=3)
     yield Start(0, "Casting", f"{PREFIX}casting", client=2)
     yield Start(0, "WakeUpCall", call, delay=DELAY, client=4)
     yield Start(0, "PiggyBank", bank, (0, False))
     for name in (call, bank):
-        at = chance.uniform(0.3, 1)
+        at = rng.uniform(0.3, 1)
         yield Terminate(at, name, client=4)
         yield Fork(at + 0.1, name, client=4)
-    for number, at in enumerate((chance.uniform(0.1, 0.5), chance.uniform(1, 2))):
+    for number, at in enumerate((rng.uniform(0.1, 0.5), rng.uniform(1, 2))):
         yield Start(at, "Saver", f"{PREFIX}saver{number}", (bank,), client=2)
     yield Start(0, "Ledger", f"{PREFIX}ledger", client=2)
-    yield Fork(chance.uniform(0.5, 2), f"{PREFIX}ledger", client=3)
+    yield Fork(rng.uniform(0.5, 2), f"{PREFIX}ledger", client=3)
     yield Start(0, "Encore", f"{PREFIX}encore", client=2)
-    yield Fork(chance.uniform(1, 2), f"{PREFIX}encore", client=3)
+    yield Fork(rng.uniform(1, 2), f"{PREFIX}encore", client=3)
     yield Start(0, "Payday", f"{PREFIX}payday", client=2)
-    yield Fork(chance.uniform(1, 2), f"{PREFIX}payday", client=3)
-    if chance.random() < GARDENER_SHARE and has_right_clocks:
+    yield Fork(rng.uniform(1, 2), f"{PREFIX}payday", client=3)
+    if rng.random() < GARDENER_SHARE and has_right_clocks:
         yield Start(0, "Gardener", f"{PREFIX}gardener", client=2)
     yield Start(0.2, "Rewriter", f"{PREFIX}rewriter", client=2)
     yield Start(0, "Usher", f"{PREFIX}usher", client=2)
-    yield Fork(chance.uniform(1, 2), f"{PREFIX}usher", client=3)
+    yield Fork(rng.uniform(1, 2), f"{PREFIX}usher", client=3)
     yield Start(0, "BoxOffice", office := f"{PREFIX}office", client=2)
-    yield Fork(at := chance.uniform(1, 2), office, client=3)
+    yield Fork(at := rng.uniform(1, 2), office, client=3)
     yield from decisions(office, at + 0.3)
     yield from decisions(office, at + 1)

@@ -161,44 +161,44 @@ logging.getLogger("flowactor.run").addFilter(_is_news)
 WORKFLOWS: Final = (Account, StandingOrder, Cheque, Mailroom)
 
 
-def draw_accounts(chance: Random, seconds: float) -> Iterator[Act]:
+def draw_accounts(rng: Random, seconds: float) -> Iterator[Act]:
     """Bursts of calls to a few actors, with pauses in which they become idle."""
-    for key in chance.sample(range(100), chance.choice((1, 3))):
+    for key in rng.sample(range(100), rng.choice((1, 3))):
         account = f"Account/{key}"
-        moments = [chance.uniform(0, seconds - 0.1) for _ in range(5)]
-        for number in range(chance.choice((4, 12))):
-            name = chance.choice(("book", "book", "cash", "promise"))
-            amount = (chance.randint(-4, 5),)
-            for client in chance.sample(range(1, 5), chance.choice((1, 1, 2))):
-                at = round(chance.choice(moments), 3)
+        moments = [rng.uniform(0, seconds - 0.1) for _ in range(5)]
+        for number in range(rng.choice((4, 12))):
+            name = rng.choice(("book", "book", "cash", "promise"))
+            amount = (rng.randint(-4, 5),)
+            for client in rng.sample(range(1, 5), rng.choice((1, 1, 2))):
+                at = round(rng.choice(moments), 3)
                 yield Update(at, account, name, amount, f"u{number}", client)
-                soon = round(at + chance.uniform(0, 0.1), 3)
-                yield AskQuery(soon, account, "statement", (), chance.randint(1, 4))
+                soon = round(at + rng.uniform(0, 0.1), 3)
+                yield AskQuery(soon, account, "statement", (), rng.randint(1, 4))
         yield Signal(round(moments[0], 3), account, "tidy")
-        order = (str(key), chance.choice((1, 2, 3, 3, 3, 3, 3, 200)))
+        order = (str(key), rng.choice((1, 2, 3, 3, 3, 3, 3, 200)))
         yield Start(round(moments[1], 3), "StandingOrder", f"keyed/{key}", order)
 
 
-def draw_mailrooms(chance: Random, seconds: float) -> Iterator[Act]:
+def draw_mailrooms(rng: Random, seconds: float) -> Iterator[Act]:
     """Bursts of messages that fail, and operators who redeliver and discard them meanwhile."""
 
     def moment() -> float:
-        return round(chance.uniform(0, seconds - 0.1), 3)
+        return round(rng.uniform(0, seconds - 0.1), 3)
 
-    for key in chance.sample(range(100), chance.choice((1, 2))):
+    for key in rng.sample(range(100), rng.choice((1, 2))):
         room = f"Mailroom/{key}"
         for _ in range(3):
             at = round(moment() / 2, 3)
-            for _ in range(chance.choice((1, 3, 8))):
-                yield Signal(at, room, "post", (chance.randrange(4),), chance.randint(1, 4))
-        for number in range(chance.choice((0, 2))):
-            yield Update(moment(), room, "jam", (chance.random() < 0.4,), f"jam{number}")
-        if chance.random() < 0.3:
+            for _ in range(rng.choice((1, 3, 8))):
+                yield Signal(at, room, "post", (rng.randrange(4),), rng.randint(1, 4))
+        for number in range(rng.choice((0, 2))):
+            yield Update(moment(), room, "jam", (rng.random() < 0.4,), f"jam{number}")
+        if rng.random() < 0.3:
             yield Update(moment(), room, "close", (), "close")
         for at in [moment() for _ in range(3)]:
-            for client in chance.sample(range(1, 5), chance.choice((1, 2))):
-                which = chance.choice((None, None, chance.randint(1, 8)))
-                yield Redeliver(at, room, which, chance.random() < 0.25, client)
+            for client in rng.sample(range(1, 5), rng.choice((1, 2))):
+                which = rng.choice((None, None, rng.randint(1, 8)))
+                yield Redeliver(at, room, which, rng.random() < 0.25, client)
 
 
 def check_accounts(world: World) -> None:

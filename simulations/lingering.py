@@ -72,13 +72,13 @@ def with_lingering(scenario: Scenario, depth: Depth) -> Scenario:
     """Add a few sagas. Older nodes cannot wait for a cleanup."""
     if scenario.old:
         return scenario
-    chance = Random(f"lingering {scenario.seed}")
+    rng = Random(f"lingering {scenario.seed}")
     starts = [
         Start(
-            round(chance.uniform(0, scenario.seconds / 2), 3),
+            round(rng.uniform(0, scenario.seconds / 2), 3),
             "abort_export",
             f"{PREFIX}{number}",
-            (chance.choice((0.001, 0.5, 1.0)), chance.choice((0.1, 2.5, 2.5))),
+            (rng.choice((0.001, 0.5, 1.0)), rng.choice((0.1, 2.5, 2.5))),
         )
         for number in range(3)
     ]

@@ -425,28 +425,28 @@ def only_marked(
 
 def with_sealing(scenario: Scenario) -> Scenario:
     """Draw encryption, compression and up to three rotations, half of which reach one node late."""
-    chance = Random(f"sealing {scenario.seed}")
-    if chance.random() < 0.15:
+    rng = Random(f"sealing {scenario.seed}")
+    if rng.random() < 0.15:
         return evolve(scenario, sealing=Sealing(encrypt=False, compress=True), old=())
     rotations = []
-    for _ in range(chance.randint(0, 3)):
-        rotation = Rotation(round(chance.uniform(0, scenario.seconds * 0.7), 3))
-        if chance.random() < 0.5:
-            until = round(rotation.at + chance.choice((0.3, 2, 6)), 3)
-            rotation = evolve(rotation, late=chance.randint(1, scenario.nodes), until=until)
+    for _ in range(rng.randint(0, 3)):
+        rotation = Rotation(round(rng.uniform(0, scenario.seconds * 0.7), 3))
+        if rng.random() < 0.5:
+            until = round(rotation.at + rng.choice((0.3, 2, 6)), 3)
+            rotation = evolve(rotation, late=rng.randint(1, scenario.nodes), until=until)
         rotations.append(rotation)
     rotations.sort(key=lambda rotation: rotation.at)
-    sealing = Sealing(compress=chance.random() < 0.5, rotations=tuple(rotations))
+    sealing = Sealing(compress=rng.random() < 0.5, rotations=tuple(rotations))
     return evolve(scenario, sealing=sealing, old=())
 
 
 def with_marked(scenario: Scenario, depth: Depth) -> Scenario:
     """Add this workload. At node depth, groups split and slots move meanwhile."""
-    chance = Random(f"marked {scenario.seed}")
-    begin = round(chance.uniform(0, scenario.seconds / 3), 3)
+    rng = Random(f"marked {scenario.seed}")
+    begin = round(rng.uniform(0, scenario.seconds / 3), 3)
     end = round(min(begin + 3, scenario.seconds), 3)
-    acts = marked_acts(begin, end, is_long=chance.random() < 0.5)
-    moves = moves_near(chance, acts, scenario.seconds) if depth is Depth.NODE else []
+    acts = marked_acts(begin, end, is_long=rng.random() < 0.5)
+    moves = moves_near(rng, acts, scenario.seconds) if depth is Depth.NODE else []
     return evolve(
         scenario,
         app=vault,

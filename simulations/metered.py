@@ -95,21 +95,21 @@ def with_metered(scenario: Scenario, depth: Depth) -> Scenario:
     """Add the workload. Older nodes have no limits for keys."""
     if scenario.old:
         return scenario
-    chance = Random(f"metered {scenario.seed}")
-    rate, shards = chance.choice((0, 4)), chance.choice((1, 1, 2))
-    begin = round(chance.uniform(0, scenario.seconds / 3), 3)
+    rng = Random(f"metered {scenario.seed}")
+    rate, shards = rng.choice((0, 4)), rng.choice((1, 1, 2))
+    begin = round(rng.uniform(0, scenario.seconds / 3), 3)
     acts: list[Act] = [Start(begin, "upgrade_plan", f"{PREFIX}plan", ("b", shards))]
     for number, key in enumerate("aab"):
-        at, client = round(begin + chance.random(), 3), 1 + number
+        at, client = round(begin + rng.random(), 3), 1 + number
         acts.append(Start(at, "list_rows", f"{PREFIX}list{number}", queue="crm", key=key))
         acts.append(start := Start(at, "push_rows", f"{PREFIX}{number}", (key,), client=client))
-        if chance.random() < 0.3:
+        if rng.random() < 0.3:
             acts += [
                 Pause(at + 0.3, start.id, client=client),
                 Resume(at + 1, start.id, client=client),
             ]
     slow = Start(begin, "upload_rows", f"{PREFIX}upload")
-    acts += [slow, Pause(round(begin + chance.random(), 3), slow.id), Resume(begin + 3, slow.id)]
+    acts += [slow, Pause(round(begin + rng.random(), 3), slow.id), Resume(begin + 3, slow.id)]
     scenario = evolve(
         scenario,
         app=crm(rate, shards),
@@ -117,7 +117,5 @@ def with_metered(scenario: Scenario, depth: Depth) -> Scenario:
         invariants=(*scenario.invariants, check_metered),
     )
     if depth is Depth.CORE:
-        return evolve(scenario, direct_messages=chance.choice((0, 1, scenario.direct_messages)))
-    return evolve(
-        scenario, changes=(*scenario.changes, *moves_near(chance, acts, scenario.seconds))
-    )
+        return evolve(scenario, direct_messages=rng.choice((0, 1, scenario.direct_messages)))
+    return evolve(scenario, changes=(*scenario.changes, *moves_near(rng, acts, scenario.seconds)))

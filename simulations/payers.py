@@ -62,8 +62,8 @@ APP: Final = fa.App([Payer, Cashier, Receipt])
 
 def draw_payers(seed: int) -> Scenario:
     """Three payers on three nodes. Odd seeds add random faults."""
-    chance = Random(f"payers {seed}")
-    pauses = [round(chance.uniform(0.1, 0.4), 3) for _ in range(3)]
+    rng = Random(f"payers {seed}")
+    pauses = [round(rng.uniform(0.1, 0.4), 3) for _ in range(3)]
     kinds = ("crash", "partition")
     faults = draw_fault_plan(seed, nodes=3, kinds=kinds, seconds=SECONDS).faults if seed % 2 else ()
     return Scenario(

@@ -235,21 +235,21 @@ def with_queued(scenario: Scenario, depth: Depth, keyless_share: float = 0.25) -
     """
     if scenario.old:
         return scenario
-    chance = Random(f"queued {scenario.seed}")
+    rng = Random(f"queued {scenario.seed}")
     app = club(
-        chance.choice((0, 2)),
-        chance.choice((1, 1, 2)),
-        chance.choice(("skip", "buffer_one", "buffer_all")),
+        rng.choice((0, 2)),
+        rng.choice((1, 1, 2)),
+        rng.choice(("skip", "buffer_one", "buffer_all")),
     )
-    begin = round(chance.uniform(0, scenario.seconds / 3), 3)
+    begin = round(rng.uniform(0, scenario.seconds / 3), 3)
     acts: list[Act] = [Start(begin, "Bouncer", "bouncer")]
     has_keys = Random(f"keys {scenario.seed}").random() >= keyless_share
     for number in range(6):
-        at, key = round(begin + chance.random(), 3), chance.choice("abc") * has_keys
+        at, key = round(begin + rng.random(), 3), rng.choice("abc") * has_keys
         name = f"guest:{number}"
         start = Start(at, "Guest", name, ("club", key or name), client=1 + number % 3)
-        acts.append(evolve(start, queue="club", key=key, priority=chance.randrange(2)))
-        if chance.random() < 0.3:
+        acts.append(evolve(start, queue="club", key=key, priority=rng.randrange(2)))
+        if rng.random() < 0.3:
             acts += [
                 Pause(at, start.id, client=start.client),
                 Resume(at + 0.1, start.id, client=start.client),
@@ -270,7 +270,5 @@ def with_queued(scenario: Scenario, depth: Depth, keyless_share: float = 0.25) -
         invariants=(*scenario.invariants, check_queued, check_debounced, check_verdicts),
     )
     if depth is Depth.CORE:
-        return evolve(scenario, direct_messages=chance.choice((0, 1, scenario.direct_messages)))
-    return evolve(
-        scenario, changes=(*scenario.changes, *moves_near(chance, acts, scenario.seconds))
-    )
+        return evolve(scenario, direct_messages=rng.choice((0, 1, scenario.direct_messages)))
+    return evolve(scenario, changes=(*scenario.changes, *moves_near(rng, acts, scenario.seconds)))

@@ -114,23 +114,23 @@ def check_repairs(world: World) -> None:
 
 def with_repairs(scenario: Scenario, depth: Depth) -> Scenario:
     """Add some of these workloads. At node depth groups split and slots move meanwhile."""
-    chance = Random(f"repairs {scenario.seed}")
+    rng = Random(f"repairs {scenario.seed}")
     acts: list[Act] = []
-    for number in range(chance.randint(2, 4)):
-        begins = chance.uniform(0, scenario.seconds / 2)
+    for number in range(rng.randint(2, 4)):
+        begins = rng.uniform(0, scenario.seconds / 2)
 
         def moment(after: float, begins: float = begins) -> float:
             return round(min(begins + after, scenario.seconds), 3)
 
-        acts += _pottery(chance, f"{PREFIX}{number}", moment)
+        acts += _pottery(rng, f"{PREFIX}{number}", moment)
     for action in ("pause", "resume", "fork") if depth is Depth.NODE else ():
-        acts.append(Bulk(chance.choice(acts).at, PREFIX, action, 2))
+        acts.append(Bulk(rng.choice(acts).at, PREFIX, action, 2))
     if depth is Depth.NODE:
-        acts += _reimported(chance, scenario.seconds)
-        acts += dusting(chance.choice(acts).at, scenario.seconds)
+        acts += _reimported(rng, scenario.seconds)
+        acts += dusting(rng.choice(acts).at, scenario.seconds)
     if Random(f"has forked {scenario.seed}").random() < FORKED_SHARE:
         scenario = forked.with_forked(scenario)
-    moves = moves_near(chance, acts, scenario.seconds) if depth is Depth.NODE else []
+    moves = moves_near(rng, acts, scenario.seconds) if depth is Depth.NODE else []
     return evolve(
         scenario,
         acts=tuple(sorted((*scenario.acts, *acts), key=lambda act: act.at)),
@@ -139,31 +139,31 @@ def with_repairs(scenario: Scenario, depth: Depth) -> Scenario:
     )
 
 
-def _pottery(chance: Random, name: str, moment: Callable[[float], float]) -> Iterator[Act]:
-    start = Start(moment(0), "Pottery", name, (chance.random() < 0.7, chance.random() < 0.5))
-    yield evolve(start, delay=chance.choice((None, None, 0.3)))
-    for _ in range(chance.choice((0, 2, 6))):
-        after = chance.randrange(20) / 10 + chance.uniform(0, 0.02)  # when steps end
+def _pottery(rng: Random, name: str, moment: Callable[[float], float]) -> Iterator[Act]:
+    start = Start(moment(0), "Pottery", name, (rng.random() < 0.7, rng.random() < 0.5))
+    yield evolve(start, delay=rng.choice((None, None, 0.3)))
+    for _ in range(rng.choice((0, 2, 6))):
+        after = rng.randrange(20) / 10 + rng.uniform(0, 0.02)  # when steps end
         yield Pause(moment(after), name, 2)
-        yield Resume(moment(after + chance.choice((0.002, 0.2, 1.5))), name, 2)
-    for number in range(chance.choice((2, 5))):
-        at = moment(chance.uniform(0.5, 5))
+        yield Resume(moment(after + rng.choice((0.002, 0.2, 1.5))), name, 2)
+    for number in range(rng.choice((2, 5))):
+        at = moment(rng.uniform(0.5, 5))
         kinds: tuple[Act, ...] = (
             Fork(at, name, client=3),
-            Fork(at, name, chance.choice((None, "shape_pot")), f"{name}/{number}", 3),
+            Fork(at, name, rng.choice((None, "shape_pot")), f"{name}/{number}", 3),
             evolve(start, at=at, if_running="replace", if_closed="retry", client=4),
             Terminate(at, name),
         )
-        yield chance.choices(kinds, (4, 2, 2, 1))[0]
+        yield rng.choices(kinds, (4, 2, 2, 1))[0]
 
 
-def _reimported(chance: Random, seconds: float) -> Iterator[Act]:
+def _reimported(rng: Random, seconds: float) -> Iterator[Act]:
     """Runs that are imported after their end, and forked after that or meanwhile."""
     for name in (f"{IMPORTED}0", f"{IMPORTED}1"):
-        at = round(chance.uniform(seconds / 2, seconds), 3)
-        yield Start(round(at / 8, 3), "Pottery", name, (chance.random() < 0.7, False))
-        yield Reimport(at, name, chance.choice((0, 0.01, 0.05, 5)), 3)
-        yield Fork(round(min(at + chance.choice((0.02, 1)), seconds), 3), name, client=4)
+        at = round(rng.uniform(seconds / 2, seconds), 3)
+        yield Start(round(at / 8, 3), "Pottery", name, (rng.random() < 0.7, False))
+        yield Reimport(at, name, rng.choice((0, 0.01, 0.05, 5)), 3)
+        yield Fork(round(min(at + rng.choice((0.02, 1)), seconds), 3), name, client=4)
 
 
 def dusting(at: float, seconds: float, shelves: int = 3) -> Iterator[Act]:

@@ -141,28 +141,28 @@ IDLE_AFTER_SECONDS = 2.0
 
 def draw(seed: int) -> Scenario:
     """Draw a scenario without changes. Equal seeds give equal scenarios in every process."""
-    chance = Random(f"swarm {seed}")
-    nodes = chance.choice((1, 3, 3, 3, 5))
-    return _draw(seed, chance, MembershipPlan(nodes, 0))
+    rng = Random(f"swarm {seed}")
+    nodes = rng.choice((1, 3, 3, 3, 5))
+    return _draw(seed, rng, MembershipPlan(nodes, 0))
 
 
 def draw_changing(seed: int) -> Scenario:
     """Draw a scenario for node depth. Half of them have cluster changes."""
-    chance = Random(f"lineup {seed}")
-    if chance.random() < 0.5:
+    rng = Random(f"lineup {seed}")
+    if rng.random() < 0.5:
         return draw(seed)
-    return _draw(seed, Random(f"swarm {seed}"), draw_membership(chance), chance)
+    return _draw(seed, Random(f"swarm {seed}"), draw_membership(rng), rng)
 
 
 def draw_reshaping(seed: int) -> Scenario:
     """Draw a scenario for core depth. A third of them change the voters, and a quarter of those
     have two leaders with different memberships.
     """
-    chance, scenario = Random(f"shapes {seed}"), draw(seed)
-    if scenario.nodes < 3 or chance.random() > 1 / 3:
+    rng, scenario = Random(f"shapes {seed}"), draw(seed)
+    if scenario.nodes < 3 or rng.random() > 1 / 3:
         return scenario
-    if chance.random() < 1 / 4:
-        split = draw_split_membership(chance)
+    if rng.random() < 1 / 4:
+        split = draw_split_membership(rng)
         return evolve(
             scenario,
             nodes=NODES,
@@ -174,7 +174,7 @@ def draw_reshaping(seed: int) -> Scenario:
             old=(),
             invariants=(),
         )
-    return evolve(scenario, changes=draw_shapes(chance, scenario.nodes, scenario.seconds))
+    return evolve(scenario, changes=draw_shapes(rng, scenario.nodes, scenario.seconds))
 
 
 def draw_at(depth: Depth) -> Callable[[int], Scenario]:
@@ -195,11 +195,11 @@ def _is_plain(seed: int) -> bool:
 
 
 def _draw_at(depth: Depth, seed: int) -> Scenario:
-    scenario, chance = _draw_workloads(depth, seed), Random(f"has sealing {seed}")
+    scenario, rng = _draw_workloads(depth, seed), Random(f"has sealing {seed}")
     scenario = evolve(scenario, waiting_runs=Random(f"waiting runs {seed}").choice(WAITING_RUNS))
-    if scenario.old or chance.random() >= SEALING_SHARE:
+    if scenario.old or rng.random() >= SEALING_SHARE:
         return _maybe_with_alerts(scenario)
-    if scenario.app is app and chance.random() < MARKED_SHARE:
+    if scenario.app is app and rng.random() < MARKED_SHARE:
         scenario = with_marked(scenario, depth)
     return with_sealing(_maybe_with_alerts(scenario))
 
@@ -265,20 +265,18 @@ def _draw_workloads(depth: Depth, seed: int) -> Scenario:
     return with_families(scenario, depth) if has_families else scenario
 
 
-def _draw(
-    seed: int, chance: Random, plan: MembershipPlan, changing: Random | None = None
-) -> Scenario:
+def _draw(seed: int, rng: Random, plan: MembershipPlan, changing: Random | None = None) -> Scenario:
     is_idle_soon = Random(f"night {seed}").random() < IDLE_SHARE
-    seconds = chance.choice((4.0, 8.0, 15.0))
+    seconds = rng.choice((4.0, 8.0, 15.0))
     seconds = IDLE_RUN_SECONDS if is_idle_soon else seconds
     drawn = draw_fault_plan(seed, nodes=plan.machines, kinds=tuple(KINDS), seconds=seconds)
     acts: list[Act] = []
-    for number in range(1, chance.choice((1, 3, 6, 12)) + 1):
-        at = round(chance.uniform(0, IDLE_AFTER_SECONDS if is_idle_soon else seconds / 2), 3)
-        name = chance.choice(tuple(WORKLOADS))
-        acts += workload(name, at, number=number, client=chance.randint(1, 4))
-    if chance.random() < 0.5:
-        every = chance.choice((0.05, 0.2))
+    for number in range(1, rng.choice((1, 3, 6, 12)) + 1):
+        at = round(rng.uniform(0, IDLE_AFTER_SECONDS if is_idle_soon else seconds / 2), 3)
+        name = rng.choice(tuple(WORKLOADS))
+        acts += workload(name, at, number=number, client=rng.randint(1, 4))
+    if rng.random() < 0.5:
+        every = rng.choice((0.05, 0.2))
         acts += registers(IDLE_AFTER_SECONDS if is_idle_soon else seconds, every=every)
     if (calling := Random(f"calls {seed}")).random() < CALLS_SHARE and not _is_plain(seed):
         acts += draw_calls(calling, IDLE_AFTER_SECONDS if is_idle_soon else seconds)
@@ -309,30 +307,30 @@ def _draw(
         late_code=draw_late_code(Random(f"late code {seed}")),
         warm_seconds=draw_warm_seconds(Random(f"warm standbys {seed}")),
         invariants=INVARIANTS,
-        sockets=chance.random() < 0.3,
+        sockets=rng.random() < 0.3,
         deviations=draw_deviations(Random(f"deviations {seed}")),
     )
 
 
-def _core(chance: Random, plan: MembershipPlan) -> tuple[int, ...]:
+def _core(rng: Random, plan: MembershipPlan) -> tuple[int, ...]:
     """In some runs, draw machines that recover while one or two others keep their faults. Whether
     they are a majority of each group is not known in advance.
     """
-    left = 1 if plan.machines < 5 else chance.randint(1, 2)
-    if plan.machines < 3 or chance.random() > 1 / 6:
+    left = 1 if plan.machines < 5 else rng.randint(1, 2)
+    if plan.machines < 3 or rng.random() > 1 / 6:
         return ()
-    return tuple(sorted(chance.sample(range(1, plan.machines + 1), plan.machines - left)))
+    return tuple(sorted(rng.sample(range(1, plan.machines + 1), plan.machines - left)))
 
 
 def draw_strike(seed: int) -> Strike | None:
     """Draw an additional fault at a point of a workflow run; None in most runs. A crash at a random
     time seldom hits a step.
     """
-    chance = Random(f"strike {seed}")
-    if chance.random() < 0.6:
+    rng = Random(f"strike {seed}")
+    if rng.random() < 0.6:
         return None
-    kind = chance.choice(("owner-crash", "owner-crash", "partition"))
-    return Strike(kind, int(2 ** chance.uniform(0, 8)), round(chance.uniform(0.1, 6), 3))
+    kind = rng.choice(("owner-crash", "owner-crash", "partition"))
+    return Strike(kind, int(2 ** rng.uniform(0, 8)), round(rng.uniform(0.1, 6), 3))
 
 
 @contextmanager

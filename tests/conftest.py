@@ -1,4 +1,4 @@
-"""What all tests share: how much chance Hypothesis explores, and that failures can be repeated."""
+"""What all tests share: how many examples Hypothesis tries, and that failures can be repeated."""
 
 import gc
 import logging

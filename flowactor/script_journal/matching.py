@@ -231,8 +231,7 @@ class JournaledCalls:
         """Like ``take``, for the call with this number. None unless an unfinished job failed."""
         if self._retry is None:
             return None
-        given = without_context(call.arguments)
-        context = context_of(call.arguments)
+        given, context = without_context(call.arguments), context_of(call.arguments)
         self._stable.update(name for name, _ in self._values.intersection(context.items()))
         numbers = {
             x: at for at, x in enumerate(self._order) if x.name == call.name and x in self._left
@@ -286,8 +285,7 @@ class JournaledCalls:
 
     def take(self, call: Call, signature: Signature) -> CallMatch:
         """Find the earlier call that this one repeats. Each is found only once."""
-        given = without_context(call.arguments)
-        context = context_of(call.arguments)
+        given, context = without_context(call.arguments), context_of(call.arguments)
         self._stable.update(name for name, _ in self._values.intersection(context.items()))
         named = [each for each in self._left if each.name == call.name]
         own = [each for each in named if self._is_own(each)]
@@ -376,8 +374,7 @@ class JournaledCalls:
         for entry in entries:
             match entry:
                 case CallBegun(execution, number, command, name, arguments):
-                    given = without_context(arguments)
-                    context = context_of(arguments)
+                    given, context = without_context(arguments), context_of(arguments)
                     calls.append(_EarlierCall(execution, command, name, given, context))
                     numbered[execution, number] = begun = calls[-1]
                     begun.begun = begun.made = execution, number
@@ -431,8 +428,7 @@ class JournaledCalls:
         self._retried.update(each.execution for each in matches if each.execution in has_run)
         replaced = set()
         for each in matches:
-            earlier = numbered[each.earlier]
-            made = (each.execution, each.number)
+            earlier, made = numbered[each.earlier], (each.execution, each.number)
             if made in numbered:
                 replaced.add(earlier)
                 numbered[made].is_repeated = earlier.has_failed or earlier.is_repeated

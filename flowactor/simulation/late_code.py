@@ -54,7 +54,7 @@ class LateCode:
     """A ``UserCode`` for one simulated process.
 
     Args:
-        chance: draws the delays.
+        rng: draws the delays.
         event_queue: the events of the simulation.
         bring: passes an answer to the process, which calls it when it runs.
     """
@@ -63,17 +63,17 @@ class LateCode:
 
     def __init__(
         self,
-        chance: Random,
+        rng: Random,
         event_queue: EventQueue,
         bring: Callable[[Callable[[], None]], None],
     ) -> None:
-        self._chance: Final = chance
+        self._rng: Final = rng
         self.event_queue: Final = event_queue
         self._bring: Final = bring
-        self._late_odds: Final = chance.choice(LATE_ODDS)
-        self._block_odds: Final = chance.choice(BLOCK_ODDS)
+        self._late_odds: Final = rng.choice(LATE_ODDS)
+        self._block_odds: Final = rng.choice(BLOCK_ODDS)
         self._blocked: Final[Counter[RunId]] = Counter()
-        self._batch_ns: Final = chance.choice(BATCHES_NS)
+        self._batch_ns: Final = rng.choice(BATCHES_NS)
 
     def open(self, source: CodeSource, on_answer: OnAnswer) -> RunCode:
         """See ``UserCode``."""
@@ -103,7 +103,7 @@ class LateCode:
         """Draw whether the code blocks until it is given up. A run that does so too often would be
         parked.
         """
-        if self._blocked[run_id] == CODE_TRIES_MAX - 1 or self._chance.random() >= self._block_odds:
+        if self._blocked[run_id] == CODE_TRIES_MAX - 1 or self._rng.random() >= self._block_odds:
             return False
         self._blocked[run_id] += 1
         return True
@@ -111,9 +111,9 @@ class LateCode:
     def answer(self, after_ns: int, action: Callable[[], None]) -> int:
         """Call ``action`` in the process later, but not before ``after_ns``. Return the time."""
         most_ns = MILLISECOND_NS
-        if self._chance.random() < self._late_odds:
+        if self._rng.random() < self._late_odds:
             most_ns = LATE_NS_MAX
-        due_ns = max(after_ns, self.event_queue.now_ns + int(self._chance.random() ** 4 * most_ns))
+        due_ns = max(after_ns, self.event_queue.now_ns + int(self._rng.random() ** 4 * most_ns))
         due_ns = -(-due_ns // self._batch_ns) * self._batch_ns
         self.event_queue.at(due_ns, lambda: self._bring(action))
         return due_ns
@@ -152,7 +152,7 @@ class _LateRun:
 
 @contextmanager
 def open_late_code(
-    chance: Random,
+    rng: Random,
     event_queue: EventQueue,
     tasks: trio.Nursery,
     *_: object,
@@ -176,4 +176,4 @@ def open_late_code(
                 answers.popleft()()
 
     tasks.start_soon(receive, name="answers of workflows")
-    yield LateCode(chance, event_queue, bring)
+    yield LateCode(rng, event_queue, bring)

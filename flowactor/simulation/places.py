@@ -33,7 +33,7 @@ class ProcessPlace:
         life: the process.
         world: the outside world.
         event_queue: true time.
-        chance: decides by how much each pause is extended.
+        rng: decides by how much each pause is extended.
         point: called at each point at which an exhaustive search could strike.
         exited: called with a run whose step ends the process.
     """
@@ -43,7 +43,7 @@ class ProcessPlace:
         life: Life,
         world: World,
         event_queue: EventQueue,
-        chance: Random,
+        rng: Random,
         point: Callable[[RunId, int], None],
         exited: Callable[[RunId], None],
     ) -> None:
@@ -51,7 +51,7 @@ class ProcessPlace:
         self.node: Final = life.number
         self._life: Final = life
         self._event_queue: Final = event_queue
-        self._chance: Final = chance
+        self._rng: Final = rng
         self._point: Final = point
         self._exited: Final = exited
 
@@ -72,7 +72,7 @@ class ProcessPlace:
         """See ``StepHost``."""
         self._point(step_info().run_id, self.node)
         # Slightly longer than asked, so that the process may die during the pause.
-        await trio.sleep(max(0.0, seconds) + self._chance.uniform(0, MOMENT_SECONDS_MAX))
+        await trio.sleep(max(0.0, seconds) + self._rng.uniform(0, MOMENT_SECONDS_MAX))
         if not self._life.alive:
             raise ProcessDied
 

@@ -72,8 +72,8 @@ class ClusterKeys:
     def __init__(self, sealing: Sealing | None = None, seed: int = 0) -> None:
         self.sealing: Final = sealing
         self._sealing: Final = sealing or Sealing(encrypt=False)
-        self._chance: Final = stream(seed, "keys")
-        self._newest: Final = Keys(KeyRing(self._chance.randbytes(KEY_BYTES)))
+        self._rng: Final = stream(seed, "keys")
+        self._newest: Final = Keys(KeyRing(self._rng.randbytes(KEY_BYTES)))
         self._machines: Final[dict[int, Keys]] = {}
         self._late: Final[list[Rotation]] = []
         self.compress: Final = self._sealing.compress
@@ -115,7 +115,7 @@ class ClusterKeys:
     def _add_key(self) -> None:
         ring = self._newest.ring
         key_id = f"k{len(ring.secrets) + 1}"
-        self._newest.ring = ring.add(key_id, self._chance.randbytes(KEY_BYTES)).use(key_id)
+        self._newest.ring = ring.add(key_id, self._rng.randbytes(KEY_BYTES)).use(key_id)
         self._distribute()
 
     def _distribute(self) -> None:

@@ -70,7 +70,7 @@ class Verdict(enum.Enum):
     MISMATCH = "mismatch"
     """The code asks for something else than was recorded."""
     ESCAPE = "escape"
-    """The code calls a clock, chance or a file of its process."""
+    """The code uses a clock, randomness or a file of its process."""
     UNREGISTERED = "unregistered"
     """The app has no such type, or not in this version."""
     UNREADABLE = "unreadable"

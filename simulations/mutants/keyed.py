@@ -32,8 +32,8 @@ _KEPT: Final = "failed_message_is_kept"
 
 
 def _with_accounts(scenario: Scenario) -> Scenario:
-    chance = Random(f"only accounts {scenario.seed}")
-    acts = (*draw_accounts(chance, scenario.seconds), *draw_tallies(chance, scenario.seconds))
+    rng = Random(f"only accounts {scenario.seed}")
+    acts = (*draw_accounts(rng, scenario.seconds), *draw_tallies(rng, scenario.seconds))
     in_time = tuple(sorted(acts, key=lambda act: act.at))
     return evolve(
         scenario, app=app, acts=in_time, old=(), invariants=(check_accounts, check_tallies)

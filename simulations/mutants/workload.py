@@ -76,8 +76,8 @@ def _fixed_voters(seed: int) -> Scenario:
 
 
 def _changing_voters(seed: int) -> Scenario:
-    chance = Random(f"shapes {seed}")
-    nodes = chance.choice((3, 4, 4, 5))
+    rng = Random(f"shapes {seed}")
+    nodes = rng.choice((3, 4, 4, 5))
     scenario = draw_scenario(
         APP,
         seed,
@@ -88,7 +88,7 @@ def _changing_voters(seed: int) -> Scenario:
         seconds=SECONDS,
         invariants=(check_receipts,),
     )
-    return evolve(scenario, changes=draw_shapes(chance, nodes, SECONDS))
+    return evolve(scenario, changes=draw_shapes(rng, nodes, SECONDS))
 
 
 def _split_membership(seed: int) -> Scenario:
@@ -105,19 +105,19 @@ def _split_membership(seed: int) -> Scenario:
 
 
 def _changing_cluster(seed: int) -> Scenario:
-    chance = Random(f"changing {seed}")
-    plan = MembershipPlan(*chance.choice(CLUSTERS))
-    kinds = tuple(KINDS) if chance.random() < 0.7 else ()
+    rng = Random(f"changing {seed}")
+    plan = MembershipPlan(*rng.choice(CLUSTERS))
+    kinds = tuple(KINDS) if rng.random() < 0.7 else ()
     faults = draw_fault_plan(seed, nodes=plan.machines, kinds=kinds, seconds=SECONDS)
     acts = draw_acts(Random(f"acts {seed}"), APP.get("Errand"), (PARTS,), seconds=SECONDS)
-    changes = draw_changes(chance, plan, faults.faults, SECONDS)
+    changes = draw_changes(rng, plan, faults.faults, SECONDS)
     return Scenario(
         app=APP,
         nodes=plan.nodes,
         seed=seed,
         acts=faults.beside(acts),
         faults=faults.faults,
-        changes=(*changes, *draw_orders(chance, plan, SECONDS)),
+        changes=(*changes, *draw_orders(rng, plan, SECONDS)),
         seconds=SECONDS,
         sockets=False,
         deviations=draw_deviations(Random(f"deviations {seed}")),
@@ -132,17 +132,17 @@ def _machines_and_zones(seed: int) -> Scenario:
 
 
 def _failing_disks(seed: int) -> Scenario:
-    chance = Random(f"disks {seed}")
+    rng = Random(f"disks {seed}")
     faults: list[Fault] = []
-    at, damaged = chance.uniform(0.5, 1.5), chance.randint(1, 3)
+    at, damaged = rng.uniform(0.5, 1.5), rng.randint(1, 3)
     while at < SECONDS - 1.5:
         at = round(at, 3)
-        failure = _disk_failure(chance, damaged, at)
+        failure = _disk_failure(rng, damaged, at)
         damaged = 0 if any(isinstance(fault, BitFlip) for fault in failure) else damaged
         faults += failure
-        at = max(end_of(fault, SECONDS) for fault in failure) + chance.uniform(0.1, 1.0)
+        at = max(end_of(fault, SECONDS) for fault in failure) + rng.uniform(0.1, 1.0)
     acts = draw_acts(Random(f"acts {seed}"), APP.get("Errand"), (PARTS,), seconds=SECONDS)
-    writes = draw_traffic(chance, tuple(faults), SECONDS)
+    writes = draw_traffic(rng, tuple(faults), SECONDS)
     return Scenario(
         app=APP,
         seed=seed,
@@ -155,15 +155,15 @@ def _failing_disks(seed: int) -> Scenario:
     )
 
 
-def _disk_failure(chance: Random, damaged: int, at: float) -> list[Fault]:
+def _disk_failure(rng: Random, damaged: int, at: float) -> list[Fault]:
     """A disk fails on one node, and processes or machines restart soon after. Only the disk of node
     ``damaged`` may lose a bit; 0 stands for none.
     """
-    node = chance.randint(1, 3)
-    soon = round(at + chance.uniform(0.1, 1.0), 3)
-    restarted = chance.choice(((node,), (1, 2, 3)))
+    node = rng.randint(1, 3)
+    soon = round(at + rng.uniform(0.1, 1.0), 3)
+    restarted = rng.choice(((node,), (1, 2, 3)))
     power = PowerCut(restarted, soon, round(soon + 0.3, 3))
-    match chance.choice(("sync", "sync", "sync", "full", "power", "rot", "rot")):
+    match rng.choice(("sync", "sync", "sync", "full", "power", "rot", "rot")):
         case "sync":  # the process is started again after a second, and then the power fails
             late = round(soon + 1.0, 3)
             return [SyncError(node, at), PowerCut(restarted, late, round(late + 0.3, 3))]
@@ -171,7 +171,7 @@ def _disk_failure(chance: Random, damaged: int, at: float) -> list[Fault]:
             return [DiskFull(node, at, soon), power]
         case "rot" if damaged:
             crash = Crash(damaged, soon, round(soon + 0.3, 3))
-            place = chance.uniform(*chance.choice(((0, 1), (0.7, 1))))  # the newest data comes last
+            place = rng.uniform(*rng.choice(((0, 1), (0.7, 1))))  # the newest data comes last
             return [BitFlip(damaged, round(place * 0.999, 3), at), crash]
         case _:  # with slow disks the power usually fails during a write
             return [*(DiskSlow(one, 0.1, at, soon) for one in restarted), power]

@@ -49,10 +49,10 @@ def test_the_size_is_bounded_before_decompressing(size):
 @RINGS
 def test_growing_values_come_back(ring):
     """Each version opens on another node, and adds little to the bytes of its base."""
-    writer, chance, value = sealer(ring), Random(2), FIRST
+    writer, rng, value = sealer(ring), Random(2), FIRST
     stored, added = writer.seal(value), 0
     for _ in range(80):
-        value += chance.randbytes(100)
+        value += rng.randbytes(100)
         before = stored
         stored, base_length = writer.seal_as_delta(value, before)
         assert stored[-base_length:] == before[-base_length:]

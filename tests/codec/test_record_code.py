@@ -29,30 +29,30 @@ STRANGERS = (*(value for values in SAMPLES.values() for value in values), (), (5
 ROUNDS = 30
 
 
-def draw(chance: Random, hint: Any, depth: int = 0) -> Any:
+def draw(rng: Random, hint: Any, depth: int = 0) -> Any:
     hint = getattr(hint, "__supertype__", hint)
     parts = typing.get_args(hint)
     if hint in SAMPLES:
-        return chance.choice(SAMPLES[hint])
+        return rng.choice(SAMPLES[hint])
     if typing.get_origin(hint) is tuple:
         if parts[-1] is Ellipsis:
-            parts = parts[:1] * chance.choice((0, 1, 2, 2 if depth else 24) if depth < 3 else (0,))
-        return tuple(draw(chance, part, depth) for part in parts)
+            parts = parts[:1] * rng.choice((0, 1, 2, 2 if depth else 24) if depth < 3 else (0,))
+        return tuple(draw(rng, part, depth) for part in parts)
     if parts:
-        return draw(chance, chance.choice(parts), depth)
+        return draw(rng, rng.choice(parts), depth)
     if issubclass(hint, enum.Enum):
-        return chance.choice(list(hint))
+        return rng.choice(list(hint))
     layout = reference.BY_CLASS[hint]
     given = {
-        field.alias: draw(chance, kind, depth + 1)
+        field.alias: draw(rng, kind, depth + 1)
         for field, kind in zip(attrs.fields(hint), layout.hints(), strict=True)
-        if field.default is attrs.NOTHING or chance.random() < 0.5
+        if field.default is attrs.NOTHING or rng.random() < 0.5
     }
     return hint(**given)
 
 
-def records_of_all_classes(chance: Random) -> list[Any]:
-    return [draw(chance, layout.cls) for layout in all_layouts() for _ in range(ROUNDS)]
+def records_of_all_classes(rng: Random) -> list[Any]:
+    return [draw(rng, layout.cls) for layout in all_layouts() for _ in range(ROUNDS)]
 
 
 def written(value: Any) -> bytes:
@@ -61,13 +61,13 @@ def written(value: Any) -> bytes:
     return b"".join(pieces)
 
 
-def damaged(chance: Random, plain: Any) -> Any:
+def damaged(rng: Random, plain: Any) -> Any:
     """With one item replaced, dropped or added, at any depth."""
-    if type(plain) is not tuple or not plain or chance.random() < 0.1:
-        return chance.choice(STRANGERS)
-    index = chance.randrange(len(plain))
-    changed = (*plain[:index], damaged(chance, plain[index]), *plain[index + 1 :])
-    return chance.choice((changed, changed, plain[:index], (*plain, chance.choice(STRANGERS))))
+    if type(plain) is not tuple or not plain or rng.random() < 0.1:
+        return rng.choice(STRANGERS)
+    index = rng.randrange(len(plain))
+    changed = (*plain[:index], damaged(rng, plain[index]), *plain[index + 1 :])
+    return rng.choice((changed, changed, plain[:index], (*plain, rng.choice(STRANGERS))))
 
 
 @pytest.mark.long
@@ -82,10 +82,10 @@ def test_valid_records_are_converted_alike():
 @pytest.mark.long
 def test_no_damaged_array_gets_past_the_generated_decoder():
     """It accepts only what the reference accepts, with the same result."""
-    chance, refused = Random(2), 0
-    for value in records_of_all_classes(chance):
+    rng, refused = Random(2), 0
+    for value in records_of_all_classes(rng):
         tag, *fields = reference.to_plain(value)
-        rest = damaged(chance, tuple(fields))
+        rest = damaged(rng, tuple(fields))
         plain = (tag, *rest) if type(rest) is tuple else (tag, rest)
         try:
             decoded = DECODERS[tag](plain)
@@ -99,11 +99,11 @@ def test_no_damaged_array_gets_past_the_generated_decoder():
 @pytest.mark.long
 def test_no_wrong_field_gets_past_the_generated_encoder():
     """The same for records with a field of another type."""
-    chance, refused = Random(3), 0
-    for value in records_of_all_classes(chance):
+    rng, refused = Random(3), 0
+    for value in records_of_all_classes(rng):
         if names := reference.BY_CLASS[type(value)].names:
-            name = chance.choice(names)
-            object.__setattr__(value, name, damaged(chance, getattr(value, name)))
+            name = rng.choice(names)
+            object.__setattr__(value, name, damaged(rng, getattr(value, name)))
         try:
             data = written(value)
         except MISFITS:

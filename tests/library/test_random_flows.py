@@ -97,8 +97,8 @@ def outcome_of(workflow: Any, value: int, shuffle: random.Random | None) -> Any:
 @pytest.mark.long
 @settings(derandomize=True, max_examples=40)
 @given(flows(), st.integers(0, 9), st.randoms(use_true_random=False))
-def test_the_speed_of_branches_does_not_matter(workflow, value, chance):
+def test_the_speed_of_branches_does_not_matter(workflow, value, rng):
     """Outputs, logs and sums, to the last digit, are those of a run in the declared order."""
     expected = outcome_of(workflow, value, None)
     for _ in range(3):
-        assert outcome_of(workflow, value, random.Random(chance.random())) == expected
+        assert outcome_of(workflow, value, random.Random(rng.random())) == expected

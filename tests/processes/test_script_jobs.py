@@ -157,15 +157,15 @@ def test_a_tenant_never_gets_the_outcome_of_another(execute, first, second, paid
 @pytest.mark.parametrize("seed", range(40))
 def test_interleaved_jobs_pay_each_row_once_or_warn(execute, caplog, seed):
     """Three command lines have overlapping lists with equal rows, and are killed anywhere."""
-    chance = random.Random(seed)
-    lists = {name: chance.choices("abcdef", k=8) for name in "xyz"}
+    rng = random.Random(seed)
+    lists = {name: rng.choices("abcdef", k=8) for name in "xyz"}
     paid, warned = {name: [] for name in lists}, set()
     waiting = list(lists)
     while waiting:
-        name = chance.choice(waiting)
-        rows, at = lists[name], chance.randrange(11)
+        name = rng.choice(waiting)
+        rows, at = lists[name], rng.randrange(11)
         if at < len(rows):
-            rows = [*rows[:at], chance.choice(["!", f"?{rows[at]} !"])]
+            rows = [*rows[:at], rng.choice(["!", f"?{rows[at]} !"])]
         else:
             waiting.remove(name)
         if rows != ["!"]:

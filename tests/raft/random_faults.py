@@ -40,17 +40,17 @@ class RandomFaults:
         self.cluster = Cluster(count, seed, **SMALL | {"quiet_ticks": QUIET_TICKS * quiet})
         self.cluster.on_step = self.check_quiet
         self.nodes = list(self.cluster.members)
-        chance = self.random
+        rng = self.random
         # With uniform odds every run looks the same. So each run first draws its own odds.
         self.actions = [self.deliver, self.tick, self.sync, self.propose, self.read, self.load]
-        self.odds = [12.0, 2 * chance.random() + 1, 8 * chance.random() + 1, 1.5, 1.5, 2.0]
+        self.odds = [12.0, 2 * rng.random() + 1, 8 * rng.random() + 1, 1.5, 1.5, 2.0]
         self.actions += [self.lose, self.duplicate, self.crash, self.cut, self.heal, self.purge]
-        self.odds += [chance.random() * scale for scale in (1.0, 1.0, 0.1, 0.2, 0.4, 0.6)]
+        self.odds += [rng.random() * scale for scale in (1.0, 1.0, 0.1, 0.2, 0.4, 0.6)]
         self.actions += [self.share, self.tick_often]
-        self.odds += [0.3, chance.random() * 0.3]
-        changing = chance.random() < 0.6
+        self.odds += [0.3, rng.random() * 0.3]
+        changing = rng.random() < 0.6
         self.actions += [self.change, self.join, self.transfer, self.transfer_snapshot]
-        self.odds += [changing * 2.0, changing * 0.3, chance.random() * 0.2, 2.0]
+        self.odds += [changing * 2.0, changing * 0.3, rng.random() * 0.2, 2.0]
         self.actions += [self.idle, self.wake]
         self.odds += [quiet * 0.5, quiet * 0.2]
         if changing and seed % 5 == 2:
@@ -65,7 +65,7 @@ class RandomFaults:
             self.odds += [0.5]
         self.stalled: set[int] = set()
         self.pace = dict.fromkeys(range(1, NODES_MAX + 1), 1.0)
-        self.reorder = chance.random() < 0.5
+        self.reorder = rng.random() < 0.5
         self.slept: dict[int, tuple[int, int]] = {}
         self.staging: list[tuple[int, SnapshotStaged]] = []
 

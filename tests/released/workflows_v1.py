@@ -139,8 +139,8 @@ class Order:
     async def run(self, basket: Basket) -> Receipt:
         status = await fa.variable("status", "new")
         parcels = await fa.gather(*(pack(item, n) for item, n in sorted(basket.items.items())))
-        chance = fa.random().randrange(100)
-        drawn = await fa.compute("draw", lambda: chance + 1000)
+        rng = fa.random().randrange(100)
+        drawn = await fa.compute("draw", lambda: rng + 1000)
         paid = await charge(basket.price, basket.payment)
         with fa.move_on_after(0.05):
             await assemble(1)

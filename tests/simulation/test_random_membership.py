@@ -30,9 +30,9 @@ CRASHES = tuple(Crash(node, 1.0 + node, 1.5 + node) for node in (1, 2, 3))
 
 
 def drawn(seed, faults=CRASHES, seconds=6.0):
-    chance = Random(seed)
-    lineup = draw_membership(chance)
-    return lineup, draw_changes(chance, lineup, faults[: lineup.machines], seconds)
+    rng = Random(seed)
+    lineup = draw_membership(rng)
+    return lineup, draw_changes(rng, lineup, faults[: lineup.machines], seconds)
 
 
 @pytest.mark.long
@@ -91,8 +91,8 @@ def test_every_order_is_drawn():
     """Every kind of order occurs, and all fit into the available time."""
     kinds = Counter()
     for seed in range(200):
-        chance = Random(seed)
-        orders = draw_orders(chance, draw_membership(chance), 6.0)
+        rng = Random(seed)
+        orders = draw_orders(rng, draw_membership(rng), 6.0)
         kinds.update(map(kind_of_change, orders))
         assert all(0 <= order.at <= 6.0 for order in orders)
         assert list(orders) == sorted(orders, key=lambda order: order.at)
@@ -104,9 +104,9 @@ def drawn_crashes(draw):
     """For 100 seeds, the changes and the crashes drawn by ``draw``."""
     lineup, faults = MembershipPlan(3, 2), (Crash(1, 2.0, 3.0),)
     for seed in range(100):
-        chance = Random(seed)
-        changes = draw_changes(chance, lineup, faults, 8.0)
-        crashes = draw(chance, lineup, changes, faults, 8.0)
+        rng = Random(seed)
+        changes = draw_changes(rng, lineup, faults, 8.0)
+        crashes = draw(rng, lineup, changes, faults, 8.0)
         check_changes(changes, (*faults, *crashes), lineup.nodes)
         yield changes, crashes
 

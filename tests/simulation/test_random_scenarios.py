@@ -376,9 +376,9 @@ def test_made_up_arguments_fit():
     """
     definition = app.get("Sum")
     for seed in range(20):
-        chance = Random(seed)
-        assert made_up_arguments(definition.signal_named("add_all").signature, chance) is None
-        (amount,) = made_up_arguments(definition.signal_named("add").signature, chance)
+        rng = Random(seed)
+        assert made_up_arguments(definition.signal_named("add_all").signature, rng) is None
+        (amount,) = made_up_arguments(definition.signal_named("add").signature, rng)
         assert isinstance(amount, int)
     assert made_up_arguments(definition.run, Random(0)) == ()
 

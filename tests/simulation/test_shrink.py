@@ -292,10 +292,10 @@ def test_fewest_leaves_nothing_out_that_is_not_needed(seed):
     """For random predicates, monotonic or not, the result fails, and passes without any single
     item.
     """
-    chance = Random(seed)
-    items = tuple(range(chance.randint(0, 30)))
-    needed = [set(chance.sample(items, chance.randint(0, min(4, len(items))))) for _ in range(3)]
-    odd = len(items) % 5 != 4 and chance.random() < 0.5
+    rng = Random(seed)
+    items = tuple(range(rng.randint(0, 30)))
+    needed = [set(rng.sample(items, rng.randint(0, min(4, len(items))))) for _ in range(3)]
+    odd = len(items) % 5 != 4 and rng.random() < 0.5
 
     def fails(part):
         return any(some <= set(part) for some in needed) and not (odd and len(part) % 5 == 4)

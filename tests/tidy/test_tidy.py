@@ -161,13 +161,13 @@ def the_world_enters_by_ports(source: Source) -> Iterator[str]:
         if isinstance(node, ast.ImportFrom) and node.module == "random":
             names = [alias.name for alias in node.names if alias.name != "Random"]
             if names:
-                yield at(source, node, f"random.{names[0]} is chance from the air: seed a Random")
+                yield at(source, node, f"random.{names[0]} is unseeded randomness: seed a Random")
     for node in source.of(ast.Call):
         name = dotted(node.func)
         if name.endswith(("os.urandom", "uuid.uuid1", "uuid.uuid4", "datetime.now", "date.today")):
             yield at(source, node, f"{name}: take it from ports.py")
         if name.startswith("random.") and name.count(".") == 1 and name != "random.Random":
-            yield at(source, node, f"{name} is chance from the air: seed a random.Random")
+            yield at(source, node, f"{name} is unseeded randomness: seed a random.Random")
 
 
 def nobody_imports_the_facade(source: Source) -> Iterator[str]:

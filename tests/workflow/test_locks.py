@@ -55,11 +55,11 @@ class Limited:
 def test_branches_enter_in_the_order_in_which_they_came(kind, most, seed):
     """Never more than allowed are inside, for any order of completion, and after a failover."""
     driver = Driver(Limited, kind, 12)
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     assert len(driver.steps) == most
-    driver.run(until=lambda: len(driver.recorded) == 6, shuffle=chance)
+    driver.run(until=lambda: len(driver.recorded) == 6, shuffle=rng)
     driver.fail_over()
-    assert driver.run(shuffle=chance) == [most, *range(12)]
+    assert driver.run(shuffle=rng) == [most, *range(12)]
 
 
 @fa.workflow

@@ -44,10 +44,10 @@ def test_fan_out_collect(seed: int):
     """
     driver = Driver(FanOut, 500, True, replays=False)
     assert len(driver.steps) == 500
-    chance = random.Random(seed)
-    driver.run(until=lambda: len(driver.steps) == 250, shuffle=chance)
+    rng = random.Random(seed)
+    driver.run(until=lambda: len(driver.steps) == 250, shuffle=rng)
     driver.fail_over()
-    results = driver.run(shuffle=chance)
+    results = driver.run(shuffle=rng)
     assert results == [f"Unlucky({n})" if n % 50 == 7 else str(n) for n in range(500)]
     assert driver.replay().closed
 

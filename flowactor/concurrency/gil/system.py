@@ -164,8 +164,7 @@ if sys.version_info >= (3, 12):
             with _CHANGING:
                 if (tool := _tool()) is not None:
                     codes = [frame.f_code for frame in frames]
-                    _ATTACHED[self.thread] = (self._on_line, codes)
-                    _may_yield = is_running
+                    _ATTACHED[self.thread], _may_yield = (self._on_line, codes), is_running
                     for code in codes:
                         if is_running or id(code) not in _CODES:
                             _enable(tool, code, events)
@@ -205,11 +204,8 @@ else:
         """Tracks the life of a thread: Python deletes this just before the thread's state."""
 
         def __init__(self) -> None:
-            self._thread = threading.get_ident()
-            self._states = _STATES
-            self._in_use = _IN_USE
-            self._pid = os.getpid()
-            self._current_pid = os.getpid
+            self._thread, self._states, self._in_use = threading.get_ident(), _STATES, _IN_USE
+            self._pid, self._current_pid = os.getpid(), os.getpid
             _STATES[self._thread] = _thread_state()
 
         def __del__(self) -> None:

@@ -72,8 +72,8 @@ class CoreClients:
             read()
 
     def _client(self, number: int) -> CoreClient:
-        chance = self._random(f"client {number}")
-        return CoreClient(number, self._cluster, self._app, self._heap, chance, self._trace)
+        rng = self._random(f"client {number}")
+        return CoreClient(number, self._cluster, self._app, self._heap, rng, self._trace)
 
     @property
     def _clients(self) -> Collection[CoreClient]:

@@ -109,7 +109,7 @@ class CoreClient:
         cluster: the nodes.
         app: the workflows, used to encode arguments.
         heap: virtual time.
-        chance: this client's source of randomness.
+        rng: this client's source of randomness.
         trace: receives requests and answers.
 
     Attributes:
@@ -125,7 +125,7 @@ class CoreClient:
         cluster: CoreCluster,
         app: App,
         heap: Heap,
-        chance: Random,
+        rng: Random,
         trace: Trace,
     ) -> None:
         self.operations: Final[list[ObservedCall]] = []
@@ -137,9 +137,9 @@ class CoreClient:
         self._cluster: Final = cluster
         self._app: Final = app
         self._heap: Final = heap
-        self._chance: Final = chance
+        self._rng: Final = rng
         self._trace: Final = trace
-        self._session = SessionId(chance.randbytes(8).hex())
+        self._session = SessionId(rng.randbytes(8).hex())
         self._is_open = False
         self._queued: Final[deque[_Request]] = deque()
         self._outstanding: Final[dict[int, _Request]] = {}
@@ -147,8 +147,8 @@ class CoreClient:
         self._versions: Final[dict[str, int]] = {}
         self._requests = self._sequences = 0
         self._nodes = tuple(cluster.machines)
-        self._node = chance.choice(self._nodes)
-        self._is_patient: Final = chance.random() < 1 / 2
+        self._node = rng.choice(self._nodes)
+        self._is_patient: Final = rng.random() < 1 / 2
 
     @property
     def waiting(self) -> int:
@@ -158,7 +158,7 @@ class CoreClient:
     def heal(self, nodes: Collection[int]) -> None:
         """Send requests only to these nodes from now on; the others may never answer."""
         self._nodes = tuple(nodes)
-        self._node = self._chance.choice(self._nodes)
+        self._node = self._rng.choice(self._nodes)
 
     # -- requests ---------------------------------------------------------------------------------
 
@@ -173,9 +173,7 @@ class CoreClient:
         self._sequences += changes
         self._requests += 1
         run_id = (
-            self._chance.randbytes(8).hex()
-            if isinstance(act, scenario.Start | scenario.Fork)
-            else ""
+            self._rng.randbytes(8).hex() if isinstance(act, scenario.Start | scenario.Fork) else ""
         )
         request = _Request(
             self._requests,
@@ -220,7 +218,7 @@ class CoreClient:
         request.attempt += 1
         request.life = None
         if request.attempt > 1:
-            self._node = self._chance.choice(self._nodes)
+            self._node = self._rng.choice(self._nodes)
         self._heap.post(self._later(), self._arrive, request, request.attempt, self._node)
         self._heap.post(self._heap.now_ns + ATTEMPT_NS, self._late, request, request.attempt)
 
@@ -235,7 +233,7 @@ class CoreClient:
             self._failed(request, attempt)
 
     def _later(self) -> int:
-        return self._heap.now_ns + 1 + int(self._chance.random() * LATENCY_NS_MAX)
+        return self._heap.now_ns + 1 + int(self._rng.random() * LATENCY_NS_MAX)
 
     def _failed(self, request: _Request, attempt: int) -> None:
         """The attempt failed: retry after a pause, or give up."""
@@ -245,7 +243,7 @@ class CoreClient:
             self._settle(request, None)
         else:
             request.attempt += 1
-            pause = int(PAUSE_NS * (1 + self._chance.random()))
+            pause = int(PAUSE_NS * (1 + self._rng.random()))
             self._heap.post(self._heap.now_ns + pause, self._again, request, request.attempt)
 
     def _again(self, request: _Request, attempt: int) -> None:
@@ -449,7 +447,7 @@ class CoreClient:
         an earlier attempt may have succeeded, so its outcome stays unknown.
         """
         if request.session == self._session:
-            self._session = SessionId(self._chance.randbytes(8).hex())
+            self._session = SessionId(self._rng.randbytes(8).hex())
             self._is_open = False
         if request.reached > 1 or refusal.outcome_unknown:
             self._settle(request, None)

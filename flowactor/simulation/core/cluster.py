@@ -219,9 +219,9 @@ class CoreCluster(Machines[CoreHost]):
 
     def open(self) -> None:
         """See ``SimulatedNodes``. Random start times keep the nodes from ticking in step."""
-        chance = stream(self._seed, "starts")
+        rng = stream(self._seed, "starts")
         for node in self.machines:
-            self._heap.post(int(chance.random() * START_NS), self.start, node)
+            self._heap.post(int(rng.random() * START_NS), self.start, node)
         if self.fleet is not None:
             self.fleet.open()
 
@@ -236,13 +236,13 @@ class CoreCluster(Machines[CoreHost]):
             self._checkers.write(node, Kind.STOPPED, "its log is damaged")
             return
         machine.lives += 1
-        chance = stream(self._seed, f"life {node}.{machine.lives}")
+        rng = stream(self._seed, f"life {node}.{machine.lives}")
         known = self._level_of(node, machine.lives)
         machine.life = NodeProcess(
             node,
             machine.lives,
             self._habitat,
-            chance,
+            rng,
             known,
             clock=machine.clock,
             disk=machine.disk,

@@ -61,7 +61,7 @@ class CoreNetwork:
     Args:
         nodes: the node numbers.
         heap: schedules arrivals.
-        chance: source of randomness for delays and losses.
+        rng: source of randomness for delays and losses.
         trace: receives sent and received messages.
         deliver: called with (sender, receiver, envelope) on arrival. Returns False if the receiver
             has no process.
@@ -71,13 +71,13 @@ class CoreNetwork:
         self,
         nodes: range,
         heap: Heap,
-        chance: Random,
+        rng: Random,
         trace: Trace,
         deliver: Callable[[int, int, GroupMessage | Heartbeat], bool],
     ) -> None:
         self._heap: Final = heap
         self._time: Final = heap.time
-        self._random: Final = chance.random
+        self._random: Final = rng.random
         self._trace: Final = trace
         self._deliver: Final = deliver
         self._paths: Final = {(a, b): _Path() for a, b in product(nodes, nodes) if a != b}

@@ -77,7 +77,7 @@ class NodeProcess:
         node: number of the node.
         life: number of this process on its machine, from 1.
         context: what all nodes share.
-        chance: source of randomness.
+        rng: source of randomness.
         known: highest level that its version of flowactor supports.
         clock, disk, states, memory: these belong to its machine (``CoreHost``), and outlive it.
     """
@@ -87,7 +87,7 @@ class NodeProcess:
         node: int,
         life: int,
         context: ClusterContext,
-        chance: Random,
+        rng: Random,
         known: int,
         *,
         clock: NodeClock,
@@ -102,7 +102,7 @@ class NodeProcess:
         self.touched = True
         self.look_at_runs = True
         self.handled = 0
-        self.place: Final = StepPlace(self, context.world, context.heap, chance)
+        self.place: Final = StepPlace(self, context.world, context.heap, rng)
         self._incarnation: Final = f"{node}.{life}"
         self._machine_of: Final = partial(
             StateMachine, context.voters, known=known, at_once=context.direct_messages
@@ -130,8 +130,8 @@ class NodeProcess:
         )
         self.clocks: Final = WallClocks(self.node, clock, self._observe)
         self._answers: Final[deque[Callable[[], None]]] = deque()
-        self.code: Final = self._open_code(chance)
-        self.group: Final[ExecutionGroup] = self._recover(chance.getrandbits(64))
+        self.code: Final = self._open_code(rng)
+        self.group: Final[ExecutionGroup] = self._recover(rng.getrandbits(64))
         keys = self.keys
         salts = SeededEntropy(Random(f"salts {node}.{life}"))
         self.group.sealer = Sealer(keys.of(node), compress=keys.compress, token_hex=salts.token_hex)
@@ -370,10 +370,10 @@ class NodeProcess:
         if self.group.mailbox.waiting and not self.touched:  # the courier has gone on
             self.poke()
 
-    def _open_code(self, chance: Random) -> UserCode:
+    def _open_code(self, rng: Random) -> UserCode:
         if not self._context.late_code:
             return InlineCode()
-        return LateCode(Random(chance.getrandbits(64)), self._heap, self._answered)
+        return LateCode(Random(rng.getrandbits(64)), self._heap, self._answered)
 
     def _answered(self, action: Callable[[], None]) -> None:
         """The code of a workflow has answered. A paused process handles that when it resumes."""

@@ -85,9 +85,9 @@ class CoreIncoming:
         """See ``Incoming``."""
         self._later(self._finish, done)
 
-    def crash(self, chance: Random) -> None:
+    def crash(self, rng: Random) -> None:
         """Keep a random part of the chunks that were not synced."""
-        self._offset = chance.randint(self._synced, self._offset)
+        self._offset = rng.randint(self._synced, self._offset)
 
     def _later(self, action: Callable[..., None], *arguments: Any) -> None:
         """Queue a job; jobs are done one after another."""
@@ -127,7 +127,7 @@ class CoreStates:
 
     Args:
         heap: schedules completions.
-        chance: decides what survives a crash.
+        rng: decides what survives a crash.
         log: knows which snapshot is installed, and how fast the disk is.
         vault: the snapshots of the run.
 
@@ -137,12 +137,12 @@ class CoreStates:
         brought: called after each completion is reported to the process.
     """
 
-    def __init__(self, heap: Heap, chance: Random, log: CoreLog, vault: SnapshotStore) -> None:
+    def __init__(self, heap: Heap, rng: Random, log: CoreLog, vault: SnapshotStore) -> None:
         self.current = CoreState(heap)
         self.incoming: CoreIncoming
         self.brought: Callable[[], None] = _nothing
         self._heap: Final = heap
-        self._chance: Final = chance
+        self._rng: Final = rng
         self._log: Final = log
         self._vault: Final = vault
         self._life = 0
@@ -200,7 +200,7 @@ class CoreStates:
         """Drop everything that was not stored."""
         self._life += 1
         self.current.crash()
-        self.incoming.crash(self._chance)
+        self.incoming.crash(self._rng)
         self.replace()  # the next process starts with the snapshot that the log has recorded
 
 

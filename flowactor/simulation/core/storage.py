@@ -39,7 +39,7 @@ class CoreLog:
 
     Args:
         heap: schedules completions.
-        chance: decides delays and what survives a crash.
+        rng: decides delays and what survives a crash.
         failed: called when a sync fails. The process must then end.
 
     Attributes:
@@ -51,15 +51,15 @@ class CoreLog:
         full, failing_syncs: see ``machines.FaultyDisk``.
     """
 
-    def __init__(self, heap: Heap, chance: Random, failed: Callable[[], None]) -> None:
+    def __init__(self, heap: Heap, rng: Random, failed: Callable[[], None]) -> None:
         self.durable: Final = SyncedLog()
-        self.pace: Final = DiskSpeed(chance)
+        self.pace: Final = DiskSpeed(rng)
         self.generation = 0
         self.damaged = False
         self.full = False
         self.failing_syncs = 0
         self._heap: Final = heap
-        self._chance: Final = chance
+        self._rng: Final = rng
         self._failed: Final = failed
         self._waiting: deque[_Waiting] = deque()
         self._syncing: list[_Waiting] = []
@@ -152,8 +152,8 @@ class CoreLog:
         self._syncing = list(self._waiting)
         self._waiting.clear()
         took = self.pace.job_ns()
-        if self._chance.random() < HICCUP_ODDS:
-            took += int(self._chance.random() * HICCUP_NS)
+        if self._rng.random() < HICCUP_ODDS:
+            took += int(self._rng.random() * HICCUP_NS)
         self._heap.post(self._heap.now_ns + took, self._move, self._life)
 
     def _move(self, life: int) -> None:
@@ -198,7 +198,7 @@ class CoreLog:
         survives, or nothing.
         """
         self._life += 1
-        if self._syncing and not self.full and self._chance.random() < 1 / 2:
+        if self._syncing and not self.full and self._rng.random() < 1 / 2:
             for write, _ in self._syncing:
                 self._persist(write)
         self._syncing = []

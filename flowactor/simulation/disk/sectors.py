@@ -88,23 +88,23 @@ class SectorFile:
         sector = offset // SECTOR_BYTES
         return sector not in self._sorted() and sector not in self._forsaken
 
-    def cut_power(self, chance: Random) -> int:
+    def cut_power(self, rng: Random) -> int:
         """Randomly revert sectors that are not durable. Returns how many were lost.
 
         A file that has grown either ends after its last surviving sector or keeps its new size.
         """
-        odds = chance.choice((0.0, 0.5, 0.99, 1.0))
+        odds = rng.choice((0.0, 0.5, 0.99, 1.0))
         lost = 0
         end = self.durable_bytes
         for sector, durable in (self._sorted() | self._forsaken).items():
             start = sector * SECTOR_BYTES
             stop = min(start + SECTOR_BYTES, len(self.content))
-            if chance.random() < odds:
+            if rng.random() < odds:
                 end = max(end, stop)
             else:
                 self.content[start:stop] = durable[: stop - start]
                 lost += 1
-        if chance.random() < 0.5:
+        if rng.random() < 0.5:
             del self.content[end:]
         self._dirty.clear()
         self._forsaken.clear()

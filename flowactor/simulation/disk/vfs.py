@@ -141,7 +141,7 @@ class SimulatedVFS(apsw.VFS):
         return 0, ""
 
 
-class _Chance(apsw.VFS):
+class _SeededRandomness(apsw.VFS):
     """Temporarily the default VFS, because SQLite only asks that one for randomness."""
 
     def __init__(self, seed: int) -> None:
@@ -158,9 +158,9 @@ def seed_sqlite(seed: int) -> None:
     There is one generator per process, shared by all VFSes and simulations. So it is seeded each
     time a simulated process opens a file.
     """
-    chance = _Chance(seed)
+    rng = _SeededRandomness(seed)
     try:
         apsw.randomness(0)
         apsw.randomness(1)
     finally:
-        chance.unregister()
+        rng.unregister()

@@ -49,7 +49,7 @@ _DEPTH_MAX: Final = 5
 
 
 def draw_acts(
-    chance: Random,
+    rng: Random,
     definition: WorkflowDefinition,
     arguments: tuple[Any, ...],
     *,
@@ -59,53 +59,51 @@ def draw_acts(
     """Draw the requests of all clients, sorted by time.
 
     Args:
-        chance: source of randomness.
+        rng: source of randomness.
         definition: the workflow; at least one run is started.
         arguments: arguments of every run.
         seconds: period in which requests are made, in virtual time.
         cancels: also cancel or terminate some runs.
     """
     acts: list[Act] = []
-    for number in range(1, chance.randint(1, chance.choice((1, 1, 3, 8))) + 1):
-        acts += _one_run(chance, definition, f"run-{number}", arguments, seconds, cancels=cancels)
-    if chance.random() < 0.5:
-        acts += _variables(chance, seconds)
+    for number in range(1, rng.randint(1, rng.choice((1, 1, 3, 8))) + 1):
+        acts += _one_run(rng, definition, f"run-{number}", arguments, seconds, cancels=cancels)
+    if rng.random() < 0.5:
+        acts += _variables(rng, seconds)
     return _addressed(definition, sorted(acts, key=lambda act: act.at))
 
 
 def draw_run(
-    chance: Random, definition: WorkflowDefinition, arguments: tuple[Any, ...], seconds: float
+    rng: Random, definition: WorkflowDefinition, arguments: tuple[Any, ...], seconds: float
 ) -> tuple[Act, ...]:
     """One run, started at time 0, with each signal and update whose arguments can be generated.
 
     Args:
-        chance: generates the arguments of signals.
+        rng: generates the arguments of signals.
         definition: the workflow.
         arguments: arguments of the run.
         seconds: length of the period, in virtual time. Signals are sent in the middle of it.
     """
     acts: list[Act] = [Start(0.0, definition.name, "run-1", arguments)]
     for name, handler in definition.signals.items():
-        made_up = made_up_arguments(handler.signature, chance)
+        made_up = made_up_arguments(handler.signature, rng)
         if made_up is not None:
             acts.append(Signal(seconds / 2, "run-1", name, made_up))
     for name, handler in definition.updates.items():
-        made_up = made_up_arguments(handler.signature, chance)
+        made_up = made_up_arguments(handler.signature, rng)
         if made_up is not None:
             acts.append(Update(seconds / 4, "run-1", name, made_up))
     return _addressed(definition, acts)
 
 
-def draw_answers(
-    chance: Random, acts: tuple[Act, ...], value: Any, seconds: float
-) -> tuple[Act, ...]:
+def draw_answers(rng: Random, acts: tuple[Act, ...], value: Any, seconds: float) -> tuple[Act, ...]:
     """Add an answer to the first promise of each run that ``acts`` start. It comes from a client
     of its own, as it waits for the promise.
     """
     starts = {act.id: act.at for act in reversed(acts) if isinstance(act, Start)}
     client = max(CLIENTS) + 1
     answers = [
-        Resolve(_between(chance, at, seconds), id_, value, client) for id_, at in starts.items()
+        Resolve(_between(rng, at, seconds), id_, value, client) for id_, at in starts.items()
     ]
     return tuple(sorted((*acts, *answers), key=lambda act: act.at))
 
@@ -119,7 +117,7 @@ def _addressed(definition: WorkflowDefinition, acts: list[Act]) -> tuple[Act, ..
 
 
 def _one_run(
-    chance: Random,
+    rng: Random,
     definition: WorkflowDefinition,
     workflow_id: str,
     arguments: tuple[Any, ...],
@@ -127,41 +125,41 @@ def _one_run(
     *,
     cancels: bool,
 ) -> Iterator[Act]:
-    client = chance.choice(CLIENTS)
-    begin = chance.choice((0.0, _between(chance, 0, min(1, seconds)), _between(chance, 0, seconds)))
+    client = rng.choice(CLIENTS)
+    begin = rng.choice((0.0, _between(rng, 0, min(1, seconds)), _between(rng, 0, seconds)))
     yield Start(begin, definition.name, workflow_id, arguments, client=client)
-    if chance.random() < 1 / 4:
-        again = _between(chance, begin, min(begin + 0.5, seconds))
-        yield Start(again, definition.name, workflow_id, arguments, client=chance.choice(CLIENTS))
+    if rng.random() < 1 / 4:
+        again = _between(rng, begin, min(begin + 0.5, seconds))
+        yield Start(again, definition.name, workflow_id, arguments, client=rng.choice(CLIENTS))
     for name, handler in definition.signals.items():
-        for at in _moments(chance, begin, seconds, least=1):
-            made_up = made_up_arguments(handler.signature, chance)
+        for at in _moments(rng, begin, seconds, least=1):
+            made_up = made_up_arguments(handler.signature, rng)
             if made_up is not None:
                 yield Signal(at, workflow_id, name, made_up, client)
     for name, handler in definition.queries.items():
-        for at in _moments(chance, begin, seconds, least=0):
-            made_up = made_up_arguments(handler.signature, chance)
+        for at in _moments(rng, begin, seconds, least=0):
+            made_up = made_up_arguments(handler.signature, rng)
             if made_up is not None:
-                yield AskQuery(at, workflow_id, name, made_up, chance.choice(CLIENTS))
+                yield AskQuery(at, workflow_id, name, made_up, rng.choice(CLIENTS))
     for name, handler in definition.updates.items():
-        for at in _moments(chance, begin, seconds, least=1):
-            made_up = made_up_arguments(handler.signature, chance)
+        for at in _moments(rng, begin, seconds, least=1):
+            made_up = made_up_arguments(handler.signature, rng)
             if made_up is not None:
-                yield Update(at, workflow_id, name, made_up, client=chance.choice(CLIENTS))
-    if cancels and chance.random() < 1 / 6:
-        kind = chance.choice((Cancel, Cancel, Terminate))
-        yield kind(_between(chance, begin, seconds), workflow_id, chance.choice(CLIENTS))
+                yield Update(at, workflow_id, name, made_up, client=rng.choice(CLIENTS))
+    if cancels and rng.random() < 1 / 6:
+        kind = rng.choice((Cancel, Cancel, Terminate))
+        yield kind(_between(rng, begin, seconds), workflow_id, rng.choice(CLIENTS))
 
 
-def _variables(chance: Random, seconds: float) -> Iterator[Act]:
+def _variables(rng: Random, seconds: float) -> Iterator[Act]:
     """Few clients on few variables, so that their requests conflict."""
-    names = KEYS[: chance.randint(1, len(KEYS))]
-    clients = CLIENTS[: chance.randint(1, len(CLIENTS))]
-    for value in range(1, chance.randint(2, 40) + 1):
-        at = _between(chance, 0, seconds)
-        name = chance.choice(names)
-        client = chance.choice(clients)
-        match chance.choices(("read", "write", "compare", "delete"), (8, 5, 4, 1))[0]:
+    names = KEYS[: rng.randint(1, len(KEYS))]
+    clients = CLIENTS[: rng.randint(1, len(CLIENTS))]
+    for value in range(1, rng.randint(2, 40) + 1):
+        at = _between(rng, 0, seconds)
+        name = rng.choice(names)
+        client = rng.choice(clients)
+        match rng.choices(("read", "write", "compare", "delete"), (8, 5, 4, 1))[0]:
             case "read":
                 yield Read(at, name, client)
             case "write":
@@ -172,19 +170,19 @@ def _variables(chance: Random, seconds: float) -> Iterator[Act]:
                 yield Write(at, name, None, client)
 
 
-def _between(chance: Random, low: float, high: float) -> float:
-    return max(low, min(round(chance.uniform(low, high), 3), high))
+def _between(rng: Random, low: float, high: float) -> float:
+    return max(low, min(round(rng.uniform(low, high), 3), high))
 
 
-def _moments(chance: Random, begin: float, seconds: float, *, least: int) -> list[float]:
-    count = chance.randint(least, chance.choice((1, 1, 3)))
-    return [_between(chance, begin, seconds) for _ in range(count)]
+def _moments(rng: Random, begin: float, seconds: float, *, least: int) -> list[float]:
+    count = rng.randint(least, rng.choice((1, 1, 3)))
+    return [_between(rng, begin, seconds) for _ in range(count)]
 
 
 # -- arguments ----------------------------------------------------------------------------------
 
 
-def made_up_arguments(signature: Signature, chance: Random) -> tuple[Any, ...] | None:
+def made_up_arguments(signature: Signature, rng: Random) -> tuple[Any, ...] | None:
     """Generate plain values for the required parameters of a handler.
 
     Returns None if a type is not supported. Supported are numbers, strings, bools, None, enum
@@ -192,7 +190,7 @@ def made_up_arguments(signature: Signature, chance: Random) -> tuple[Any, ...] |
     """
     required = list(signature.hints.values())[: signature.required]
     try:
-        values = tuple(_made_up(hint, chance) for hint in required)
+        values = tuple(_made_up(hint, rng) for hint in required)
         signature.encode_json(list(values))
     except InvalidInput:
         return None
@@ -212,30 +210,30 @@ def _required_fields(hint: Any) -> dict[str, Any] | None:
     return field_hints(hint) if is_typed_dict(hint) else None
 
 
-def _made_up(hint: Any, chance: Random, depth: int = 0) -> Any:
+def _made_up(hint: Any, rng: Random, depth: int = 0) -> Any:
     """Raises:
     InvalidInput: no value can be generated for this type.
     """
     origin = typing.get_origin(hint)
     if origin in (typing.Union, types.UnionType):
-        return _made_up(chance.choice(typing.get_args(hint)), chance, depth)
+        return _made_up(rng.choice(typing.get_args(hint)), rng, depth)
     if depth < _DEPTH_MAX and (fields := _required_fields(hint)) is not None:
-        return {name: _made_up(field, chance, depth + 1) for name, field in fields.items()}
-    return _plain_value(hint, chance)
+        return {name: _made_up(field, rng, depth + 1) for name, field in fields.items()}
+    return _plain_value(hint, rng)
 
 
-def _plain_value(hint: Any, chance: Random) -> Any:
+def _plain_value(hint: Any, rng: Random) -> Any:
     origin = typing.get_origin(hint)
     if isinstance(hint, type) and hint in _SAMPLES:
         return _SAMPLES[hint]
     if origin is typing.Literal:
-        return chance.choice(typing.get_args(hint))
+        return rng.choice(typing.get_args(hint))
     if hint is bool:
-        return chance.random() < 0.5
+        return rng.random() < 0.5
     if hint in (int, float, Any):
-        return chance.randint(0, 9)
+        return rng.randint(0, 9)
     if hint is str:
-        return chance.choice("abc")
+        return rng.choice("abc")
     if hint is type(None):
         return None
     if origin in (list, tuple, set, frozenset) or hint is list:
@@ -243,5 +241,5 @@ def _plain_value(hint: Any, chance: Random) -> Any:
     if dict in (origin, hint):
         return {}
     if isinstance(hint, type) and issubclass(hint, enum.Enum):
-        return chance.choice([member.value for member in hint])
+        return rng.choice([member.value for member in hint])
     raise InvalidInput(f"no value can be generated for {hint}")

@@ -21,47 +21,47 @@ OFF_SECONDS: Final = (300, 3600, 86_400, 3 * 86_400)
 
 
 def draw_impairment(
-    chance: Random, *, nodes: int, kinds: tuple[str, ...], seconds: float
+    rng: Random, *, nodes: int, kinds: tuple[str, ...], seconds: float
 ) -> tuple[Fault, ...]:
     """Draw the impairment of one run; most runs have none.
 
     Args:
-        chance: source of randomness. Should be a separate stream, so that other faults stay the
+        rng: source of randomness. Should be a separate stream, so that other faults stay the
             same.
         nodes: number of nodes.
         kinds: permitted kinds of fault, from ``KINDS``.
         seconds: period in which the impairment begins, in virtual time.
     """
-    if chance.random() >= ODDS or seconds <= SECONDS_MIN:
+    if rng.random() >= ODDS or seconds <= SECONDS_MIN:
         return ()
-    at = round(chance.uniform(0, seconds - SECONDS_MIN), 3)
-    later = round(at + SECONDS_MIN + chance.uniform(0, seconds), 3)
+    at = round(rng.uniform(0, seconds - SECONDS_MIN), 3)
+    later = round(at + SECONDS_MIN + rng.uniform(0, seconds), 3)
     until = later if later < seconds else None
     faults: tuple[Fault, ...]
-    if nodes > 2 and chance.random() < 1 / 2:
-        half_heard, deaf, mute = chance.sample(range(1, nodes + 1), 3)
+    if nodes > 2 and rng.random() < 1 / 2:
+        half_heard, deaf, mute = rng.sample(range(1, nodes + 1), 3)
         faults = (Block(half_heard, deaf, at, until), Block(mute, half_heard, at, until))
     else:
-        slow = chance.choice(WRITE_SECONDS)
+        slow = rng.choice(WRITE_SECONDS)
         faults = tuple(DiskSlow(node, slow, at, until) for node in range(1, nodes + 1))
     return faults if kind_of(faults[0]) in kinds else ()
 
 
 def draw_wrong_clock(
-    chance: Random, *, nodes: int, kinds: tuple[str, ...], seconds: float
+    rng: Random, *, nodes: int, kinds: tuple[str, ...], seconds: float
 ) -> tuple[Fault, ...]:
     """In some runs, one wall clock is wrong by minutes to days. It is a minority, so no timer may
     fire early or late because of it.
 
     Args:
-        chance: source of randomness, as for ``draw_impairment``.
+        rng: source of randomness, as for ``draw_impairment``.
         nodes: number of nodes.
         kinds: permitted kinds of fault, from ``KINDS``.
         seconds: period in which the error begins, in virtual time. It lasts until the end of the
             run.
     """
-    if chance.random() >= CLOCK_ODDS or nodes < 3 or "clock-jump" not in kinds:
+    if rng.random() >= CLOCK_ODDS or nodes < 3 or "clock-jump" not in kinds:
         return ()
-    off = chance.choice((-1, 1)) * chance.choice(OFF_SECONDS)
-    at = chance.choice((0.0, round(chance.uniform(0, seconds), 3)))
-    return (ClockJump(chance.randint(1, nodes), off, at),)
+    off = rng.choice((-1, 1)) * rng.choice(OFF_SECONDS)
+    at = rng.choice((0.0, round(rng.uniform(0, seconds), 3)))
+    return (ClockJump(rng.randint(1, nodes), off, at),)

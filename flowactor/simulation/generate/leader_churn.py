@@ -63,12 +63,12 @@ _NEED_OTHERS: Final = tuple(_STRIKES)[4:]
 
 
 def draw_leader_churn(
-    chance: Random, *, nodes: int, kinds: tuple[str, ...], seconds: float
+    rng: Random, *, nodes: int, kinds: tuple[str, ...], seconds: float
 ) -> tuple[Fault, ...]:
     """Draw a series of faults, each of which begins before the last node has recovered.
 
     Args:
-        chance: source of randomness.
+        rng: source of randomness.
         nodes: number of nodes.
         kinds: permitted kinds of fault. Returns nothing if churn uses none of them.
         seconds: period in which all faults begin and end.
@@ -81,32 +81,32 @@ def draw_leader_churn(
     ]
     if not strikes:
         return ()
-    faults = [fault for fault in _weakness(chance, nodes) if kind_of(fault) in kinds]
+    faults = [fault for fault in _weakness(rng, nodes) if kind_of(fault) in kinds]
     up_from = dict.fromkeys(range(1, nodes + 1), 0.0)
-    at = chance.uniform(0.2, 1.5)
+    at = rng.uniform(0.2, 1.5)
     while at < seconds - 0.5:
-        until = at + chance.choice((chance.uniform(0.05, 0.5), chance.uniform(0.5, 2.0)))
-        node = chance.randint(1, nodes)
+        until = at + rng.choice((rng.uniform(0.05, 0.5), rng.uniform(0.5, 2.0)))
+        node = rng.randint(1, nodes)
         end = round(min(until, seconds - LAST_SECONDS), 3)
-        struck = _strike(chance.choice(strikes), nodes, node, round(at, 3), end)
+        struck = _strike(rng.choice(strikes), nodes, node, round(at, 3), end)
         if not isinstance(struck[0], (*DOWN, Pause)) or up_from[node] < at:
             if isinstance(struck[0], (*DOWN, Pause)):
                 up_from[node] = until
             faults += struck
-        at += chance.uniform(0.1, 1.2 * (until - at))
+        at += rng.uniform(0.1, 1.2 * (until - at))
     return tuple(sorted(faults, key=lambda fault: fault.at))
 
 
-def _weakness(chance: Random, nodes: int) -> Iterator[Fault]:
+def _weakness(rng: Random, nodes: int) -> Iterator[Fault]:
     """A weakness that lasts for the whole run: one slow disk, or one node that answers late."""
     if nodes < 2:
         return
-    weak = chance.randint(1, nodes)
-    match chance.choice(("none", "disk", "disk", "links")):
+    weak = rng.randint(1, nodes)
+    match rng.choice(("none", "disk", "disk", "links")):
         case "disk":
             yield DiskSlow(weak, 0.4, 0.0)
         case "links":
-            late = chance.choice((0.3, 2.0))
+            late = rng.choice((0.3, 2.0))
             for other in range(1, nodes + 1):
                 if other != weak:
                     yield SlowLink(weak, other, late, 0.0)
@@ -145,26 +145,26 @@ def _strike(strike: str, nodes: int, node: int, at: float, until: float) -> list
             return [Reorder(*pair, at, until) for pair in pairs]
 
 
-def draw_traffic(chance: Random, faults: tuple[Fault, ...], seconds: float) -> Iterator[Act]:
+def draw_traffic(rng: Random, faults: tuple[Fault, ...], seconds: float) -> Iterator[Act]:
     """Client requests during churn, so that there is something to lose. They come either
     continuously, or in bursts when a fault begins; then a leader that is cut off has more entries
     than the others.
     """
     begins = sorted({fault.at for fault in faults if fault.at})
     moments: list[float] = []
-    if begins and chance.random() < 0.5:
+    if begins and rng.random() < 0.5:
         for begin in begins:
-            moments += [begin + chance.uniform(0, 0.5) for _ in range(BURST // 2)]
+            moments += [begin + rng.uniform(0, 0.5) for _ in range(BURST // 2)]
     else:
         at = 0.1
         while at < seconds:
             moments.append(at)
-            at += chance.expovariate(15)
+            at += rng.expovariate(15)
     for value, moment in enumerate(moments, FIRST_VALUE):
         at = min(round(moment, 3), seconds)
-        name = chance.choice(KEYS)
-        client = chance.choice(CLIENTS)
-        match chance.choice(("read", "read", "write", "write", "compare")):
+        name = rng.choice(KEYS)
+        client = rng.choice(CLIENTS)
+        match rng.choice(("read", "read", "write", "write", "compare")):
             case "read":
                 yield Read(at, name, client)
             case "write":
@@ -177,7 +177,7 @@ def draw_traffic(chance: Random, faults: tuple[Fault, ...], seconds: float) -> I
 
 
 def draw_handovers(
-    chance: Random, *, nodes: int, kinds: tuple[str, ...], seconds: float
+    rng: Random, *, nodes: int, kinds: tuple[str, ...], seconds: float
 ) -> tuple[Fault, ...]:
     """Draw handovers: a leader is cut off with many unwritten entries, and returns as its successor
     goes down. The candidates then include one with many old entries and one with few new ones.
@@ -187,34 +187,32 @@ def draw_handovers(
     """
     if nodes < 3 or not {"clock-drift", "partition"} <= set(kinds):
         return ()
-    first, second, *others = chance.sample(range(1, nodes + 1), nodes)
+    first, second, *others = rng.sample(range(1, nodes + 1), nodes)
     faults: list[Fault] = [ClockDrift(first, 2.0, 0.0), ClockDrift(second, 1.4, 0.0)]
     begins = _rounds(seconds)
-    is_late = {"disk-stall", "disk-slow"} <= set(kinds) and chance.random() < 1 / 4
+    is_late = {"disk-stall", "disk-slow"} <= set(kinds) and rng.random() < 1 / 4
     for place, begin in enumerate(begins):
         if is_late:
             away, gone = ((first, second), (second, first))[place % 2]
-            faults += _late_writes(chance, away, tuple(sorted((gone, *others))), begin)
+            faults += _late_writes(rng, away, tuple(sorted((gone, *others))), begin)
             continue
-        away, gone = chance.choice(((first, second), (first, second), (second, first)))
-        back = round(begin + chance.uniform(1.0, 1.8), 3)
+        away, gone = rng.choice(((first, second), (first, second), (second, first)))
+        back = round(begin + rng.uniform(1.0, 1.8), 3)
         rest = tuple(sorted((gone, *others)))
         faults.append(Partition(((away,), rest), begin, back))
-        if chance.random() < 0.6 and "disk-stall" in kinds:
+        if rng.random() < 0.6 and "disk-stall" in kinds:
             faults.append(DiskStall(away, begin, round(back + 0.3, 3)))
-        if chance.random() < 0.7 and "crash" in kinds:
+        if rng.random() < 0.7 and "crash" in kinds:
             faults.append(Crash(gone, round(back - 0.1, 3), round(begin + 2.5, 3)))
     return tuple(sorted(faults, key=lambda fault: fault.at)) if begins else ()
 
 
-def _late_writes(
-    chance: Random, away: int, rest: tuple[int, ...], begin: float
-) -> tuple[Fault, ...]:
+def _late_writes(rng: Random, away: int, rest: tuple[int, ...], begin: float) -> tuple[Fault, ...]:
     """The disk of the leader stalls while it has much to write. The leader returns in time to be
     asked for its vote, and receives its successor's first entry while its own are still being
     written.
     """
-    back, writes = begin + chance.uniform(0.4, 0.8), begin + chance.uniform(0.6, 1.2)
+    back, writes = begin + rng.uniform(0.4, 0.8), begin + rng.uniform(0.6, 1.2)
     return (
         Partition(((away,), rest), begin, round(back, 3)),
         DiskStall(away, begin, round(writes, 3)),
@@ -222,15 +220,15 @@ def _late_writes(
     )
 
 
-def draw_bursts(chance: Random, seconds: float) -> Iterator[Act]:
+def draw_bursts(rng: Random, seconds: float) -> Iterator[Act]:
     """Bursts of writes, each at the moment when a leader is cut off."""
     for client in CLIENTS:
         yield Write(0.6, "x", FIRST_VALUE - client, client)
     for place, begin in enumerate(_rounds(seconds)):
         for number in range(BURST):
             at = round(begin + 0.001 + 0.005 * number, 3)
-            client = chance.choice(CLIENTS)
-            yield Write(at, chance.choice(KEYS), FIRST_VALUE + place * BURST + number, client)
+            client = rng.choice(CLIENTS)
+            yield Write(at, rng.choice(KEYS), FIRST_VALUE + place * BURST + number, client)
 
 
 def _rounds(seconds: float) -> list[float]:

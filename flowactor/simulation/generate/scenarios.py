@@ -169,21 +169,21 @@ def draw_fault_plan(seed: int, *, nodes: int, kinds: tuple[str, ...], seconds: f
         kinds: permitted kinds of fault, from ``KINDS``.
         seconds: length of the fault phase, in virtual time.
     """
-    chance = Random(f"faults {seed}")
-    schedule = chance.choice(SCHEDULES)
+    rng = Random(f"faults {seed}")
+    schedule = rng.choice(SCHEDULES)
     faults: tuple[Fault, ...] = ()
     acts: Iterable[Act] = ()
     short = min(seconds, CHURN_SECONDS_MAX)
     if schedule == "handovers":
-        faults = draw_handovers(chance, nodes=nodes, kinds=kinds, seconds=short)
-        acts = draw_bursts(chance, short)
+        faults = draw_handovers(rng, nodes=nodes, kinds=kinds, seconds=short)
+        acts = draw_bursts(rng, short)
     elif schedule == "churn":
-        faults = draw_leader_churn(chance, nodes=nodes, kinds=kinds, seconds=short)
-        acts = draw_traffic(chance, faults, short)
+        faults = draw_leader_churn(rng, nodes=nodes, kinds=kinds, seconds=short)
+        acts = draw_traffic(rng, faults, short)
     if not faults:  # the special schedule is impossible with these nodes or kinds
         schedule = "mixed"
         acts = ()
-        faults = draw_faults(chance, nodes=nodes, kinds=kinds, seconds=seconds)
+        faults = draw_faults(rng, nodes=nodes, kinds=kinds, seconds=seconds)
     core = draw_core(Random(f"core {seed}"), nodes, faults)
     lasting = [
         fault
@@ -205,29 +205,29 @@ def lost_nodes(faults: Iterable[Fault]) -> tuple[int, ...]:
     return tuple(sorted(set(lost)))
 
 
-def draw_core(chance: Random, nodes: int, faults: tuple[Fault, ...]) -> tuple[int, ...]:
+def draw_core(rng: Random, nodes: int, faults: tuple[Fault, ...]) -> tuple[int, ...]:
     """In some runs, heal only a bare majority, chosen among the nodes that can recover."""
-    if not faults or nodes < 3 or chance.random() > 1 / 6:
+    if not faults or nodes < 3 or rng.random() > 1 / 6:
         return ()
     lost = lost_nodes(faults)
     able = [node for node in range(1, nodes + 1) if node not in lost]
-    return tuple(sorted(chance.sample(able, nodes // 2 + 1)))
+    return tuple(sorted(rng.sample(able, nodes // 2 + 1)))
 
 
-def draw_old(chance: Random, nodes: int) -> tuple[int, ...]:
+def draw_old(rng: Random, nodes: int) -> tuple[int, ...]:
     """In some runs, random nodes start with the previous version and are upgraded later."""
-    if chance.random() > UPGRADES:
+    if rng.random() > UPGRADES:
         return ()
-    return tuple(sorted(chance.sample(range(1, nodes + 1), chance.randint(1, nodes))))
+    return tuple(sorted(rng.sample(range(1, nodes + 1), rng.randint(1, nodes))))
 
 
-def draw_deviations(chance: Random) -> frozenset[int] | None:
+def draw_deviations(rng: Random) -> frozenset[int] | None:
     """Shuffle all task batches (None), no batch, or a few."""
-    form = chance.choice(("all", "all", "none", "few"))
+    form = rng.choice(("all", "all", "none", "few"))
     if form == "all":
         return None
-    few = chance.randint(1, 40) if form == "few" else 0
-    return frozenset(chance.sample(range(FIRST_BATCHES), few))
+    few = rng.randint(1, 40) if form == "few" else 0
+    return frozenset(rng.sample(range(FIRST_BATCHES), few))
 
 
 # -- tempers ------------------------------------------------------------------------------------
@@ -256,36 +256,36 @@ class FaultStyle:
     doomed: tuple[int, ...]
 
 
-def _draw_style(chance: Random, nodes: int, kinds: tuple[str, ...], seconds: float) -> FaultStyle:
+def _draw_style(rng: Random, nodes: int, kinds: tuple[str, ...], seconds: float) -> FaultStyle:
     everyone = range(1, nodes + 1)
     minority = (nodes - 1) // 2
     return FaultStyle(
-        kinds=_subset(chance, kinds),
-        count=chance.randint(1, chance.choice((1, 3, 3, 8, 8, 24))),
-        rhythm=chance.choice(("anywhere", "huddled", "chasing")),
-        moment=chance.uniform(0, seconds),
-        longest=_skewed(chance, 0.1, 2 * seconds),
-        victim=chance.choice(everyone) if chance.random() < 1 / 3 else 0,
-        doomed=tuple(chance.sample(everyone, chance.randint(0, minority))),
+        kinds=_subset(rng, kinds),
+        count=rng.randint(1, rng.choice((1, 3, 3, 8, 8, 24))),
+        rhythm=rng.choice(("anywhere", "huddled", "chasing")),
+        moment=rng.uniform(0, seconds),
+        longest=_skewed(rng, 0.1, 2 * seconds),
+        victim=rng.choice(everyone) if rng.random() < 1 / 3 else 0,
+        doomed=tuple(rng.sample(everyone, rng.randint(0, minority))),
     )
 
 
-def _subset(chance: Random, kinds: tuple[str, ...]) -> tuple[str, ...]:
+def _subset(rng: Random, kinds: tuple[str, ...]) -> tuple[str, ...]:
     """Kinds of fault for one run: none, one, a few, each with even odds, or all."""
-    form = chance.choices(("none", "one", "few", "even", "all"), (1, 3, 3, 2, 1))[0]
+    form = rng.choices(("none", "one", "few", "even", "all"), (1, 3, 3, 2, 1))[0]
     if form == "none" or not kinds:
         return ()
     if form == "all":
         return kinds
     if form == "even":
-        return tuple(kind for kind in kinds if chance.random() < 0.5)
+        return tuple(kind for kind in kinds if rng.random() < 0.5)
     most = 1 if form == "one" else 4
-    return tuple(chance.sample(kinds, chance.randint(1, min(most, len(kinds)))))
+    return tuple(rng.sample(kinds, rng.randint(1, min(most, len(kinds)))))
 
 
-def _skewed(chance: Random, low: float, high: float) -> float:
+def _skewed(rng: Random, low: float, high: float) -> float:
     """Draw from a log-uniform distribution: every order of magnitude is equally likely."""
-    return low * math.pow(max(high, low) / low, chance.random())
+    return low * math.pow(max(high, low) / low, rng.random())
 
 
 def _round(seconds: float) -> float:
@@ -296,25 +296,25 @@ def _round(seconds: float) -> float:
 
 
 def draw_faults(
-    chance: Random, *, nodes: int, kinds: tuple[str, ...], seconds: float
+    rng: Random, *, nodes: int, kinds: tuple[str, ...], seconds: float
 ) -> tuple[Fault, ...]:
     """Draw a schedule that satisfies ``check_faults``, sorted by time.
 
     Args:
-        chance: source of randomness.
+        rng: source of randomness.
         nodes: number of nodes.
         kinds: permitted kinds of fault, from ``KINDS``.
         seconds: period in which all faults begin.
     """
-    hand = _FaultDrawer(chance, nodes, seconds, _draw_style(chance, nodes, kinds, seconds))
+    hand = _FaultDrawer(rng, nodes, seconds, _draw_style(rng, nodes, kinds, seconds))
     return tuple(sorted(hand.deal(), key=lambda fault: fault.at))
 
 
 class _FaultDrawer:
     """Draws the faults of one run, and keeps track of which nodes are down when."""
 
-    def __init__(self, chance: Random, nodes: int, seconds: float, style: FaultStyle) -> None:
-        self.chance: Final = chance
+    def __init__(self, rng: Random, nodes: int, seconds: float, style: FaultStyle) -> None:
+        self.rng: Final = rng
         self.everyone: Final = tuple(range(1, nodes + 1))
         self.seconds: Final = seconds
         self.style: Final = style
@@ -325,7 +325,7 @@ class _FaultDrawer:
         if not self.style.kinds:
             return
         for _ in range(self.style.count):
-            kind = self.chance.choice(self.style.kinds)
+            kind = self.rng.choice(self.style.kinds)
             for _ in range(ATTEMPTS):
                 drawn = self._draw(kind)
                 if all(map(self._fits, drawn)):
@@ -348,7 +348,7 @@ class _FaultDrawer:
         )
 
     def _note(self, fault: Fault) -> None:
-        self.last = self.chance.choice((fault.at, min(end_of(fault, self.seconds), self.seconds)))
+        self.last = self.rng.choice((fault.at, min(end_of(fault, self.seconds), self.seconds)))
         if isinstance(fault, (*DOWN, Pause)):
             for node in nodes_of(fault):
                 self.down[node].append((fault.at, end_of(fault, float("inf"))))
@@ -358,28 +358,28 @@ class _FaultDrawer:
     def _at(self) -> float:
         match self.style.rhythm:
             case "huddled":
-                at = self.style.moment + self.chance.gauss(0, 0.3)
+                at = self.style.moment + self.rng.gauss(0, 0.3)
             case "chasing":
-                at = self.last + self.chance.expovariate(4)
+                at = self.last + self.rng.expovariate(4)
             case _:
-                at = self.chance.uniform(0, self.seconds)
+                at = self.rng.uniform(0, self.seconds)
         if not 0 <= at < self.seconds:
-            at = self.chance.uniform(0, self.seconds)
+            at = self.rng.uniform(0, self.seconds)
         return min(_round(at), self.seconds)
 
     def _until(self, at: float) -> float | None:
-        until = _round(at + _skewed(self.chance, 0.02, self.style.longest))
+        until = _round(at + _skewed(self.rng, 0.02, self.style.longest))
         return until if at < until < self.seconds else None
 
     def _node(self) -> int:
-        if self.style.victim and self.chance.random() < 3 / 4:
+        if self.style.victim and self.rng.random() < 3 / 4:
             return self.style.victim
-        return self.chance.choice(self.everyone)
+        return self.rng.choice(self.everyone)
 
     def _machines(self) -> tuple[int, ...]:
         """Machines that lose power together: one, some, or all."""
-        count = self.chance.choice((1, self.chance.choice(self.everyone), len(self.everyone)))
-        return tuple(sorted(self.chance.sample(self.everyone, count)))
+        count = self.rng.choice((1, self.rng.choice(self.everyone), len(self.everyone)))
+        return tuple(sorted(self.rng.sample(self.everyone, count)))
 
     def _links(self) -> list[tuple[int, int]]:
         """Links to disturb: one direction, both, all outgoing or all incoming links of a node."""
@@ -387,8 +387,8 @@ class _FaultDrawer:
             return []
         one = self._node()
         others = [node for node in self.everyone if node != one]
-        other = self.chance.choice(others)
-        match self.chance.choice(("one way", "one way", "other way", "both", "out", "in")):
+        other = self.rng.choice(others)
+        match self.rng.choice(("one way", "one way", "other way", "both", "out", "in")):
             case "one way":
                 return [(one, other)]
             case "other way":
@@ -424,16 +424,16 @@ class _FaultDrawer:
         return None
 
     def _network(self, kind: str, at: float, until: float | None) -> list[Fault] | None:
-        chance = self.chance
+        rng = self.rng
         links = self._links()
         match kind:
             case "partition":
-                sides = draw_partition(chance, len(self.everyone))
+                sides = draw_partition(rng, len(self.everyone))
                 return [Partition(sides, at, until)] if sides else []
             case "block":
                 return [Block(*link, at, until) for link in links]
             case "slow-link":
-                slow = _round(_skewed(chance, 0.01, 5))
+                slow = _round(_skewed(rng, 0.01, 5))
                 return [SlowLink(*link, slow, at, until) for link in links]
             case "loss":
                 odds = self._odds()
@@ -448,30 +448,30 @@ class _FaultDrawer:
         return None
 
     def _clock(self, kind: str, at: float, until: float | None) -> list[Fault] | None:
-        chance = self.chance
-        wrong = _round(chance.choice((-1, 1)) * _skewed(chance, 0.01, 7200))
+        rng = self.rng
+        wrong = _round(rng.choice((-1, 1)) * _skewed(rng, 0.01, 7200))
         match kind:
             case "clock-offset":
                 return [ClockOffset(self._node(), wrong, at, until)]
             case "clock-jump":
                 return [ClockJump(self._node(), wrong, at)]
             case "clock-drift":
-                rate = 2 ** chance.choice((chance.gauss(0, 0.01), chance.uniform(-2, 2)))
+                rate = 2 ** rng.choice((rng.gauss(0, 0.01), rng.uniform(-2, 2)))
                 return [ClockDrift(self._node(), _round(rate), at, until)]
         return None
 
     def _disk(self, kind: str, at: float, until: float | None) -> list[Fault] | None:
-        chance = self.chance
+        rng = self.rng
         match kind:
             case "disk-slow":
-                slow = _round(_skewed(chance, 0.005, 3))
+                slow = _round(_skewed(rng, 0.005, 3))
                 return [DiskSlow(self._node(), slow, at, until)]
             case "disk-stall":
                 return [DiskStall(self._node(), at, until)]
             case "disk-full":
                 return [DiskFull(self._node(), at, until)]
             case "sync-error":
-                lasting = self._sacrificed_node() if chance.random() < 1 / 4 else ()
+                lasting = self._sacrificed_node() if rng.random() < 1 / 4 else ()
                 if lasting:
                     return [SyncError(node, at, until, lasting=True) for node in lasting]
                 return [SyncError(self._node(), at)]
@@ -485,13 +485,13 @@ class _FaultDrawer:
 
     def _sacrificed_node(self) -> tuple[int, ...]:
         """One node of the minority whose disks may lose data, if there is any."""
-        return (self.chance.choice(self.style.doomed),) if self.style.doomed else ()
+        return (self.rng.choice(self.style.doomed),) if self.style.doomed else ()
 
     def _odds(self) -> float:
-        return self.chance.choice((1.0, _round(_skewed(self.chance, 0.01, 1))))
+        return self.rng.choice((1.0, _round(_skewed(self.rng, 0.01, 1))))
 
     def _place(self) -> float:
-        return min(_round(self.chance.random()), 0.999)
+        return min(_round(self.rng.random()), 0.999)
 
 
 # -- partitions ---------------------------------------------------------------------------------
@@ -499,16 +499,16 @@ class _FaultDrawer:
 Sides = tuple[tuple[int, ...], ...]
 
 
-def draw_partition(chance: Random, nodes: int) -> Sides:
+def draw_partition(rng: Random, nodes: int) -> Sides:
     """Draw sides that separate ``nodes`` nodes, in one of five shapes. Empty if there is one node
     only.
     """
     if nodes < 2:
         return ()
-    shape: Callable[[list[int]], Sides] = chance.choice(
-        (_halves, _isolated, _bridge, _ring, lambda order: _random(chance, order))
+    shape: Callable[[list[int]], Sides] = rng.choice(
+        (_halves, _isolated, _bridge, _ring, lambda order: _random(rng, order))
     )
-    sides = shape(chance.sample(range(1, nodes + 1), nodes))
+    sides = shape(rng.sample(range(1, nodes + 1), nodes))
     return tuple(sorted(tuple(sorted(side)) for side in sides))
 
 
@@ -539,9 +539,9 @@ def _ring(order: list[int]) -> Sides:
     return tuple(tuple(twice[first : first + reach + 1]) for first in range(len(order)))
 
 
-def _random(chance: Random, order: list[int]) -> Sides:
+def _random(rng: Random, order: list[int]) -> Sides:
     """Each pair is connected with even odds."""
-    pairs = [pair for pair in combinations(order, 2) if chance.random() < 0.5]
+    pairs = [pair for pair in combinations(order, 2) if rng.random() < 0.5]
     if len(pairs) == len(order) * (len(order) - 1) // 2:
         return _isolated(order)
     alone = [(node,) for node in order if not any(node in pair for pair in pairs)]
@@ -569,16 +569,16 @@ def draw_worker_faults(
         kinds: permitted kinds of fault. Kinds that cannot strike a worker are ignored.
         seconds: length of the fault phase, in virtual time.
     """
-    chance = Random(f"worker faults {seed}")
+    rng = Random(f"worker faults {seed}")
     classes = [WORKER_KINDS[kind] for kind in kinds if kind in WORKER_KINDS]
     faults: list[WorkerFault] = []
-    for _ in range(chance.choice(COUNTS) if workers and classes else 0):
-        cls, worker = chance.choice(classes), chance.choice(workers)
-        at = min(round(chance.uniform(0, seconds), 3), seconds)
-        until = round(at + SHORTEST_SECONDS * math.pow(50, chance.random()), 3)
+    for _ in range(rng.choice(COUNTS) if workers and classes else 0):
+        cls, worker = rng.choice(classes), rng.choice(workers)
+        at = min(round(rng.uniform(0, seconds), 3), seconds)
+        until = round(at + SHORTEST_SECONDS * math.pow(50, rng.random()), 3)
         fault = cls(worker, at, until if until < seconds else None)
-        if isinstance(fault, WorkerPartition) and nodes > 1 and chance.random() < 0.5:
-            some = chance.sample(range(1, nodes + 1), chance.randint(1, nodes - 1))
+        if isinstance(fault, WorkerPartition) and nodes > 1 and rng.random() < 0.5:
+            some = rng.sample(range(1, nodes + 1), rng.randint(1, nodes - 1))
             fault = WorkerPartition(worker, at, fault.until, tuple(sorted(some)))
         if not any(overlap_on_a_worker(fault, other) for other in faults):
             faults.append(fault)

@@ -191,7 +191,7 @@ class Endpoint:
         self.room -= len(data)
         size = len(data)
         if not self._whole and size > 1:
-            draw = self.path.chance.random()
+            draw = self.path.rng.random()
             if draw < SPLIT_ODDS:
                 cut = 1 + int(draw / SPLIT_ODDS * (size - 1))
                 self.flow.put(data[:cut])
@@ -207,7 +207,7 @@ class Endpoint:
     def read(self, bytes_max: int) -> bytes:
         """Read up to ``bytes_max`` received bytes; sometimes randomly fewer than available."""
         size = min(self._unread, bytes_max)
-        draw = self.path.chance.random()
+        draw = self.path.rng.random()
         if draw < FRAGMENT_ODDS:
             size = 1 + int(draw / FRAGMENT_ODDS * (size - 1))
         chunks = self.chunks

@@ -70,7 +70,7 @@ class Flow:
         self._target: Final = target
         self._path: Final = path
         self._silence_ns: Final = silence_ns
-        self._lag: Final = path.chance.random()
+        self._lag: Final = path.rng.random()
         self._items: Final[deque[tuple[int, Item]]] = deque()
         self._last_ns = 0
         self._unheard_ns = NEVER

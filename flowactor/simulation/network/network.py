@@ -38,7 +38,7 @@ class Network:
 
     Args:
         event_queue: virtual time.
-        chance: a single seed is drawn from it; each path gets its own generator.
+        rng: a single seed is drawn from it; each path gets its own generator.
         nodes: machines 1 to ``nodes`` are cluster nodes, the others are clients. A partition
             isolates nodes that it does not name, but never clients.
         latency_seconds: range of the usual one-way latency between two machines.
@@ -51,7 +51,7 @@ class Network:
     def __init__(
         self,
         event_queue: EventQueue,
-        chance: Random,
+        rng: Random,
         *,
         nodes: int = NODES,
         latency_seconds: tuple[float, float] = (0.0001, 0.001),
@@ -60,7 +60,7 @@ class Network:
         told: Told = nobody,
     ) -> None:
         self._event_queue: Final = event_queue
-        self._seed: Final = chance.getrandbits(64)
+        self._seed: Final = rng.getrandbits(64)
         self._nodes: Final = range(1, nodes + 1)
         self._latency_seconds: Final = latency_seconds
         self._window_bytes: Final = window_bytes

@@ -47,7 +47,7 @@ class Path:
 
     Args:
         event_queue: virtual time.
-        chance: used by this path only, so that traffic elsewhere has no influence.
+        rng: used by this path only, so that traffic elsewhere has no influence.
         usual_ns: the usual latency.
         source, target: the two machines.
 
@@ -58,10 +58,10 @@ class Path:
     """
 
     def __init__(
-        self, event_queue: EventQueue, chance: Random, usual_ns: int, source: Kernel, target: Kernel
+        self, event_queue: EventQueue, rng: Random, usual_ns: int, source: Kernel, target: Kernel
     ) -> None:
         self.event_queue: Final = event_queue
-        self.chance: Final = chance
+        self.rng: Final = rng
         self.source: Final = source
         self.target: Final = target
         self.back: Path = self
@@ -84,18 +84,18 @@ class Path:
         """Decide whether an item that is due now is lost. Called once per attempt."""
         if self.blocked:
             return True
-        return bool(self.losses) and any(self.chance.random() < odds for odds in self.losses)
+        return bool(self.losses) and any(self.rng.random() < odds for odds in self.losses)
 
     def delay_ns(self, lag: float) -> int:
         """Draw the latency of an item sent now. ``lag`` (0 to 1) is the position of its connection
         in the order that a reordering path imposes.
         """
-        draw = self.chance.random()
+        draw = self.rng.random()
         square = draw * draw
         eighth = square * square * square * square
         delay_ns = int(self._usual_ns * (1.0 + draw / 2 + TAIL * (eighth * eighth) ** 2))
         for seconds in self.slow_seconds:
-            delay_ns += int(seconds * self.chance.random() * 1e9)
+            delay_ns += int(seconds * self.rng.random() * 1e9)
         return delay_ns + int(lag * REORDER_NS) if self.reorders else delay_ns
 
     def wake(self, due_ns: int, flow: Sender) -> None:

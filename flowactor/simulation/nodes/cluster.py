@@ -371,12 +371,12 @@ class NodeCluster(Machines[NodeHost]):
         self.watch_writes(node, machine.disk)
         disk = SimulatedDisk(machine.disk, runtime.time, machine.clock, where)
         life = machine.life = SimulatedProcess(node, disk)
-        chance = runtime.random(f"bodies {name}")
+        rng = runtime.random(f"bodies {name}")
         place = ProcessPlace(
             life,
             self._world,
             runtime.time,
-            chance,
+            rng,
             self._checkers.point,
             partial(self._exited, node),
         )

@@ -64,7 +64,7 @@ class DisasterDrill:
         self._cluster: Final = cluster
         self._history: Final = History()
         self._store: Final = MemoryStore(now_ns=lambda: runtime.time.now_ns)
-        self._chance: Final = runtime.random("backups")
+        self._rng: Final = runtime.random("backups")
         self._host: Final = cluster.network.host(OPERATOR)
         self._clients = 0
         self._made: Final[list[tuple[Backup, Continuation]]] = []
@@ -78,9 +78,9 @@ class DisasterDrill:
         last = self._context.scenario.seconds
         while trio.current_time() < min(end_of(fault, last), last):
             with trio.move_on_after(BACKUP_SECONDS):
-                if await self._make_backup([self._chance.choice(addresses)]):
+                if await self._make_backup([self._rng.choice(addresses)]):
                     self._context.marks["backup made under faults"] += 1
-            await trio.sleep(self._chance.uniform(0, fault.pause * 2))
+            await trio.sleep(self._rng.uniform(0, fault.pause * 2))
         self._clients -= 1
 
     async def _make_backup(self, addresses: Sequence[str]) -> bool:
@@ -91,7 +91,7 @@ class DisasterDrill:
             async with connect(
                 ",".join(addresses),
                 transport=transport_of(self._host, sockets=self._context.scenario.sockets),
-                entropy=SeededEntropy(self._chance),
+                entropy=SeededEntropy(self._rng),
             ) as client:
                 backup = await client.backup(self._store)
         except FlowactorError as error:
@@ -123,7 +123,7 @@ class DisasterDrill:
         cluster.close()
         amid_moves = [made for made in self._made if made[1].is_moving]
         self._context.marks["backup restored during a move"] += bool(amid_moves)
-        backup, continuation = self._chance.choice(amid_moves or self._made)
+        backup, continuation = self._rng.choice(amid_moves or self._made)
         restored = _RestoredCluster(self._runtime, self._context, cluster, continuation)
         await restored.run(self._store, backup)
         self._context.marks["backup restored"] += 1
@@ -166,9 +166,9 @@ class _RestoredCluster:
             for number, device in devices.items():
                 disk = SimulatedDisk(device, runtime.time, self._clock, f"disk of node {number}")
                 life = SimulatedProcess(number, disk)
-                chance = runtime.random(f"bodies {number}")
+                rng = runtime.random(f"bodies {number}")
                 place = ProcessPlace(
-                    life, self._world, runtime.time, chance, lambda *_: None, _cannot_exit
+                    life, self._world, runtime.time, rng, lambda *_: None, _cannot_exit
                 )
                 with runtime.processes.of(number), at_place(place):
                     nursery.start_soon(self._live, life, name=f"node {number}")

@@ -29,11 +29,11 @@ from flowactor.simulation.runtime.audit_hook import EARS
 from flowactor.simulation.runtime.lifespans import opened_if_possible, outside_lifespans
 from flowactor.simulation.runtime.open_connections import C_METHODS, PYTHON_ENTRIES, TARGETS, use_of
 from flowactor.simulation.runtime.sandbox import (
-    CHANCE,
     FILE,
     IN_BODY,
     MACHINE,
     PROCESS,
+    RANDOMNESS,
     TIME,
     WAIT,
     Cure,
@@ -76,7 +76,7 @@ _NAMES: Final = {
         TIME,
     ),
     "time.sleep": WAIT,
-    **dict.fromkeys(("os.urandom", "random.random", "random.getrandbits"), CHANCE),
+    **dict.fromkeys(("os.urandom", "random.random", "random.getrandbits"), RANDOMNESS),
     "io.open": FILE,
     **dict.fromkeys(
         (f"os.{name}" for name in ("stat", "lstat", "access", "getcwd", "getcwdb", "readlink")),

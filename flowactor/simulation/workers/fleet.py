@@ -250,9 +250,9 @@ class Fleet:
             entropy=SeededEntropy(runtime.random(name)),
         )
         worker._probe = _Probe(life, self._checkers, runtime.fail)  # noqa: SLF001  # not for users
-        chance = runtime.random(f"bodies of {name}")
+        rng = runtime.random(f"bodies of {name}")
         exited = partial(self._exited, machine)
-        place = ProcessPlace(life, self._world, runtime.time, chance, self._point, exited)
+        place = ProcessPlace(life, self._world, runtime.time, rng, self._point, exited)
         self._checkers.write(machine.number, Kind.WORKER, machine.name)
         with runtime.processes.of(machine.number), at_place(place):
             self._nursery.start_soon(self._live, life, worker, name=f"worker {machine.name}")

@@ -124,15 +124,15 @@ def test_results_of_the_standard_library(value):
         assert copy is InvalidInput or (copy, type(copy)) == (value, type(value)), hint
 
 
-def generated_class(chance: random.Random, name: str, hints: dict[str, Any]) -> type:
-    default = chance.choice([0, None])
-    some = {field: hint for field, hint in hints.items() if chance.random() < 0.5}
+def generated_class(rng: random.Random, name: str, hints: dict[str, Any]) -> type:
+    default = rng.choice([0, None])
+    some = {field: hint for field, hint in hints.items() if rng.random() < 0.5}
     loose = {field: some.get(field, Any) for field in hints}
-    hook = chance.choice(["unused", "__post_init__", "__attrs_post_init__"])
+    hook = rng.choice(["unused", "__post_init__", "__attrs_post_init__"])
     body = {hook: lambda _: None}
-    match chance.randrange(7):
+    match rng.randrange(7):
         case 0:
-            return collections.namedtuple(name, hints, defaults=[default] * chance.randrange(2))  # noqa: PYI024
+            return collections.namedtuple(name, hints, defaults=[default] * rng.randrange(2))  # noqa: PYI024
         case 1:
             base = collections.namedtuple(name, hints, defaults=[default])  # noqa: PYI024
             return type(name, (base,), {"__annotations__": some})
@@ -152,17 +152,17 @@ def generated_class(chance: random.Random, name: str, hints: dict[str, Any]) -> 
     return pydantic.create_model(name, __config__=config, **fields)
 
 
-def generated_value(chance: random.Random, module: types.ModuleType, depth: int) -> tuple[Any, Any]:
+def generated_value(rng: random.Random, module: types.ModuleType, depth: int) -> tuple[Any, Any]:
     if not depth:
-        return chance.choice(LEAVES)
-    names = "abc"[: chance.randint(1, 3)]
-    parts = {name: generated_value(chance, module, chance.randrange(depth)) for name in names}
+        return rng.choice(LEAVES)
+    names = "abc"[: rng.randint(1, 3)]
+    parts = {name: generated_value(rng, module, rng.randrange(depth)) for name in names}
     hints = {name: hint for name, (_, hint) in parts.items()}
-    cls = generated_class(chance, f"Class{len(vars(module))}", hints)
+    cls = generated_class(rng, f"Class{len(vars(module))}", hints)
     cls.__module__ = module.__name__
     setattr(module, cls.__name__, cls)
     value = getattr(cls, "model_construct", cls)(**{name: x for name, (x, _) in parts.items()})
-    return chance.choice([(value, cls), (value, cls | str), ([value], list[cls])])
+    return rng.choice([(value, cls), (value, cls | str), ([value], list[cls])])
 
 
 @pytest.mark.parametrize("seeds", [range(20), pytest.param(range(20, 150), marks=pytest.mark.long)])

@@ -119,16 +119,16 @@ async def in_asyncio(actions: list[int]) -> tuple[int, str]:
     return await sync_to_async(plain.function)(actions)
 
 
-def run(app, steps, chance):
+def run(app, steps, rng):
     """Each action alone, and then random series. Returns how many sessions the steps have used."""
     everything = range(len(ACTIONS))
-    series = [[x] for x in everything] + [chance.sample(everything, 3) for _ in range(15)] + [[]]
+    series = [[x] for x in everything] + [rng.sample(everything, 3) for _ in range(15)] + [[]]
     sessions, before = set(), None
     with tempfile.TemporaryDirectory() as folder:
         config = fa.NodeConfig(data=folder, listen="127.0.0.1:0", bootstrap=True)
         with fa.sync.Node(app, config) as node:
             for actions in series:
-                session, seen = node.client.execute(chance.choice(steps).run, actions)
+                session, seen = node.client.execute(rng.choice(steps).run, actions)
                 assert seen == FRESH, (
                     f"after {before}: {set(seen.split('(')) ^ {*FRESH.split('(')}}"
                 )
@@ -151,9 +151,9 @@ if __name__ == "__main__":
     connection.close()
     FRESH = look()
     query("SELECT RELEASE_LOCK('lock')" if IS_MYSQL else "SELECT 1")
-    chance = random.Random(1)
-    shares = [run(make_app([plain, in_asyncio]), [plain, in_asyncio], chance)]
-    shares += [run(fa.App([plain]), [plain], chance)]
+    rng = random.Random(1)
+    shares = [run(make_app([plain, in_asyncio]), [plain, in_asyncio], rng)]
+    shares += [run(fa.App([plain]), [plain], rng)]
     is_counted = not (IS_MYSQL or "pool" in DATABASE["OPTIONS"])
     assert not is_counted or any(count_others() == 0 for _ in range(100)), "spares are left"
     print("reused" if max(shares) < 0.5 else "new" if min(shares) == 1 else shares)  # noqa: T201

@@ -38,11 +38,11 @@ def next_batch(tables):
 @pytest.mark.parametrize("seed", range(2))
 def test_every_lane_advances_in_every_batch(tables, seed):
     """The last lane has the random keys of 0.5.0, and some ids have starts in several lanes."""
-    chance, waiting = random.Random(seed), {}
-    for lane in chance.sample(range(5), 5):
-        for _ in range(chance.choice([1, 15, 40])):
-            row = outbox.Start.of(CALLS[lane % 4], f"run-{chance.randrange(150)}")
-            key = chance.randbytes(16).hex() if lane == 4 else row.key
+    rng, waiting = random.Random(seed), {}
+    for lane in rng.sample(range(5), 5):
+        for _ in range(rng.choice([1, 15, 40])):
+            row = outbox.Start.of(CALLS[lane % 4], f"run-{rng.randrange(150)}")
+            key = rng.randbytes(16).hex() if lane == 4 else row.key
             waiting[evolve(row, key=key, created=float(len(waiting)))] = lane
     tables.insert("starts", [asdict(row) for row in waiting])
     while waiting:

@@ -105,20 +105,20 @@ def change(books, what, key):
 def test_a_map_is_a_sorted_dict(seed, monkeypatch):
     """Over messages that fail, that are not committed yet, and over new owners."""
     monkeypatch.setattr("flowactor.machine.actors.rows.ACTOR_PAGE_ROWS", 3)
-    chance, store, kept = Random(seed), Store(), Books({}, {})
+    rng, store, kept = Random(seed), Store(), Books({}, {})
     for _ in range(150):
         books, model = store.begin(), copy.deepcopy(kept)
-        for _ in range(chance.randrange(5)):
-            action = (chance.randrange(20), chance.randrange(-12, 12))
+        for _ in range(rng.randrange(5)):
+            action = (rng.randrange(20), rng.randrange(-12, 12))
             change(books, *action)
             change(model, *action)
         assert (len(books.left), len(books.right)) == (len(model.left), len(model.right))
-        if chance.random() < 0.3:
+        if rng.random() < 0.3:
             assert list(books.left.items()) == sorted(model.left.items())
-        if chance.random() < 0.8:
+        if rng.random() < 0.8:
             store.end()
             kept = model
-        if chance.random() < 0.3:
+        if rng.random() < 0.3:
             store.commit()
 
 

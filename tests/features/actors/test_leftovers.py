@@ -118,7 +118,7 @@ async def next_shift(client):
 def test_void_rows_are_never_read(seed, monkeypatch):
     """Over writes, sweeps and further clearings. A query sees its own state, or is refused."""
     monkeypatch.setattr("flowactor.machine.actors.rows.ACTOR_PAGE_ROWS", 3)
-    chance, overlay, model, query = Random(seed), RowOverlay(Rows()), {}, None
+    rng, overlay, model, query = Random(seed), RowOverlay(Rows()), {}, None
     records = RunRecords(overlay, HistoryJournal(b""))
     rows = ActorRows(overlay, records)
 
@@ -131,8 +131,8 @@ def test_void_rows_are_never_read(seed, monkeypatch):
 
     with ExitStack() as queries:
         for turn in range(600):
-            what, prefix = chance.randrange(20), chance.choice((b"ea\0", b"eab\0"))
-            key = prefix + bytes([chance.randrange(12)])
+            what, prefix = rng.randrange(20), rng.choice((b"ea\0", b"eab\0"))
+            key = prefix + bytes([rng.randrange(12)])
             if what < 14:
                 model[key] = b"%d" % turn if what < 11 else b""
                 rows.put("run", key, model[key])

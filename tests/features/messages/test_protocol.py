@@ -71,7 +71,7 @@ class Walk:
     """Two groups whose clocks are days apart. ``a`` and ``b`` begin in different ones."""
 
     def __init__(self, seed=0):
-        self.chance, self.checker = Random(seed), MessagesChecker()
+        self.rng, self.checker = Random(seed), MessagesChecker()
         self.groups = [Watched(self.checker, ALL, 0), Watched(self.checker, (), 500_000)]
         self.on_the_way, self.run_ids, self.count = [], {"a": "a", "b": "b"}, 1
         self.moving = iter(())
@@ -86,15 +86,15 @@ class Walk:
         group.advance(Send(key, target, child, message), name=run_id)
 
     def code(self):
-        group = self.chance.choice(self.groups)
+        group = self.rng.choice(self.groups)
         if group.machine.runs:
-            run_id = self.chance.choice(sorted(group.machine.runs))
-            start = StartChild("T", 1, b"", 0, self.chance.choice(list(ParentClose)))
-            message = self.chance.choice([SIGNAL, SIGNAL, SIGNAL, start, start, AwaitEnd()])
-            if run_id != "a" and self.chance.random() < 0.1:
+            run_id = self.rng.choice(sorted(group.machine.runs))
+            start = StartChild("T", 1, b"", 0, self.rng.choice(list(ParentClose)))
+            message = self.rng.choice([SIGNAL, SIGNAL, SIGNAL, start, start, AwaitEnd()])
+            if run_id != "a" and self.rng.random() < 0.1:
                 group.advance(CompleteRun(b""), name=run_id)
             else:
-                self.send(group, run_id, self.chance.choice(NAMES), message)
+                self.send(group, run_id, self.rng.choice(NAMES), message)
 
     def post(self):
         """New leaders send everything to both groups."""
@@ -115,7 +115,7 @@ class Walk:
 
     def arrive(self):
         if self.on_the_way:
-            self.apply(*self.chance.choice(self.on_the_way[self.chance.choice((0, -4, -4)) :]))
+            self.apply(*self.rng.choice(self.on_the_way[self.rng.choice((0, -4, -4)) :]))
 
     def exchange(self):
         done = len(self.on_the_way)
@@ -126,7 +126,7 @@ class Walk:
 
     def move(self):
         if not next(self.moving, False):
-            self.moving = self._move(self.chance.choice(NAMES))
+            self.moving = self._move(self.rng.choice(NAMES))
 
     def _move(self, name):
         self.count += 1
@@ -136,7 +136,7 @@ class Walk:
         move.expect()
         move.copy()
         yield True
-        if self.chance.random() < 0.2:
+        if self.rng.random() < 0.2:
             move.release(source)
             move.release(target)
             target.apply(ForgetSlots(move.number))
@@ -145,10 +145,10 @@ class Walk:
             move.forget()
 
     def wait(self):
-        self.chance.choice(self.groups).wait(self.chance.choice((1, 1800, 7200)))
+        self.rng.choice(self.groups).wait(self.rng.choice((1, 1800, 7200)))
 
     def restart(self):
-        self.chance.choice(self.groups).restart()
+        self.rng.choice(self.groups).restart()
 
     def drain(self):
         list(self.moving)
@@ -167,7 +167,7 @@ def test_any_schedule_handles_each_message_once_and_in_order(seed):
     """Afterwards no row is left, and all operations can arrive once more."""
     walk = Walk(seed)
     kinds = (walk.arrive, walk.code, walk.move, walk.post, walk.exchange, walk.restart, walk.wait)
-    for act in walk.chance.choices(kinds, (30, 20, 20, 10, 3, 2, 1), k=250):
+    for act in walk.rng.choices(kinds, (30, 20, 20, 10, 3, 2, 1), k=250):
         act()
     walk.drain()
     for group in walk.groups:

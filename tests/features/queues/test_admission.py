@@ -24,22 +24,22 @@ async def test_generated_news_keep_the_limits_and_the_order(keys, monkeypatch):
     monkeypatch.setattr(queues, "admit", admit)
     monkeypatch.setattr(queues, "time_ns", lambda: 1)
     for seed in range(20):
-        chance, admitted = Random(seed), []
+        rng, admitted = Random(seed), []
         waiting.clear()
         running.clear()
-        limit = chance.randint(1, 6)
+        limit = rng.randint(1, 6)
         actor = QueueActor("q", fa.Queue("q", concurrency=limit, per_key=2))
         for turn in range(30):
             # Ends come first, so a run that finds no line may begin before later news is read.
             known = [*running, *list(waiting)[:1]]
-            left = chance.sample(known, chance.randint(0, len(known)))
+            left = rng.sample(known, rng.randint(0, len(known)))
             news = [("left", "", run, 1, "", 0) for run in left]
             for run in left:
                 running.pop(run, None)
                 waiting.pop(run, None)
             had_line = bool(eligible())
-            for number in range(chance.randint(0, 6 if had_line else 1)):
-                waiting[run := f"{turn}-{number}"] = chance.choice(keys), chance.choice([0, 0, 1])
+            for number in range(rng.randint(0, 6 if had_line else 1)):
+                waiting[run := f"{turn}-{number}"] = rng.choice(keys), rng.choice([0, 0, 1])
                 news.append(("joined", "", run, 1, *waiting[run]))
             await actor.hear(news)
             while admitted:

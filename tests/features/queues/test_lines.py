@@ -37,18 +37,18 @@ async def test_each_number_of_a_queue_counts_the_runs_of_its_search(
     autojump_clock, tmp_path, shards
 ):
     """That holds for runs and steps with any key, beside paused and delayed ones."""
-    chance = Random(shards)
+    rng = Random(shards)
     async with cluster(tmp_path, app_with(concurrency=9, per_key=2, shards=shards), 1) as c:
         client, keys = c.client(1), {}
         for number in range(50):
-            key = keys[f"r{number}"] = chance.choice(KEYS)
-            if chance.random() < 0.4:
+            key = keys[f"r{number}"] = rng.choice(KEYS)
+            if rng.random() < 0.4:
                 run = await client.start(call, key, 500, id=f"r{number}")
             else:
-                options = {"queue": chance.choice(["q", "q", "q2"]), "key": key}
-                delay = 500 if chance.random() < 0.1 else 0
+                options = {"queue": rng.choice(["q", "q", "q2"]), "key": key}
+                delay = 500 if rng.random() < 0.1 else 0
                 run = await client.start(Job.run, 500, id=f"r{number}", delay=delay, **options)
-            if chance.random() < 0.15:
+            if rng.random() < 0.15:
                 await trio.sleep(0.1)
                 await run.pause()
         await trio.sleep(1)

@@ -35,21 +35,21 @@ class Job:
 
     @classmethod
     def draw(cls, seed, *, is_script=False):
-        chance = random.Random(seed)
-        items = list("abcde")[: chance.randint(2, 5)]
-        is_plain = chance.random() < 0.2
+        rng = random.Random(seed)
+        items = list("abcde")[: rng.randint(2, 5)]
+        is_plain = rng.random() < 0.2
         choices = NAMING if is_plain else ANYWHERE + IN_WORKFLOWS * (not is_script)
-        kinds = chance.choices(choices, k=chance.randint(1, 3))
+        kinds = rng.choices(choices, k=rng.randint(1, 3))
         shapes = ["loop"] * 3 + ["two loops"] * (not is_plain)
-        shape = chance.choice(shapes + ["gather", "gather", "pool"] * (not is_script))
-        summary = "" if is_plain else chance.choice(["", "", "", "total", "closure", "constant"])
+        shape = rng.choice(shapes + ["gather", "gather", "pool"] * (not is_script))
+        summary = "" if is_plain else rng.choice(["", "", "", "total", "closure", "constant"])
         can_change = shape == "loop" and not is_plain
-        fix = chance.choice(["", "", "adds", "removes", "amount"]) if can_change else ""
-        failing = sorted(chance.sample(items, chance.randint(1, 2)))
-        broken = [f"{item}.{chance.randrange(len(kinds))}" for item in failing]
-        if chance.random() < 0.2 and (last := f"{failing[0]}.{len(kinds) - 1}") not in broken:
+        fix = rng.choice(["", "", "adds", "removes", "amount"]) if can_change else ""
+        failing = sorted(rng.sample(items, rng.randint(1, 2)))
+        broken = [f"{item}.{rng.randrange(len(kinds))}" for item in failing]
+        if rng.random() < 0.2 and (last := f"{failing[0]}.{len(kinds) - 1}") not in broken:
             broken.append(last)
-        reports, is_fixed_at_once = chance.random() < 0.3, chance.random() < 0.6
+        reports, is_fixed_at_once = rng.random() < 0.3, rng.random() < 0.6
         return cls(items, kinds, shape, reports, summary, fix, broken, is_fixed_at_once, seed)
 
     @property

@@ -69,17 +69,17 @@ class Day:
 
     # -- faults
 
-    def strike(self, chance: Random) -> None:
+    def strike(self, rng: Random) -> None:
         if self.calm:
             return
-        self.later(chance.uniform(0.01, 0.8), lambda: self.strike(chance))
-        source, target = chance.sample((*NODES, CLIENT), 2)
-        choice = chance.randrange(9)
+        self.later(rng.uniform(0.01, 0.8), lambda: self.strike(rng))
+        source, target = rng.sample((*NODES, CLIENT), 2)
+        choice = rng.randrange(9)
         faults = (
             Partition(((source,), (target, *NODES)), at=0),
             Block(source, target, at=0),
-            SlowLink(source, target, seconds=chance.random(), at=0),
-            Loss(source, target, odds=chance.random() ** 2, at=0),
+            SlowLink(source, target, seconds=rng.random(), at=0),
+            Loss(source, target, odds=rng.random() ** 2, at=0),
             Reorder(source, target, at=0),
             Duplicate(source, target, odds=0.5, at=0),
             Reset(source, target, at=0),
@@ -88,12 +88,12 @@ class Day:
             fault = faults[choice]
             self.network.begin(fault)
             self.faults += 1
-            self.later(min(chance.expovariate(0.7), 5.0), lambda: self.mend(fault))
+            self.later(min(rng.expovariate(0.7), 5.0), lambda: self.mend(fault))
         elif choice == 7:
             self.network.freeze(source)
-            self.later(chance.random() * 5, lambda: self.network.thaw(source))
+            self.later(rng.random() * 5, lambda: self.network.thaw(source))
         elif source in self.hosts:
-            self.network.kill(source, silent=chance.random() < 0.5)
+            self.network.kill(source, silent=rng.random() < 0.5)
             del self.hosts[source]
             self.lives[source].cancel()
 
@@ -204,8 +204,8 @@ class Day:
         async with trio.open_nursery() as nursery:
             for machine in (*NODES, CLIENT):
                 nursery.start_soon(self.live, machine)
-            chance = self.runtime.random("faults")
-            self.later(1, lambda: self.strike(chance))
+            rng = self.runtime.random("faults")
+            self.later(1, lambda: self.strike(rng))
             await trio.sleep(SECONDS)
             self.calm = True
             await trio.sleep(CALM_SECONDS)

@@ -130,19 +130,19 @@ class Program:
     """One version of a program. Each edit returns True if the manual calls it harmless."""
 
     def __init__(self, seed: int) -> None:
-        self.seed, self.chance = seed, random.Random(seed)
-        self.kind, self.converts = self.chance.choice([*KINDS]), self.chance.random() < 0.7
+        self.seed, self.rng = seed, random.Random(seed)
+        self.kind, self.converts = self.rng.choice([*KINDS]), self.rng.random() < 0.7
         self.colors, self.error, self.more_fields = ["RED", "BLUE"], "Declined", ""
         self.results = [self.parameter("") for _ in range(2)]
         self.run = self.method("run", "")
         self.handlers = [self.method("add", "@fa.signal"), self.method("put", "@fa.update")]
-        self.stray_hint = self.chance.choice(["", "int"])
+        self.stray_hint = self.rng.choice(["", "int"])
         self.edits: list[str] = []
         self.is_harmless = True
 
     def parameter(self, name: str) -> Parameter:
-        hint = self.chance.choice([*VALUES])
-        return Parameter(name, hint, self.chance.choice(VALUES[hint]))
+        hint = self.rng.choice([*VALUES])
+        return Parameter(name, hint, self.rng.choice(VALUES[hint]))
 
     def retyped(self, old: Parameter) -> Parameter:
         """A number and the member with that value are meant to replace each other, so such a pair
@@ -152,10 +152,10 @@ class Program:
         return old if {old.hint, new.hint} in ({"Color", "int"}, {"Color", "float"}) else new
 
     def method(self, name: str, decorator: str) -> Method:
-        parameters = [self.parameter(f"p{number}") for number in range(self.chance.randint(1, 3))]
-        given = self.chance.randint(0, len(parameters))
-        for each in parameters[self.chance.randint(0, given) :]:
-            each.default = self.chance.choice(VALUES[each.hint])
+        parameters = [self.parameter(f"p{number}") for number in range(self.rng.randint(1, 3))]
+        given = self.rng.randint(0, len(parameters))
+        for each in parameters[self.rng.randint(0, given) :]:
+            each.default = self.rng.choice(VALUES[each.hint])
         for each in parameters[given:]:
             each.argument = ""
         return Method(name, decorator, parameters)
@@ -178,9 +178,9 @@ class Program:
 
     def edit(self) -> None:
         names = [name for name in vars(Program) if name.startswith("_edit_")]
-        self.edits = sorted(self.chance.sample(names, self.chance.randint(1, 3)), key=names.index)
+        self.edits = sorted(self.rng.sample(names, self.rng.randint(1, 3)), key=names.index)
         for name in self.edits:
-            self.is_harmless &= getattr(self, name)(self.chance.choice([self.run, *self.handlers]))
+            self.is_harmless &= getattr(self, name)(self.rng.choice([self.run, *self.handlers]))
 
     def _edit_defaults(self, method: Method) -> bool:
         for each in method.parameters:
@@ -188,44 +188,44 @@ class Program:
         return True
 
     def _edit_required(self, method: Method) -> bool:
-        parameter = self.chance.choice(method.parameters)
+        parameter = self.rng.choice(method.parameters)
         parameter.default = ""
         return bool(parameter.argument)
 
     def _edit_parameter_type(self, method: Method) -> bool:
-        parameter = self.chance.choice(method.parameters)
+        parameter = self.rng.choice(method.parameters)
         other = self.retyped(parameter)
         parameter.hint, parameter.default = other.hint, parameter.default and other.argument
         return False
 
     def _edit_result_type(self, _: Method) -> bool:
-        index = self.chance.randrange(2)
+        index = self.rng.randrange(2)
         self.results[index] = self.retyped(self.results[index])
         return False
 
     def _edit_wider_hint(self, method: Method) -> bool:
-        changed = self.chance.choice(method.parameters + self.results)
-        changed.hint = self.chance.choice(["Any", f"{changed.hint} | None"])
+        changed = self.rng.choice(method.parameters + self.results)
+        changed.hint = self.rng.choice(["Any", f"{changed.hint} | None"])
         return True
 
     def _edit_parameter_name(self, method: Method) -> bool:
-        parameter = self.chance.choice(method.parameters)
-        if is_declared := self.chance.random() < 0.5:
+        parameter = self.rng.choice(method.parameters)
+        if is_declared := self.rng.random() < 0.5:
             method.renamed[parameter.name] = f"{parameter.name}_new"
         parameter.name += "_new"
         return is_declared or len(self.edits) == 1
 
     def _edit_parameter_order(self, method: Method) -> bool:
-        self.chance.shuffle(method.parameters)
+        self.rng.shuffle(method.parameters)
         return True
 
     def _edit_new_parameter(self, method: Method) -> bool:
-        new = Parameter("note", "bytes", default=self.chance.choice(["", "b''"]), is_used=False)
-        method.parameters.insert(self.chance.randint(0, len(method.parameters)), new)
+        new = Parameter("note", "bytes", default=self.rng.choice(["", "b''"]), is_used=False)
+        method.parameters.insert(self.rng.randint(0, len(method.parameters)), new)
         return bool(new.default)
 
     def _edit_removed_handler(self, _: Method) -> bool:
-        self.handlers.pop(self.chance.randrange(2))
+        self.handlers.pop(self.rng.randrange(2))
         return False
 
     def _edit_handler_for_the_dropped_signal(self, _: Method) -> bool:
@@ -233,7 +233,7 @@ class Program:
         return True
 
     def _edit_class_kind(self, _: Method) -> bool:
-        self.kind = self.chance.choice([kind for kind in KINDS if kind != self.kind])
+        self.kind = self.rng.choice([kind for kind in KINDS if kind != self.kind])
         return True
 
     def _edit_new_field(self, _: Method) -> bool:
@@ -241,7 +241,7 @@ class Program:
         return True
 
     def _edit_members(self, _: Method) -> bool:
-        self.colors = self.chance.sample([*self.colors, "GREEN"], 3)
+        self.colors = self.rng.sample([*self.colors, "GREEN"], 3)
         return True
 
     def _edit_error_name(self, _: Method) -> bool:

@@ -150,19 +150,19 @@ CONSTANTS = ["GOLD", "MISSING", "DEFAULTS", "TIERS['top'][0]", "Flow.OWN", "Box.
 HOLDERS = [("{}", ""), ("[{}]", "[0]"), ("dict(a=({},))", "['a'][0]"), ("chain({})", ".given")]
 
 
-def expanded(chance: random.Random, text: str) -> str:
-    return re.sub("<([A-Z]+)>", lambda x: expanded(chance, chance.choice(GRAMMAR[x[1]])), text)
+def expanded(rng: random.Random, text: str) -> str:
+    return re.sub("<([A-Z]+)>", lambda x: expanded(rng, rng.choice(GRAMMAR[x[1]])), text)
 
 
 def source_of(seed: int, number: int) -> str:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     guarded = "try:\n    <STATEMENT>\nexcept Exception as error:\n    out.append(repr(error))\n"
-    constant, (holder, path) = chance.choice(CONSTANTS), chance.choice(HOLDERS)
+    constant, (holder, path) = rng.choice(CONSTANTS), rng.choice(HOLDERS)
     return PROGRAM.format(
-        first=expanded(chance, "{<N>, <N>, <N>, <N>}"),
-        second=expanded(chance, "{<N>, <N>}"),
+        first=expanded(rng, "{<N>, <N>, <N>, <N>}"),
+        second=expanded(rng, "{<N>, <N>}"),
         number=number,
-        body=textwrap.indent(expanded(chance, guarded * 10), "    "),
+        body=textwrap.indent(expanded(rng, guarded * 10), "    "),
         constant=constant,
         holder=holder.format(constant),
         held=f"self.state{path}",
