@@ -16,7 +16,11 @@ T = TypeVar("T")
 
 
 class TimedQueue(Generic[T]):
-    """Any thread or signal handler may put items, and one thread at a time gets them."""
+    """Any thread or signal handler may put items, and one thread at a time gets them.
+
+    The lock serves as a wake-up signal, not as a mutex: ``get`` blocks on it, and ``put``
+    releases it. A leftover signal is harmless, because ``get`` checks for items again.
+    """
 
     def __init__(self) -> None:
         self._items: Final[deque[T]] = deque()

@@ -61,7 +61,11 @@ class MemberLayout:
         self._load: Final = Counter(node for group in groups for node in group.members)
 
     def lay_out(self, *, trim: bool) -> None:
-        """Compute the layout. With ``trim``, groups lose the voters that they do not need."""
+        """Compute the layout. With ``trim``, groups lose the voters that they do not need.
+
+        The groups in ``_open`` are managed automatically, and may be resized, merged or
+        rebalanced. ``_load`` counts the replicas that are planned for each node.
+        """
         if self._leaving:
             self._merge()
         for key, members in self.members.items():
@@ -85,8 +89,11 @@ class MemberLayout:
     # -- the steps --------------------------------------------------------------------------------
 
     def _merge(self) -> None:
-        """Drain the groups that are not needed without the leaving nodes. A machine that leaves is
-        often being replaced, so that merges groups only if there are twice too many.
+        """Drain the groups that are not needed without the leaving nodes.
+
+        If a machine stays and only reduces its processes, surplus groups are drained right
+        away. A whole machine that leaves is often being replaced, so in that case groups are
+        drained only if there are more than twice as many as needed.
         """
         needed = max(self._groups_needed(), self._topology.settings.group_count_min)
         retires = any(self._machine[node] in self._staying for node in self._leaving)
@@ -141,13 +148,15 @@ class MemberLayout:
                     members.remove(node)
 
     def _spread(self) -> None:
-        """Move places to nodes that have at least two fewer. Each move lowers the sum of the
-        squared loads, so this ends.
+        """Move replicas to nodes that have at least two fewer than their current node.
+
+        Each move lowers the sum of the squared loads, so the loop terminates.
         """
         while move := self._next_move():
             self._swap(*move)
 
     def _next_move(self) -> tuple[list[NodeId], NodeId, NodeId] | None:
+        """Return (a group's members, node to remove, node to add), or None if no move helps."""
         groups = [*(self.members[key] for key in self._open), *self.created]
         places = [(each, node) for each in groups for node in each if node in self._available]
         places.sort(key=lambda place: (-self._load[place[1]], place[1]))
@@ -172,6 +181,7 @@ class MemberLayout:
     # -- choosing nodes ---------------------------------------------------------------------------
 
     def _rank(self, node: NodeId) -> tuple[bool, bool, int, NodeId]:
+        """A sort key that puts available nodes first and dead nodes last, each by rising load."""
         return node not in self._available, node in self._dead, self._load[node], node
 
     def _least_busy(
@@ -181,6 +191,7 @@ class MemberLayout:
         return min(fitting, key=self._rank, default=None)
 
     def _fits(self, members: Collection[NodeId], node: NodeId, *, by_zone: bool = True) -> bool:
+        """True if the node shares no machine with the members, and its zone has room for it."""
         if any(self._machine[other] == self._machine[node] for other in members):
             return False
         neighbors = sum(self._zone[other] == self._zone[node] for other in members)

@@ -3,6 +3,11 @@
 A leader does more work than a follower, and elections alone would crowd the leaders on the nodes
 that have been up longest. Every node computes the same choice from the layout. The choice ignores
 short absences, so a restart moves only the leaderships of the restarted node, there and back.
+
+Groups are assigned one at a time, along augmenting paths as in bipartite matching. Suppose that
+group A has the members 1 and 2 and was given to node 1, and that only node 1 can lead group B.
+``_ways_to_lead`` finds that node 2 could take A from node 1. ``preferred_leaders`` follows this
+chain backward: node 2 gets A, and node 1 gets B.
 """
 
 from collections import Counter

@@ -5,6 +5,9 @@ current level instead of the highest one that they support.
 
 The hold is set while older versions still run, so it is stored in a form that they know: as
 metadata of every execution group. Groups can end, so nodes repeat the hold in a label.
+
+The *level* is the version of the replicated rules and formats. An older release cannot run at a
+level that it does not know, which is why a rise prevents a rollback.
 """
 
 from typing import TYPE_CHECKING, Final

@@ -2,6 +2,10 @@
 
 A *machine* is one ``flowactor node`` command, with all of its processes. Its first process
 identifies it. Silent machines still count, so a failure does not lower the aim.
+
+A group needs a majority of its voters, so surviving f failures takes 2f + 1 voters on different
+machines. A *zone* is a set of machines that may fail together. For example, five voters spread
+2, 2 and 1 over three zones survive the loss of any two machines, or of any one zone.
 """
 
 from collections import Counter
@@ -35,6 +39,7 @@ def tolerance_of(topology: Topology) -> Tolerance:
 
 
 def _electorates(topology: Topology) -> Iterator[tuple[NodeId, ...]]:
+    """Yield the voters of the management group and of each group that has hash slots."""
     if management := topology.reports.get(MANAGEMENT_GROUP):
         yield management.configuration.voters
     for key in topology.groups.keys() & set(topology.slots):
@@ -133,9 +138,10 @@ def zone_limit(zones: Collection[str], voters: int) -> int:
 
 
 def plans_by_machines(topology: Topology) -> bool:
-    """True if ``layout`` places the groups. Otherwise ``planner`` does: below ``MACHINES``, and if
-    an operator has tuned its sizes, they give the wanted tolerance, and no node has cores or a
-    zone.
+    """True if ``layout`` places the groups, and False if the older ``planner`` does.
+
+    ``planner`` is used below level ``MACHINES``. It also stays in use if an operator has set
+    group sizes that give the wanted tolerance, and no machine has several processes or a zone.
     """
     settings = topology.settings
     nodes = topology.nodes.values()

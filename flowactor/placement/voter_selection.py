@@ -1,4 +1,13 @@
-"""Selects the voters of the management group, and the steps from one membership to another."""
+"""Selects the voters of the management group, and the steps from one membership to another.
+
+``choose_voters`` decides the goal, and ``next_membership`` returns one safe Raft configuration
+change toward a goal. For example, replacing node 3 among the voters 1, 2 and 3 takes two
+changes. First, node 4 becomes a learner, which receives the log but does not vote. Once it has
+caught up, the voters become 1, 2 and 4.
+
+A machine may run several node processes. Only its first process (``core`` is 0) votes in the
+management group, so that losing a machine costs at most one vote.
+"""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -44,6 +53,7 @@ def choose_voters(topology: Topology) -> frozenset[NodeId]:
 
 
 def _across_zones(candidates: list[NodeRecord], count: int, limit: int) -> frozenset[NodeId]:
+    """Take the first ``count`` candidates, with at most ``limit`` per zone unless pinned."""
     chosen = list[NodeId]()
     votes = Counter[str]()
     for node in candidates:

@@ -1,4 +1,8 @@
-"""The request for an action on all runs of a selection."""
+"""The request for an action on all runs of a selection.
+
+A *bulk operation* applies one action, such as cancel or fork, to every run that matches some
+criteria. It is itself a run of a built-in workflow, so it continues after a crash.
+"""
 
 from typing import Final
 

@@ -1,7 +1,9 @@
-"""Checks a piece of an import before it enters the log.
+"""Validates the import of an exported run before it enters the log.
 
-Whatever passes can be stored, moved, listed and shown. Whether the pieces together are the history
-of a run is for the client to check: if they are not, only queries and forks of that run fail.
+A client uploads the history in *pieces*: ``ImportRun`` requests with consecutive rows. Each
+piece is checked on its own, well enough that the run can safely be stored, moved, listed and
+shown. The client must check that the pieces form a valid history together. If they do not, only
+queries and forks of that run fail.
 """
 
 from flowactor.errors import InvalidInput, Refused
@@ -48,6 +50,7 @@ def check_piece(piece: ImportRun, level: int) -> None:
 
 
 def _fits(piece: ImportRun, number: int, fact: HistoryRecord) -> bool:
+    """True if this record is allowed as row ``number`` of the imported history."""
     if isinstance(fact, Opened) != (number == 1):
         return False
     match fact:

@@ -1,8 +1,15 @@
-"""Answers for clients below level 6, which cannot decode what ordinary runs record from then on:
-short models, the marks of sagas, the scheduled time, and how attempts are counted.
+"""Translates histories and fork requests for clients of older releases.
 
-Clients of level 6 lack only the identities of calls, which are in histories since level 7. Those of
-level 7 lack only what retries and sagas record since level 8.
+A client's *level* says which record fields and payload formats it can decode. When an old
+client exports a history, the node removes or converts everything newer. If the history would
+lose its meaning that way, the request is refused with the advice to upgrade.
+
+Clients plan forks from exported histories. So when a client of level 6 or below sends a fork,
+``_fork`` reads the original history and restores fields that the client never saw.
+
+Level 6 added the short encoding of models, the marks of sagas, the scheduled time, and how
+attempts are counted. Level 7 added the identities of calls, level 8 further details of retries
+and sagas, and level 9 the log lines of failures.
 """
 
 from collections.abc import Awaitable, Callable
@@ -54,7 +61,7 @@ _HIDDEN_OF_START: Final = ("scheduled", "identity", "generation")
 
 
 async def serve_old_client(serve: _Serve, request: Request) -> Answer:
-    """Answer a request of such a client."""
+    """Answer a request from a client below level 6."""
     match request.body:
         case ExportHistory() as asked:  # it can neither replay nor fork a sealed history
             return await _export(serve, request, evolve(asked, opened=True), FAITHFUL_FORKS - 1)
@@ -65,7 +72,7 @@ async def serve_old_client(serve: _Serve, request: Request) -> Answer:
 
 
 async def serve_level_6_client(serve: _Serve, request: Request) -> Answer:
-    """Answer a request of a client of that level."""
+    """Answer a request from a client of level 6."""
     match request.body:
         case ExportHistory() as asked:
             return await _export(serve, request, asked, FAITHFUL_FORKS)
@@ -92,7 +99,11 @@ def _readable(data: bytes) -> bytes:
 
 
 async def _export(serve: _Serve, request: Request, asked: ExportHistory, level: int) -> Answer:
-    """The client's offsets count the bytes of the converted rows."""
+    """Return one page of a history, converted for a client of this level.
+
+    The client's offsets refer to the converted bytes. So rows are read whole, converted, and
+    only then cut into a page again.
+    """
     part = await _whole_rows(serve, request, asked)
     if not isinstance(part, HistoryPart) or not part.pieces:
         return part
@@ -128,6 +139,7 @@ async def _export(serve: _Serve, request: Request, asked: ExportHistory, level: 
 
 
 def _part_of(part: HistoryPart, rows: list[HistoryRecord], asked: ExportHistory) -> HistoryPart:
+    """Encode rows as a page from the client's offset. A first row that is too long is cut."""
     first, *rest = map(records.encode, rows)
     start = max(asked.offset, 0)
     end = start + PAGE_BYTES_MAX
@@ -170,6 +182,7 @@ def _at_level(record: T, level: int) -> T:
 
 
 def _row(row: HistoryRecord) -> HistoryRecord:
+    """Remove from a row the fields and commands that clients below level 6 do not know."""
     match row:
         case Advance(commands=commands):
             kept = tuple(_command(each) for each in commands if not isinstance(each, MarkUndo))
@@ -225,7 +238,10 @@ async def _fork(serve: _Serve, request: Request, fork: ForkRun) -> Answer:
 
 
 def _with_prefixes(plan: ForkPlan, prefixes: dict[StepKey, RunId]) -> ForkPlan:
-    """The client takes the origin's run id for the prefix of its idempotency keys."""
+    """Correct the idempotency key prefixes of the steps that a fork resumes.
+
+    An old client assumes that the prefix is the original run's id.
+    """
 
     def corrected(forked: Forked) -> Forked:
         resumed = ((step, prefixes.get(step, prefix)) for step, prefix in forked.resumed)

@@ -21,7 +21,10 @@ def size_of(body: object) -> int:
 
 @cache
 def _sized_fields(cls: type) -> tuple[str, ...]:
-    """The fields that may be large: all except numbers, and strings that are names."""
+    """The fields that may be large: all except numbers, and strings that are names.
+
+    ``__supertype__`` identifies a ``NewType``, such as ``RunId``.
+    """
     return tuple(
         field.name
         for field in attrs.fields(cls)

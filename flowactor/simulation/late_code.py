@@ -1,8 +1,12 @@
-"""A workflow side that answers late, as if threads ran the code of workflows.
+"""Simulates the delays of running workflow code in separate threads.
 
-The code itself takes no virtual time. Its answers wait: most for less than a millisecond, some for
-long. In some runs the answers of several workflow runs arrive together. Answers of one run keep
-their order. Now and then code blocks, and is given up after a while.
+In production, the engine sends a request to a workflow thread and gets the answer later. The
+run may have changed meanwhile, or moved to another node. To exercise these races without
+threads, ``LateCode`` runs the code immediately but delays its answer: usually by less than a
+millisecond, sometimes by seconds.
+
+Some processes deliver answers in batches. The answers for one run always keep their order.
+Occasionally the code is treated as stuck, and the engine gets ``Blocked`` instead of a result.
 """
 
 from collections import Counter, deque
@@ -100,9 +104,7 @@ class LateCode:
         return await self.call(function, rows)
 
     def blocks(self, run_id: RunId) -> bool:
-        """Draw whether the code blocks until it is given up. A run that does so too often would be
-        parked.
-        """
+        """Decide randomly whether the code gets stuck, but never often enough to park the run."""
         if self._blocked[run_id] == CODE_TRIES_MAX - 1 or self._rng.random() >= self._block_odds:
             return False
         self._blocked[run_id] += 1
@@ -120,6 +122,8 @@ class LateCode:
 
 
 class _LateRun:
+    """The ``RunCode`` of one run. ``_run`` becomes None once its code has got stuck."""
+
     def __init__(self, side: LateCode, source: CodeSource, on_answer: OnAnswer) -> None:
         self._side: Final = side
         self._run_id: Final = source.info.run_id

@@ -1,4 +1,12 @@
-"""The plan of one group commit, checked against the durable state before anything is written."""
+"""The plan of one group commit, checked against the durable state before anything is written.
+
+A *group commit* writes the pending log changes of several Raft groups in one transaction.
+``WritePlan`` reduces those changes to the rows to delete and insert, without touching the disk.
+
+For example, a stored log ends at index 10. One write appends 11 and 12, and the next truncates
+from 10 and appends a new entry 10. The plan deletes from index 10 on and inserts only the new
+entry. Entries 11 and 12 are never written.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -69,8 +77,12 @@ class WritePlan:
             raise AssertionError(f"group {group}: commit beyond the end of the log")
 
     def _install(self, group: GroupId, tail: Tail, snapshot: Snapshot) -> None:
-        """Begin the log after ``snapshot``. Rows up to there are marked as doomed and deleted
-        later, because that could take long.
+        """Restart the log after ``snapshot``.
+
+        Deleting all rows that the snapshot covers could take long, so they are only marked as
+        *doomed*, and deleted later. A log has a single range of doomed rows. That range is
+        extended if it is empty or ends right before the live entries. Rows beyond it are
+        deleted in this commit. An empty range is stored with ``doomed_first > doomed_last``.
         """
         durable = self._tail_of(group)
         index = snapshot.index
@@ -104,6 +116,7 @@ class WritePlan:
         )
 
     def _cut(self, group: GroupId, tail: Tail, index: int) -> None:
+        """Truncate the log from ``index`` on, in both the planned and the stored rows."""
         kept = max(tail.hard_state.commit, tail.start.index)
         if kept >= index:
             raise AssertionError(f"group {group}: cut at {index}, but {kept} is committed")

@@ -48,9 +48,10 @@ class DirectoryMark:
 
 @frozen
 class Marks:
-    """Attributes:
-    own: the mark of this directory, or None before the first one.
-    others: the latest known mark of each other node.
+    """The content of the file.
+
+    ``own`` is the mark of this directory, or None before the first mark. ``others`` has the
+    latest known mark of each other node.
     """
 
     own: DirectoryMark | None = None

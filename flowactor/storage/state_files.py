@@ -1,4 +1,10 @@
-"""The state files of one group: the current state, a copy of it, and a state being received."""
+"""The state files of one group: the current state, a copy of it, and a state being received.
+
+Copies are Raft snapshots. The sender calls ``copy``, transfers the file, and calls
+``drop_copy``. The receiver writes it through ``incoming``, and calls ``replace`` once its log
+has durably recorded the snapshot. Each replacement has the next *generation* number, so the
+received file never overwrites the file in use.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import Final

@@ -1,4 +1,14 @@
-"""SQL statements to create, check, read and write a declared table."""
+"""SQL statements to create, check, read and write a declared table.
+
+A ``Table`` declaration can ask for three aids to queries, besides ordinary indexes:
+
+- ``rare``: partial indexes, which contain only the rows that meet a condition.
+
+- ``tallies``: tables that count the rows for each value of some columns, like a stored ``GROUP
+  BY``.
+
+- ``derived``: tables that store the result of a query, like a materialized view.
+"""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -154,8 +164,9 @@ def _create_index(
 
 
 def _create_indexes(connection: apsw.Connection, table: Table) -> None:
-    """Drop the indexes of other versions, which would slow each write. A version creates its
-    own.
+    """Create the declared indexes, and drop those that only other flowactor versions use.
+
+    Unused indexes would slow down every write. Each version recreates its own when it starts.
     """
     wanted = _indexes(table)
     found: list[Any] = connection.execute(

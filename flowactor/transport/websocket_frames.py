@@ -92,6 +92,11 @@ def close(code: int, reason: str, *, masked: bool, mask: bytes = ZERO_MASK) -> b
 
 
 def _frame(opcode: int, payload: bytes, masked: bool, mask: bytes) -> bytes:
+    """Encode a frame: two header bytes, an optional long length and mask, and the payload.
+
+    The first byte has the final flag and the opcode. The second has the mask flag and a 7-bit
+    length, where 126 and 127 mean that the real length follows in 2 or 8 bytes.
+    """
     length = len(payload)
     bit = MASKED if masked else 0
     if length < 126:

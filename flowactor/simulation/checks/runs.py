@@ -2,6 +2,15 @@
 
 Each entry is checked when the first node applies it, and compared when the others do. I9 and I19 to
 I27 refer to the list of invariants in ``docs/internals/packages/simulation.md``.
+
+Applying an entry produces *notices*, such as "this run has advanced". From these, the checker
+builds its own model of each run, a ``RunBook``, and checks each new notice against that model.
+For example, an ``ArmTimer`` command adds a timer to the book. A later ``TimerFired`` event must
+name that timer, and must not be early.
+
+A run's *owner* is the node that executes it. Its *epoch* rises with each change of owner, so
+that proposals from a former owner can be refused. Its *position* counts its *activations*, in
+each of which the code consumes events and issues commands.
 """
 
 from collections.abc import Callable, Container, Iterable, Mapping
@@ -223,6 +232,7 @@ class RunsChecker:
             raise CheckFailed("I9", f"node {node} has a different state at index {index}")
 
     def _first(self, node: int, entry: Entry, outcome: Applied, machine: Machine) -> None:
+        """Run all checks for an entry that no node has applied before."""
         index = entry.index
         for session, sequence, _ in outcome.replies:
             self._marks["duplicate answered"] += (session, sequence) in self.books.replied
@@ -268,6 +278,7 @@ class RunsChecker:
                 check_state(actor, machine, self.books.keys)
 
     def _with_plain_values(self, notice: notices.Notice) -> notices.Notice:
+        """Return the notice with its values decrypted and decompressed, for comparison."""
         opened = self.books.keys.opened
         match notice:
             case notices.Advanced(run_id, position, advance, events, row):
@@ -311,6 +322,7 @@ class RunsChecker:
                     raise CheckFailed("I21", f"run {notice.run_id} is given to unfit node {owner}")
 
     def _look(self, node: int, index: int, notice: notices.Notice, machine: Machine) -> None:
+        # Pass a notice to the code that checks it and updates the run's book.
         match notice:
             case notices.Advanced():
                 self._advanced(node, index, notice, machine)
@@ -439,7 +451,7 @@ class RunsChecker:
                 raise CheckFailed("I104", f"run {run_id} was lost or changed while it was dormant")
 
     def _deleted(self, notice: notices.RunDeleted, machine: Machine) -> None:
-        """I80: a run is deleted once, after its end, and unasked only after its retention."""
+        """I80: a run is deleted only once, after its end, and never expires before its time."""
         book = self.runs[notice.run_id]
         name = f"run {notice.run_id}"
         if book.actor and not book.is_deleted:
@@ -457,7 +469,9 @@ class RunsChecker:
         self._marks["run deleted"] += 1
 
     def _imported(self, notice: notices.RunImported) -> None:
-        """I93: a run comes back once, as it has ended, and takes its id from no other."""
+        """I93: an imported run was deleted before, has its original outcome, and does not take
+        over a workflow id that another run is using.
+        """
         run = notice.run
         book = self.runs[notice.run.run_id]
         if not book.is_deleted or book.end not in (None, run):
@@ -573,6 +587,7 @@ class RunsChecker:
         self._told(node, "advanced", (fact.run_id, book.position, len(advance.commands), index))
 
     def _check_timers(self, entry: Entry, machine: Machine) -> None:
+        """I26: no timer is overdue after an entry that contains operations."""
         for run in machine.runs.values():
             if run.timers and min(run.timers.values()) <= machine.clock_ns:
                 if fires_all(entry):
@@ -580,6 +595,7 @@ class RunsChecker:
                 return
 
     def _consumed(self, fact: notices.Advanced, book: RunBook, machine: Machine) -> None:
+        """Check the events of an activation: their inbox order, step outcomes and timers."""
         for item in fact.advance.consumed:
             if isinstance(item, InboxRef) and book.actor is None:
                 if item.number <= book.inbox:
@@ -604,6 +620,7 @@ class RunsChecker:
                     pass
 
     def _asked_for(self, run_id: RunId, advance: Advance, book: RunBook) -> None:
+        """Record the steps and timers that an activation's commands start or cancel."""
         for command in advance.commands:
             match command:
                 case ScheduleStep():

@@ -1,4 +1,10 @@
-"""The step checker: compares the attempts that step bodies made with what the log records."""
+"""The step checker: compares the attempts that step bodies made with what the log records.
+
+A step's *body* is the user's function. The checker has two sources, which meet in one
+``_StepBook`` per step. ``started`` and ``finished`` report what really executed. ``scheduled``,
+``due`` and ``recorded`` report what the log says. For example, if the log records a result of
+attempt 2, the body of attempt 2 must have completed.
+"""
 
 from collections.abc import Iterable
 from typing import Final
@@ -91,7 +97,9 @@ class StepsChecker:
         self._book(run_id, step).attempts[attempt] = outcome
 
     def kept(self, run_id: RunId, event: StepCompleted | StepEnded) -> None:
-        """A fork has this outcome from an attempt of its origin."""
+        """Record an outcome that a fork has copied, as if the fork had made that attempt
+        itself.
+        """
         ended = (
             (event.attempts, "failed")
             if isinstance(event, StepEnded)
@@ -120,7 +128,9 @@ class StepsChecker:
         book.call = command
 
     def awaited(self, run_id: RunId, key: StepKey, attempt: int) -> None:
-        """A run has cancelled a step in this attempt, and waits for its end."""
+        """Record that a run cancelled a step and awaits its cleanup. No later attempt may
+        begin.
+        """
         self._book(run_id, describe_key(key)).last_attempt = attempt
 
     def inherited(self, run_id: RunId, checkpoint: Checkpoint) -> None:

@@ -1,7 +1,12 @@
 """Checks that the cluster keeps its fault tolerance while it grows and moves replicas.
 
-It tries every loss of machines, and of one zone, on the committed configurations. It does not use
-``placement.tolerance``, whose statement it checks.
+For example, a cluster that could lose any one machine must still be able to at every stage of
+adding a fourth. The checker tries every combination of lost machines, and each lost zone, and
+tests whether all groups keep a quorum in their committed configurations.
+
+This brute-force calculation is independent of ``placement.tolerance``, so it also checks the
+number that the cluster reports. Checking stops for good once an operator does something that
+may legitimately lower the tolerance.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -31,7 +36,7 @@ class ToleranceChecker:
         self._has_begun = self._was_lowered = False
 
     def violations(self, topology: Topology) -> Iterator[str]:
-        """Compare with the previous entry of the management group."""
+        """Describe each loss of tolerance since the previous entry of the management group."""
         self._was_lowered |= _may_be_lower(topology)
         groups = [self._members(group) for group in {MANAGEMENT_GROUP, *topology.slots}]
         if topology.feature_level < MACHINES or self._was_lowered or None in groups:

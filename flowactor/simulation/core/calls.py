@@ -1,6 +1,10 @@
-"""Updates and promises at core depth: what a node does for a client.
+"""Handles a scenario's updates, promises, idempotency keys and actor queries at core depth.
 
-Updates enter the log without the first validation, as updates from other runs do.
+At *core depth*, the scenario's clients bypass the node's request handlers, so these functions
+do that work instead. ``act`` is the scenario's action, and ``life`` is the node process that
+receives it.
+
+Updates enter the log without being validated first, as updates from other runs do.
 """
 
 from collections.abc import Callable
@@ -123,7 +127,7 @@ def check_value(
 
 
 def ask_actor(life: NodeProcess, definition: WorkflowDefinition, act: AskQuery) -> Heard | Rejected:
-    """Answer the query of a keyed actor. The node has passed a barrier."""
+    """Answer a query to a keyed actor. The caller must first wait for a read barrier."""
     try:
         arguments = definition.query_named(act.name).signature.encode_json(list(act.arguments))
         with actor_query(life.group, InlineCode(), definition, act.id) as query:

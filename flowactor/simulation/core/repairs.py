@@ -1,4 +1,9 @@
-"""Pauses, forks and the policies of starts at core depth: what client and node do for them."""
+"""Builds the requests for a scenario's pauses, forks, redeliveries and start policies.
+
+At *core depth*, the simulator runs neither the real client nor the complete node. These
+functions do the preparation and the feature level checks in their place. ``act`` is the
+scenario's action, and ``life`` is the node process that receives it.
+"""
 
 from attrs import evolve
 
@@ -45,7 +50,10 @@ def policy_of(life: NodeProcess, act: Start) -> StartPolicy | None:
 def request_of(
     life: NodeProcess, act: Pause | Resume | Fork | Bulk | Reimport | Redeliver, new_id: RunId
 ) -> ClientRequest:
-    """The request. Raises like the client, if there is none."""
+    """Return the request for an action, or raise the error that the real client would raise.
+
+    A fork is planned from the history in this node's replica, and gets the run id ``new_id``.
+    """
     _check_level(life)
     if isinstance(act, Bulk | Reimport):
         raise Refused("bulk operations and imports need node depth")

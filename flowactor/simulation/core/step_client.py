@@ -93,7 +93,10 @@ class StepRequests(trio.abc.Instrument):
         self.client._sender.lineage = ("simulated", "simulated", ())  # noqa: SLF001
 
     def after_task_step(self, task: trio.lowlevel.Task) -> None:
-        """See ``Instrument``."""
+        """See ``Instrument``.
+
+        A handler may have left work for the process's actors, so give them a turn.
+        """
         if task.context.get(_SERVED_BY) is self:
             self._process.poke()
 

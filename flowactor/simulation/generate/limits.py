@@ -1,4 +1,8 @@
-"""Random limits of the nodes: log compaction, snapshot transfer rate, flow control, idle runs."""
+"""Random limits of the nodes: log compaction, snapshot transfer rate, flow control, idle runs.
+
+A short simulated run would never reach the production limits, so the code that handles them
+would go untested. These functions therefore choose tiny limits for some seeds.
+"""
 
 from random import Random
 from typing import Final
@@ -36,8 +40,10 @@ def draw_late_code(rng: Random) -> bool:
 
 
 def draw_warm_seconds(rng: Random) -> float:
-    """In some runs standbys begin late: as in production, or so late that young runs change their
-    owner.
+    """Choose how long standby replicas wait before they start following a workflow run.
+
+    Usually they do not wait. The longest delay lets a run change its owner before it has a
+    standby.
     """
     return rng.choice((1, 1, 5)) * WARM_SECONDS if rng.random() < 1 / 3 else 0.0
 

@@ -123,7 +123,10 @@ class Flow:
             self._wake(items[0][0])
 
     def _missed(self, now_ns: int, lost: Item | None) -> None:
-        """An item was lost, or only its acknowledgement (None)."""
+        """Schedule a retransmission with exponential backoff, or time the connection out.
+
+        ``lost`` is the item that was lost, or None if only an acknowledgement was lost.
+        """
         if not self._source.alive:  # nobody can retransmit; the rest is still in flight
             if lost is None and self._items:
                 self._wake(self._items[0][0])

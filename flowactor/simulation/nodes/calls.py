@@ -1,4 +1,9 @@
-"""Updates, promises and imports at node depth, through the client library."""
+"""Updates, promises and imports at node depth, through the client library.
+
+At *node depth*, the simulator runs complete nodes and real clients. Each function here performs
+one action of a scenario (``act``). Most return what the client observed, which the checkers
+later compare with the cluster's state.
+"""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -137,6 +142,7 @@ async def reimport(client: Client, act: Reimport) -> str:
     await client.get_handle(act.id, before.run_id).delete()
 
     async def rival() -> None:
+        """Compete with another import, and give up midway if the time runs out."""
         with trio.move_on_after(act.rival_seconds), suppress(FlowactorError):
             await client.import_run(before)
 

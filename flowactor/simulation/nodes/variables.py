@@ -63,6 +63,7 @@ class RecordedVariable(ClusterVariable[int]):
         return await self._change("delete", (), super().delete(), Deleted)
 
     async def _store_if(self, expected: int, data: bytes) -> int:
+        """Record a compare-and-set. Within an ``update``, first record the read it is based on."""
         if self._seen:
             self._record_read(self._update_ns, Held(self._seen.pop(), expected))
         return await self._change(

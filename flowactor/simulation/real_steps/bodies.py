@@ -15,6 +15,18 @@ thread calls.
 - If a body blocks for two real seconds while another is paused, it is assumed to wait for that
   body's lock, and virtual time continues at the pace of real time. This is the only place where
   real time affects a schedule.
+
+For example, a synchronous step calls ``crash_point(1)``:
+
+1. In the body's thread, ``_block`` posts a ``_Request`` and waits for its future.
+
+2. The simulation's thread, which was blocked in ``_resume``, receives the request and
+continues.
+
+3. ``_serve`` starts ``_answer``, which sleeps for one virtual second. The node may die
+meanwhile.
+
+4. ``_answer`` calls ``_resume``, which completes the future and blocks the simulation again.
 """
 
 import inspect
@@ -190,6 +202,7 @@ class RealBody:
             nursery.cancel_scope.cancel()
 
     async def _answer(self, request: _Request) -> None:
+        """Carry out one request in virtual time, then resume the body with its result."""
         settle: Callable[[], None]
         with request.scope:
             if request.due_ns is None:
@@ -273,6 +286,11 @@ class RealBody:
             outside.wake_locked_bodies()
 
     def _has_stopped(self) -> bool:
+        """True if the body has ended or waits for the simulation, and its event loop is idle.
+
+        ``_unsettled`` counts the resumptions after which the loop has not reported being idle
+        yet.
+        """
         return not self._unsettled and (self.outcome is not None or self.is_paused)
 
     def wake_if_locked(self) -> None:
@@ -291,6 +309,7 @@ class RealBody:
             self._woken.set()
 
     def _withdraw(self, request: _Request) -> None:
+        """Cancel a request for which the body no longer waits, for example after a timeout."""
         if request in self._requests:
             self._requests.remove(request)
             request.scope.cancel()

@@ -1,4 +1,13 @@
-"""The real world of one simulated run: the setup function, the lifespan and the step bodies."""
+"""The real world of one simulated run: the setup function, the lifespan and the step bodies.
+
+With ``--real-steps``, the cluster is simulated, but each step's function (its *body*) runs in a
+real thread or event loop, against systems such as a test database.
+
+``outside_world`` resets those systems, opens the lifespan and installs an ``Outside``.
+Simulated nodes then call ``Outside.perform`` for each attempt, which creates a ``RealBody``.
+While the body works, the simulation's thread blocks in ``Outside.wait``, and calls the
+functions that the body sends it through ``Outside.post``.
+"""
 
 import inspect
 import math
@@ -103,6 +112,7 @@ class Outside:
         return None
 
     def _begin(self, body: RealBody) -> None:
+        """Register an attempt, and record why the step is repeated, for the failure report."""
         info = body.info
         earlier = self._last.get((info.run_id, info.name))
         if earlier is not None and earlier.outcome is not None and not earlier.is_alive:
@@ -154,7 +164,7 @@ class Outside:
         return any(body.is_paused for body in self._bodies if body is not other_than)
 
     def wake_locked_bodies(self) -> None:
-        """A body has moved on."""
+        """Recheck the bodies that seem to wait for a lock, which may have been released."""
         for body in self._bodies:
             body.wake_if_locked()
 

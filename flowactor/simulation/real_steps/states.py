@@ -3,6 +3,16 @@
 A state is a set of named *tables*, such as the rows of a query, and named single values. Rows are
 compared in any order. Generated ids and timestamps differ between correct runs, so they are left
 out: some are recognized by their form, and the others by comparing two runs without faults.
+
+For example, a step inserts a payment, crashes, and inserts it again:
+
+1. ``read_state`` copies the rows, and turns each value into text. A row becomes ``(amount=5,
+id=<id>, token='xq')``.
+
+2. ``generated_parts`` finds that ``token`` differs even without faults, so that column is
+ignored.
+
+3. ``describe_difference`` counts equal rows, and reports "payments has 2 rows instead of 1".
 """
 
 import dataclasses
@@ -60,11 +70,19 @@ Ignored = frozenset[tuple[str, str]]
 
 
 class _Reader:
+    """Converts arbitrary Python values to tables of cells, with placeholders for timestamps."""
+
     def __init__(self, now_seconds: float, *, keeps_days: bool) -> None:
         self._now_seconds: Final = now_seconds
         self._keeps_days: Final = keeps_days
 
     def entries(self, name: str, value: Any, depth: int = 0) -> Iterator[tuple[str, Any]]:
+        """Yield the named tables and single values in ``value``.
+
+        A collection becomes a table, and each field of a mapping or model becomes its own
+        entry. A mapping whose keys are generated ids becomes a table too, because names must be
+        stable.
+        """
         fields = _fields_of(value, depth)
         if fields is None and _is_collection(value):
             yield name, [dict(self._cells("", row, depth + 1)) for row in value]
@@ -78,6 +96,7 @@ class _Reader:
                 yield from self.entries(f"{name}.{key}" if depth else str(key), item, depth + 1)
 
     def _cells(self, column: str, value: Any, depth: int) -> Iterator[tuple[str, _Cell]]:
+        """Flatten one row into (column, cell) pairs, with dotted names for nested values."""
         fields = _fields_of(value, depth)
         if fields is None and _is_collection(value):
             is_set = isinstance(value, set | frozenset)
@@ -102,7 +121,11 @@ class _Reader:
         return _Cell(text, is_number)
 
     def _time(self, text: str) -> str:
-        """Days are rounded at an odd time, so that no usual period or time zone is on the edge."""
+        """Return the placeholder for a timestamp.
+
+        Days are rounded with 0.47 rather than 0.5. Otherwise a common period such as 12 hours
+        would lie on the boundary, and could be rounded differently in two runs.
+        """
         with suppress(ValueError, OverflowError):
             seconds = datetime.fromisoformat(text).timestamp() - self._now_seconds
             if self._keeps_days and (days := int(seconds / 86_400 + 0.47)) > 0:
@@ -110,7 +133,7 @@ class _Reader:
         return "<time>"
 
     def _is_recent(self, number: float | Decimal) -> bool:
-        """In seconds, milliseconds, microseconds or nanoseconds."""
+        """True if the number looks like a recent Unix time in s, ms, microseconds or ns."""
         now = self._now_seconds
         units = (1, 1e3, 1e6, 1e9)
         return any(now - RECENT_SECONDS < float(number) / unit < now + 60 for unit in units)

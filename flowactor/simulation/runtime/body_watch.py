@@ -9,6 +9,11 @@ opened before the simulation (``open_connections``). The lifespan of the app is 
 The profile hook makes code several times slower. So it is off while an activation is repeated that
 the same code has made, watched, as the owner. If a repetition has another outcome, that is found
 when its commands are compared.
+
+Such a call is an *escape*, because it makes the simulation depend on more than its seed. For
+example, a step calls ``datetime.now()``. The profile hook ``_Watch.look`` finds the function in
+``_CURES``, which maps it to advice for the user (a ``Cure``). The hook reports the escape to
+the simulation, and raises ``SimulationEscape`` in the step.
 """
 
 import os
@@ -258,6 +263,7 @@ class _Watch(trio.abc.Instrument):
         sys.settrace(trace_once)
 
     def _check_entry(self, frame: FrameType, module: str) -> None:
+        """Refuse a call to a library function that uses a connection, unless flowactor made it."""
         names, cure = PYTHON_ENTRIES[module]
         code = frame.f_code
         caller = frame.f_back
@@ -274,6 +280,7 @@ class _Watch(trio.abc.Instrument):
             self._refuse_anybody(user, name, cure)
 
     def _refuse_anybody(self, frame: FrameType, name: str, cure: Cure) -> None:
+        """Refuse a call from user code or from a library, unless the sandbox allows it."""
         if not is_allowed(frame, cure, name):
             error = escape(name, frame, cure)
             self._on_escape(error)

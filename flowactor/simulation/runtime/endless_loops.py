@@ -103,6 +103,7 @@ class LoopGuard:
         raise KeyboardInterrupt
 
     def _look(self, _signal: int, frame: FrameType | None) -> None:
+        """Handle the CPU timer's signal, and stop user code that has long made no progress."""
         # Workflow code that awaits in a loop takes no task step, but its scheduler ends the loop
         # after a fixed number of turns. On a slow machine that takes longer than the limit here.
         scheduler = ACTIVE.scheduler

@@ -71,13 +71,13 @@ async def opened_if_possible(
 
 
 def still_opening(seconds: float, on_escape: OnEscape) -> Unopened:
-    """Stands for the value of a lifespan for which steps have stopped waiting."""
+    """Return a placeholder for resources that are not open yet. Using it is an error."""
     reason = f"it has not yielded after {seconds:g} virtual seconds"
     return Unopened(lambda: _refuse(reason, on_escape))
 
 
 def _is_failure(error: BaseException) -> bool:
-    """False for a cancellation, and for the like."""
+    """True for an error of the lifespan itself, and False for a cancellation or Ctrl-C."""
     kinds = (Exception, SystemExit, _Abandoned)
     if isinstance(error, BaseExceptionGroup):
         return error.subgroup(kinds) is not None

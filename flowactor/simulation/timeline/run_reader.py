@@ -1,4 +1,9 @@
-"""Reads runs and clients: one lane for each, in order of appearance."""
+"""Turns the trace lines about runs and clients into elements of the timeline.
+
+Each run and each client gets a horizontal *lane*, in order of appearance. A lane contains
+*points* for instant events, such as the start of a run, and *spans* for periods, such as the
+time during which one node owned the run, or the time from a request to its answer.
+"""
 
 from typing import Final
 
@@ -66,6 +71,10 @@ class RunReader:
         self._point(at_ns, Kind.OPENED, "", (workflow_id, name, owner, index))
 
     def _take_owner(self, at_ns: int, owner: Value, epoch: Value, index: Value) -> None:
+        """Start a new ownership span, unless the line repeats the current owner.
+
+        ``_owner`` holds (start time, node, epoch). The epoch is empty until a line reports it.
+        """
         if not isinstance(owner, int) or self._closed:
             return
         before = self._owner

@@ -1,5 +1,8 @@
 """Maps virtual time to pixels, and estimates the width of strings. ``drawing.js`` implements the
 same rules.
+
+A *break* is a long period without events, such as a workflow's sleep. It is drawn as a narrow
+strip instead of to scale, and labels must not overlap it.
 """
 
 from collections.abc import Iterator
@@ -42,6 +45,7 @@ def text_width(text: str, size: float = 11) -> float:
 
 
 def _share(character: str) -> float:
+    """The approximate width of a character, as a fraction of the font size."""
     code = ord(character)
     if code >= IDEOGRAPHS_FIRST:
         return 1.05
@@ -143,6 +147,7 @@ class Scale:
 
 
 def _clock(at_ns: int, step_ns: int) -> str:
+    """Format a tick's time, with as many decimals as the distance between ticks needs."""
     digits = _digits(step_ns)
     part = f"{at_ns % SECOND // UNITS[digits]:0{digits}}" if digits else ""
     whole = at_ns // SECOND

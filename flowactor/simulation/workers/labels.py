@@ -74,6 +74,10 @@ def _labelled(app: App) -> list[Step[..., Any]]:
 
 
 def _reachable_steps(app: App) -> Iterator[Step[..., Any]]:
+    """Walk the object graph from the app's definitions, and yield each step in it.
+
+    ``seen`` keeps the visited objects alive, so that Python cannot reuse their ids.
+    """
     waiting: list[object] = [definition.cls for definition in app.definitions]
     seen: dict[int, object] = {}
     while waiting:

@@ -1,8 +1,11 @@
-"""The quiescence checker: a quiet group wakes up in bounded time (I16).
+"""Checks that a quiet Raft group wakes up in bounded time (I16).
+
+A group with nothing to do goes *quiet*: its replicas stop ticking and sending heartbeats. They
+must wake up when a process that they rely on fails. For example, a quiet follower must wake up
+after its leader's crash, or there would be no election.
 
 Quiet replicas take no steps, so the other checkers do not see them. While any replica is quiet,
-this checker looks at fixed intervals: at the processes the replica relies on, and at its timers
-(I26).
+this checker polls the processes that it relies on, and its timers (I26).
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -159,6 +162,7 @@ class QuietChecker:
             self._look_later()
 
     def _look_at_others(self, machine: int, group: GroupId, sleep: _QuietReplica) -> None:
+        """Fail if a replica is still quiet too long after a process that it relies on was lost."""
         for other in sleep.relies_on:
             gone_ns = self._lost_since_ns(other, sleep.since_ns)
             if gone_ns is None:

@@ -3,6 +3,10 @@
 A driver asks the leader to share its commit index with followers on which somebody waits. A
 follower commits only entries that an append covers, so the leader may first have to wait for an
 acknowledgement. If it forgets the request meanwhile, every answer takes until the next heartbeat.
+
+For example, the leader is asked to share commit index 7 with a follower whose log ends at 6.
+The checker records that 7 is *owed*. Once the follower has acknowledged entry 7, the leader
+must have sent it an append that commits 7.
 """
 
 from collections.abc import Sequence
@@ -89,6 +93,7 @@ class SharedCommitChecker:
 
     @staticmethod
     def _look(node: int, core: Raft, shared: _Shared) -> None:
+        """Fail if the leader still owes a commit index that it could have sent by now."""
         for peer, commit in list(shared.owed.items()):
             needed = max(commit, shared.compacted.get(peer, 0) + 1)
             if shared.told.get(peer, 0) >= commit:

@@ -1,8 +1,14 @@
-"""I72: a keyed actor is linearizable. The order of its messages is the witness, so no search is
-needed, and the actor's own code is the model.
+"""Checks that calls to a keyed actor are linearizable (I72).
 
-Each caller of an update heard the answer of its one turn. Each query saw a state of the actor.
-If a call was answered before another one was sent, the second did not take effect earlier.
+A general linearizability checker must search for an order of calls that explains their answers.
+Here the order is known, because an actor handles one message at a time: ``book.states[n]`` is
+its state after n messages. So each call is simply matched with a state. An update belongs to
+the state that it produced, and a query to the earliest possible state in which the actor's code
+gives the same answer.
+
+A call must not take effect before a call that had already returned when it was sent. For
+example, if an update produced state 5 and has returned, a query sent afterwards must match
+state 5 or later. The code calls this lower bound ``least``.
 """
 
 from collections import Counter

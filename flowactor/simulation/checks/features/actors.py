@@ -1,7 +1,13 @@
-"""The checker of keyed actors (I70, I71, I73). It keeps the state of each actor by itself.
+"""Checks keyed actors (I70, I71, I73) against an independent copy of their state.
 
-Actors have no standbys that would compare their commands. So each activation is repeated here, by a
-new interpreter and from the checker's state.
+An actor's state is a set of key-value rows. The checker keeps its own copy in an ``ActorBook``,
+and applies the writes of each ``EndMessage`` command to it. ``check_state`` compares that copy
+with the rows that a node has stored.
+
+An *activation* runs the actor's code on new events until it waits again. Actors have no standby
+replicas that would notice nondeterministic code. So ``check_activation`` repeats each
+activation in a new interpreter, starting from the checker's copy, and expects the same
+commands.
 """
 
 from bisect import bisect_left
@@ -71,7 +77,7 @@ class ActorBook:
         return self.states[-1]
 
     def at_rest(self) -> Any:
-        """Its object, as the last message that has ended left it."""
+        """Build the actor's Python object from its state after the last completed message."""
         return object_at_rest(self.definition, self.info, state_rows(self.rows))
 
     def failure(self, invariant: str, text: str) -> CheckFailed:
@@ -80,7 +86,7 @@ class ActorBook:
 
 
 def state_rows(state: dict[bytes, bytes]) -> StateRows:
-    """One of the checker's states, for the code of the actor."""
+    """Wrap one of the checker's states in the paged reader that actor code uses."""
     rows = sorted(state.items())
 
     def page(start: bytes) -> StatePage:
@@ -138,6 +144,7 @@ def check_activation(book: ActorBook, fact: Advanced, keeps: Callable[[int], boo
 
 
 def _repeat(book: ActorBook, fact: Advanced) -> None:
+    """Run an activation again in a new interpreter, and check that its commands are the same."""
     advance = fact.advance
     definition = book.definition
     bounds = (each for each in advance.commands if isinstance(each, BeginMessage | EndMessage))

@@ -1,13 +1,21 @@
-"""The checker of what queues admit, over all groups.
+"""Checks that queues respect their limits and their order, across all groups.
 
-- I96: no window has more beginnings than the rate of the queue or of a key allows. No key has more
-  slots than its limit, or is admitted while a ``RetryAfter`` holds it back. Every attempt of a
-  queued step has its own admission.
-- I97: no run is admitted before one of a higher priority that may begin, or before an earlier one
-  of its key and priority. A queue hears of the children of one run in the order of their starts.
+Each shard of a queue is a built-in actor. A run or step tells the actor that it has ``joined``,
+in a signal named ``hear``. The actor *admits* it with an ``Admit`` message, which gives it a
+concurrency slot, and later hears that it ``began`` and ``left``. The checker watches these
+signals and messages, and keeps its own lists of waiting and admitted runs in a ``_Shard``.
 
-Both hold for each shard. Nodes and groups disagree about the time, so windows are measured by the
-clock of the queue's actor. A run is earlier than another if the queue has heard of it first.
+- I96: within any time window, no more runs begin than the rate limit of the queue or key
+  allows. No key has more slots than its limit, or is admitted while a ``RetryAfter`` holds it
+  back. Every attempt of a queued step has its own admission.
+
+- I97: a run never overtakes a run of higher priority that could begin, or an earlier run with
+  the same key and priority. A queue hears of a run's children in the order in which they were
+  started.
+
+Both rules apply to each shard separately. Nodes and groups disagree about the time, so windows
+are measured by the clock of the queue's actor. A run is earlier than another if the queue heard
+of it first.
 """
 
 from collections import Counter, deque
@@ -38,8 +46,12 @@ _Ticket = tuple[str, int]
 
 @define
 class _Entry:
-    """A run in a queue. ``number`` rises with each run that the queue hears of. So does
-    ``order``, but it is negative for a run that has stepped aside.
+    """A run or step in a queue.
+
+    ``number`` is its position in the order of arrival, and ``order`` is its position in line.
+    They are equal until the run *steps aside*, which means that it gives up its slot
+    temporarily. ``order`` then becomes negative, so that the run returns to the front of its
+    priority.
     """
 
     workflow_id: str
@@ -125,12 +137,18 @@ class AdmissionsChecker:
         self._began(ticket)
 
     def _began(self, ticket: _Ticket) -> None:
+        """Count a run or attempt that has begun against the rate limits of its shard and key."""
         for shard in self._shards.values():
             if (key := shard.starting.pop(ticket, None)) is not None and shard.queue is not None:
                 _check_rate(shard, None, shard.queue.rate, shard.queue.shards)
                 _check_rate(shard, key, shard.limit(key, "rate_per_key"), 1)
 
     def _decided(self, shard: _Shard, fact: Advanced) -> None:
+        """Process one activation of a queue's actor: read its events, then check its
+        admissions.
+
+        Rate windows start afresh if the settings have changed or the actor's clock went back.
+        """
         is_changed = False
         for event in fact.events:
             if isinstance(event, SignalReceived) and event.name == "hear":
@@ -171,6 +189,10 @@ class AdmissionsChecker:
             shard.admitted = {at: run for at, run in shard.admitted.items() if not run.has_left}
 
     def _hear(self, shard: _Shard, event: SignalReceived, now_ns: int) -> None:
+        """Apply the reports in one ``hear`` signal to the checker's lists.
+
+        In a ``throttled`` report, the ``ticket`` field holds the delay in nanoseconds.
+        """
         for what, workflow_id, run_id, ticket, *told in payload_to_json(event.arguments)[0]:
             if what == "joined":
                 place = self._places.get(run_id)  # none if it was ended in its first entry
@@ -245,6 +267,7 @@ def _told(run: _Entry) -> str:
 
 
 def _check_rate(shard: _Shard, key: str | None, rate: Rate | None, shards: int) -> None:
+    """Record that a run begins now, and check the sliding window. Key None means the shard."""
     if rate is None:
         return
     begun_ns = shard.begun_ns.setdefault(key, deque())

@@ -149,7 +149,9 @@ def check_answers(calls: Iterable[Observed], group: ExecutionGroup, keys: Cluste
 
 
 def _has_forgotten(group: ExecutionGroup, run: RunSummary) -> bool:
-    """True if the run has continued as new, and answers a day apart, so that it may forget some."""
+    """True if the run may have deleted old answers: it has continued as new, and has recorded
+    an answer at least ``ANSWER_NS`` after its start.
+    """
     ages = [records.decode(row[-1]) for row in group.state.scan("answer_ages", (run.run_id,))]
     return any(age.answered_ns - run.started_ns >= ANSWER_NS for age in ages)
 
@@ -157,6 +159,7 @@ def _has_forgotten(group: ExecutionGroup, run: RunSummary) -> bool:
 def _of_history(
     machine: Machine, run: RunSummary, history: Sequence[HistoryRecord], keys: ClusterKeys
 ) -> Iterable[str]:
+    """Yield a problem for each update that was duplicated, or whose answer is not stored."""
     events = [fact.event for fact in history if isinstance(fact, Arrived)]
     commands = [each for fact in history if isinstance(fact, Advance) for each in fact.commands]
     answers = [each for each in commands if isinstance(each, AnswerUpdate)]
@@ -176,6 +179,7 @@ def _of_history(
 def _of_callers(
     machine: Machine, run: RunSummary, calls: Sequence[ObservedUpdate], keys: ClusterKeys
 ) -> Iterable[str]:
+    """Yield a problem for each client whose answer differs from the stored answer."""
     callers = Counter(call.update_id for call in calls)
     for call in calls:
         known = machine.updates.find(run.run_id, call.update_id)
@@ -194,6 +198,7 @@ def _of_promises(
     history: Sequence[HistoryRecord],
     calls: Sequence[ObservedResolve],
 ) -> Iterable[str]:
+    """Yield a problem for each promise that was settled twice, lost, or got the wrong value."""
     events = [fact.event for fact in history if isinstance(fact, Arrived)]
     settled = [event for event in events if isinstance(event, PromiseSettled)]
     firsts = [call.key for call in calls if call.was_first]

@@ -1,9 +1,12 @@
-"""The backup checker: a backup is a state that a power cut of all machines could have left.
+"""Checks that a backup is a state that a power failure of all machines could have left.
 
-The checker records what each log entry did to messages, runs and slots. For a backup, it shows new
-checkers of messages and slots only the entries up to the cut, in their original order. If the cut
-has an effect without its cause, such as a message that was handled but never sent, they fail. The
-same checkers then follow the cluster that is restored from the backup.
+A backup contains each group's log up to some index. Together, these indexes are its *cut*. The
+cut must not include an effect without its cause, such as a message that was handled in one
+group but not yet sent in the other.
+
+``History`` records what each log entry did to messages, runs and hash slots. To check a backup,
+it replays the entries up to the cut, in their original order, into fresh checkers (a
+``Continuation``). The same checkers then follow the cluster that is restored from the backup.
 """
 
 from collections.abc import Mapping, Sequence

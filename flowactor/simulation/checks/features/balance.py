@@ -1,4 +1,8 @@
-"""The checker of the rule *work_follows_capacity*. It counts the busy runs by itself."""
+"""Checks that new runs go to idle nodes (the rule *work_follows_capacity*).
+
+A run is *busy* if it has an owner, is not held, and has unread events or a running step. The
+checker counts busy runs itself, so that it also notices mistakes in the state machine's counts.
+"""
 
 from collections import Counter
 from typing import Final
@@ -15,7 +19,10 @@ _CROWDED: Final = 2
 
 
 def check_move(run: RunState, outcome: Applied) -> None:
-    """The steps in progress of a run that has moved are retries that were due anyway."""
+    """Check that moving a run to another node interrupted no step.
+
+    A step may be running after the move only if the same entry made it due.
+    """
     due = {
         key
         for notice in outcome.notices
@@ -27,7 +34,11 @@ def check_move(run: RunState, outcome: Applied) -> None:
 
 
 def check_balance(entry: Entry, outcome: Applied, machine: Machine) -> None:
-    """Check an entry that has done nothing but start runs for clients."""
+    """Check that no run starts on a crowded node while a node that has its code is idle.
+
+    Only entries that do nothing but start runs for clients are checked. Other entries may
+    change the load, so the state afterwards would not show the load at the time of the choice.
+    """
     if machine.level < BALANCED_OWNERS:
         return
     opened = {each.run_id for each in outcome.notices if isinstance(each, notices.RunOpened)}

@@ -1,5 +1,12 @@
-"""Checks that no history row has lost a row that it refers to, and that no value which outlives
-its history carries a base (invariant I82).
+"""Checks that values which are stored as differences remain readable (invariant I82).
+
+To save space, a history may store a value as a *delta*: its difference from an earlier value,
+the *base*. This is safe only under two conditions:
+
+- No visible history row refers to a row that is deleted or obsolete.
+
+- Values that are still needed after the history is gone are never deltas. These are a run's
+  input, its result, and the values in an actor's activations.
 """
 
 from flowactor.cluster.group.actor import ExecutionGroup
@@ -42,6 +49,7 @@ def check_bases(group: ExecutionGroup, keys: ClusterKeys) -> None:
 
 
 def _outliving(row: object, version: int) -> object:
+    """Return the part of a history record whose values outlive the history, or ``()``."""
     if isinstance(row, Advance):
         ends = tuple(each for each in row.commands if isinstance(each, CompleteRun))
         return row if version == ACTOR_VERSION else ends
@@ -49,6 +57,12 @@ def _outliving(row: object, version: int) -> object:
 
 
 def _has_delta(record: object) -> bool:
+    """True if any value in the record is a delta.
+
+    ``converted`` returns the same object if it changes no value. So blanking out the deltas
+    gives a new object exactly if there is one.
+    """
+
     def marked(value: bytes) -> bytes:
         return b"" if is_delta(value) else value
 

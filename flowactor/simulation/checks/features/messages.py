@@ -5,6 +5,10 @@
 - I51: no child is left, or ended, against its policy.
 - I52: in an idle cluster every message was handled, and no run waits for an answer or for the
   outcome of a run that has ended.
+
+A *lane* is the ordered channel from one run to one target. An *answer* says whether the target
+accepted a message, and a *reply* carries a result. For example, when a run starts a child, the
+answer says whether the child started, and the reply is the child's outcome.
 """
 
 from collections import defaultdict, deque
@@ -46,7 +50,10 @@ class _Asked:
 
 
 class MessagesChecker:
-    """Sees each notice once, when the first node applies its entry."""
+    """Tracks each message from the moment it is sent until its sender consumes the response.
+
+    The checker sees each notice once, when the first node applies its log entry.
+    """
 
     def __init__(self) -> None:
         self._on_the_way: Final[defaultdict[Lane, deque[int]]] = defaultdict(deque)
@@ -81,7 +88,11 @@ class MessagesChecker:
                 pass
 
     def _forked(self, fork: notices.RunForked) -> None:
-        """A message that a fork sends again is answered again."""
+        """Register the messages and responses that a fork has copied from the original run.
+
+        A message that the fork sends again gets a new answer, so its copied answer is not
+        counted.
+        """
         run_id = fork.run_id
         again = dict(fork.plan.again)
         for send in fork.plan.commands:
@@ -98,6 +109,7 @@ class MessagesChecker:
                 self._asked[run_id, event.key].answers -= 1
 
     def _advanced(self, fact: notices.Advanced) -> None:
+        """Record the responses that an activation consumed and the messages that it sent."""
         redelivered = {
             place
             for place, item in enumerate(fact.advance.consumed)
@@ -135,6 +147,7 @@ class MessagesChecker:
             raise _failed("I50", run_id, event.key, "is answered twice")
 
     def _handled(self, fact: notices.MessageHandled) -> None:
+        """Check that the handled message is the oldest outstanding message of its lane."""
         lane = fact.lane
         waiting = self._on_the_way[fact.lane]
         if not waiting or waiting[0] != fact.number:
@@ -149,7 +162,9 @@ class MessagesChecker:
             self._asked[lane.run_id, fact.send.key].refused = isinstance(fact.answer, Rejected)
 
     def _check_policy(self, lane: Lane, send: Send) -> None:
-        """A run that the code did not ask to end must be a child with this policy."""
+        """Check that a cancellation or termination is justified: either the sender's code asked
+        for it, or the target is a child whose ``on_parent_close`` policy requires it.
+        """
         if isinstance(send.message, SendCancel | SendTerminate):
             policy = ParentClose(describe_message(send.message))
             is_due = self._children.get(send.run_id) == (lane.run_id, lane.target, policy)

@@ -1,6 +1,16 @@
-"""I95: when the cluster is idle, each queue counts exactly the runs and steps that wait in it and
-that hold a slot of it. No step of a parked run, or of a paused run with a new owner, holds a slot.
-Nor does a parked job, a parked run that has not begun, or a task whose retry is not due yet.
+"""Checks that queues count correctly, and that idle work holds no concurrency slot (I95).
+
+``check_queues`` runs when the cluster is idle. Each queue's counts must equal the number of
+runs and steps that really wait in it or hold one of its slots.
+
+``check_idle_slots`` checks the runs that a log entry has changed. A *parked* run is one that
+cannot continue until a problem is fixed. These must not hold a slot:
+
+- a step of a parked run, or of a paused run that has moved to a new owner;
+
+- a parked job, or a parked run that has not begun;
+
+- a task whose retry is not due yet.
 """
 
 from collections import Counter
@@ -18,7 +28,7 @@ from flowactor.simulation.failure import CheckFailed
 
 
 def check_idle_slots(machine: Machine, run_ids: Iterable[RunId]) -> None:
-    """An entry has changed these runs."""
+    """Check that none of these runs, which an entry has changed, holds a slot while idle."""
     for run in filter(None, map(machine.runs.get, run_ids)):
         if machine.level >= PARKED_JOBS_STEP_ASIDE and machine.queued.of(run):
             _check_own_slot(machine, run)
@@ -32,6 +42,7 @@ def check_idle_slots(machine: Machine, run_ids: Iterable[RunId]) -> None:
 
 
 def _check_own_slot(machine: Machine, run: RunState) -> None:
+    """Check the slot of a run that is queued itself, as opposed to the slots of its steps."""
     hold = machine.hold_of(run.run_id)
     is_parked = run.status is RunStatus.PARKED
     is_job = any(step.command.is_job for step in run.steps.values())
@@ -45,7 +56,7 @@ def _check_own_slot(machine: Machine, run: RunState) -> None:
 
 
 def check_queues(machines: Iterable[Machine]) -> None:
-    """``machines`` has one of each group."""
+    """Compare the queues' counts with the runs. ``machines`` has one replica of each group."""
     actual = Counter[tuple[str, str]]()
     counted = Counter[tuple[str, str]]()
     for machine in machines:

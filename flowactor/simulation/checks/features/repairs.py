@@ -1,9 +1,16 @@
-"""The checker of holds and forks, over all groups.
+"""Checks pauses, delayed starts and forks, across all groups.
 
-- I90: a run that is paused or delayed has no activation, and no attempt of a step begins.
-- I91: a fork has only results that its origin has, and their steps do not run again.
-- I92: a workflow id passes to another run only from one that has ended, and that knows of it.
-- I94: a delay ends at its time, and earlier only by ``retry-now``.
+A run is *held* while it may not execute, for example because it is paused or delayed. A *fork*
+is a new run that starts with part of the history of another run, its *origin*.
+
+- I90: a held run has no activation, and begins no attempt of a step.
+
+- I91: the results that a fork copies equal those of its origin, and their steps do not run
+  again.
+
+- I92: a workflow id is reused only if the previous run has ended and records its successor.
+
+- I94: a delay ends on time. Only ``retry-now`` can end it earlier.
 """
 
 from collections.abc import Iterable, Sequence
@@ -48,7 +55,7 @@ class RepairsChecker:
                 pass
 
     def check_delays(self, entry: Entry, outcome: Applied, machine: Machine) -> None:
-        """An entry was applied."""
+        """Check that an applied entry ended no delay early, and left none overdue (I94)."""
         for notice in outcome.notices:
             if isinstance(notice, notices.HoldChanged):
                 due_ns = self._delays.pop(notice.run_id, 0)
@@ -72,7 +79,7 @@ class RepairsChecker:
                 self._results[fork.run_id, event.step] = event.result
 
     def step_started(self, machines: Iterable[Machine], run_id: RunId, step: str) -> None:
-        """A body begins on the node with these replicas. They may be behind the log."""
+        """Check that a step may begin. ``machines`` are its node's replicas, which may lag."""
         holds = [machine.hold_of(run_id) for machine in machines if run_id in machine.runs]
         if holds and all(holds):
             raise CheckFailed("I90", f"step {step} of run {run_id} began while it was held")
@@ -86,6 +93,7 @@ def fires_all(entry: Entry) -> bool:
 
 
 def _hurries(entry: Entry) -> bool:
+    """True if the entry contains a ``retry-now`` request."""
     operations = decode_batch(entry.data).operations
     return any(
         isinstance(op, ClientOperation) and isinstance(op.body, RetryRun) for op in operations
@@ -93,7 +101,7 @@ def _hurries(entry: Entry) -> bool:
 
 
 def check_succession(machine: Machine, workflow_id: str, earlier: RunId, later: RunId) -> None:
-    """A workflow id has a second run."""
+    """Check that the run ``later`` may take over the workflow id of ``earlier`` (I92)."""
     if machine.find("", earlier) is None:
         return  # it was deleted
     if machine.is_open(earlier):

@@ -55,6 +55,7 @@ def check_retention(group: ExecutionGroup, deleted: Collection[RunId]) -> None:
 
 
 def _check_queue(group: ExecutionGroup, run_id: RunId, indexed: dict[str, str]) -> None:
+    """Check that a run is indexed under the queue that its history names."""
     history = [records.decode(row[-1]) for row in kept_rows(group.state, run_id)]
     events = (row.event for row in history if isinstance(row, Arrived))
     if any(isinstance(event, RunStarted) and event.level >= QUEUE_APART for event in events):
@@ -65,6 +66,7 @@ def _check_queue(group: ExecutionGroup, run_id: RunId, indexed: dict[str, str]) 
 
 
 def _check_first_inputs(group: ExecutionGroup) -> None:
+    """Check each saved first input against the digest that was recorded at the run's start."""
     machine = group.machine
     for run_id, _, data in group.state.scan("first_inputs"):
         run = machine.find("", run_id)

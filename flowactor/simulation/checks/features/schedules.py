@@ -1,7 +1,13 @@
-"""The checker of what schedules start, over all groups.
+"""Checks the runs that schedules start, across all groups.
 
-- I98: no time of a schedule starts twice, except by a backfill.
-- I99: a run starts only when the earlier ones have ended, except by a trigger or ``allow_all``.
+- I98: a scheduled time starts at most one run, unless it is backfilled.
+
+- I99: a run starts only after the schedule's earlier runs have ended, unless it was triggered
+  manually or the overlap policy is ``allow_all``.
+
+A schedule is a built-in actor that starts its runs as children. The checker reads the scheduled
+time from the child's workflow id, which ends in ``@TIME``. The id of a triggered run has a
+further suffix after a ``~``.
 """
 
 import datetime as dt
@@ -23,14 +29,18 @@ class SchedulesChecker:
         self._times: Final[set[tuple[str, dt.datetime]]] = set()
 
     def advanced(self, fact: Advanced, actor: ActorBook | None) -> None:
-        """A run has had an activation. ``actor`` is its record, if it is an actor."""
+        """Record the runs that a schedule asks to start. ``actor`` is None for a workflow."""
         if actor is not None and actor.info.workflow_type == SCHEDULE_TYPE:
             for send in fact.advance.commands:
                 if isinstance(send, Send) and isinstance(send.message, StartChild):
                     self._asked[id_of_message(fact.run_id, send.key)] = actor
 
     def opened(self, run_id: str, workflow_id: str) -> None:
-        """A run was opened. If a schedule has asked for it, that still waits for the answer."""
+        """Check a new run, if a schedule started it.
+
+        The schedule is still waiting for the answer to the start, so its state has not moved
+        on.
+        """
         actor = self._asked.pop(run_id, None)
         if actor is None:
             return

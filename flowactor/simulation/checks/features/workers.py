@@ -1,4 +1,10 @@
-"""The checker of workers: their slots, results and leases, and the wait for them (I100 to I103)."""
+"""The checker of workers: their slots, results and leases, and the wait for them (I100 to I103).
+
+A worker is a separate process that executes steps for the nodes. Each execution, called a
+*body*, occupies some of the worker's concurrency slots. A node *claims* a body for as long as
+it waits for the result. An unclaimed body may keep running for one *lease* period, so that the
+run's next owner can *adopt* it instead of starting the step again.
+"""
 
 from collections.abc import Mapping
 from itertools import chain
@@ -80,7 +86,7 @@ class WatchedWorker:
                 del self.bodies[body]
 
     def disturbed(self) -> None:
-        """A fault has begun or ended, so what depends on connections is counted again."""
+        """Restart the timers that depend on connections, because a fault has begun or ended."""
         self.idle.clear()
         for execution in self.bodies.values():
             execution.unheard = 0.0
