@@ -1,4 +1,8 @@
-"""One synchronous turn for each wake-up of an event loop.
+"""Runs the work that follows from an input at once, without returning to the event loop.
+
+A *turn* is a ``with TURN:`` block. Code inside it schedules callbacks with ``TURN.then``, and they
+run when the outermost block exits. They may schedule further callbacks, which form the next
+*round*.
 
 An incoming frame is handled by a Raft group, which in turn notifies runs and peers. If each of them
 woke a task, the event loop would make one pass for each, and a pass costs more than their work. So
@@ -50,6 +54,7 @@ class _Turn(threading.local):
                 self._round()
         finally:
             self.depth -= 1
+        # The rounds are used up. Call the rest outside the turn, so that it defers to its tasks.
         if self._due and not self.depth:
             self._round()
 

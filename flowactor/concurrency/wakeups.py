@@ -22,6 +22,11 @@ _READ_BYTES: Final = 256
 
 
 class _Wakeups:
+    """A queue of functions, and a Trio task that calls them when a byte arrives on its socket.
+
+    While that task is not running, ``wake`` falls back to ``run_sync_soon``.
+    """
+
     def __init__(self) -> None:
         self._token: Final = trio.lowlevel.current_trio_token()
         self._calls: Final[deque[Callable[[], None]]] = deque()
@@ -63,6 +68,7 @@ class _Wakeups:
                 self._writer = None
 
     def _call(self) -> None:
+        """Call the functions that are queued now. Later ones wait for their own wake-up."""
         for _ in range(len(self._calls)):
             self._calls.popleft()()
 

@@ -1,4 +1,10 @@
-"""Gives each node of a graph or flow its own copy of a value, as if the node were a step."""
+"""Gives each node of a graph or flow its own copy of a value, as if the node were a step.
+
+Without copies, a node that changes its input would affect other nodes that received the same
+object. ``copy.deepcopy`` alone is not enough, because *shared* parts, such as a lock or a handle,
+must keep their identity. Its ``memo`` maps the ``id`` of each original to its copy, so entering a
+part there as its own copy makes ``deepcopy`` leave that part alone.
+"""
 
 import copy
 import dataclasses
@@ -81,6 +87,7 @@ def _copy(value: Any, memo: dict[int, Any]) -> Any:
 
 
 def _deep_copy(value: Any, memo: dict[int, Any]) -> Any:
+    """Use ``copy.deepcopy``. If it fails, try again and share the parts that cannot be copied."""
     parts = _mark_shared(value, memo)
     known = len(memo)
     try:
@@ -96,6 +103,7 @@ def _mark_shared(value: Any, memo: dict[int, Any]) -> list[Any]:
     """Enter the shared parts of a value in ``memo`` as their own copies. Returns the others."""
     others = [value]
     seen = {id(value)}
+    # The list grows during the loop, which makes this a breadth-first search.
     for whole in others:
         for part in gc.get_referents(whole):
             if type(part) in _ATOMS or id(part) in seen or id(part) in memo:
@@ -109,6 +117,7 @@ def _mark_shared(value: Any, memo: dict[int, Any]) -> list[Any]:
 
 
 def _is_shared(value: Any) -> bool:
+    """True for types that are never copied, frozen objects of simple values, and sentinels."""
     kind: Any = type(value)
     if _is_never_copied(kind):
         return True

@@ -1,4 +1,9 @@
-"""Runs a flow as workflow code: pieces of work that nodes pass on along edges.
+"""Runs a flow as workflow code, by passing values from node to node along its edges.
+
+Suppose that ``split`` passes three pages to ``fetch``, which is joined to ``merge``. Each page
+becomes a *piece of work*, and the three run concurrently. Their results wait at the join, whose
+``busy`` count falls as they end. At zero, ``merge`` gets all three results in the order of the
+pages.
 
 ``FlowRun`` moves pieces of work along the edges. Each piece has a node, a value, and a *place*: the
 position that it would have if everything ran sequentially. Joined values, outputs and context
@@ -122,6 +127,7 @@ class FlowRun:
     # -- a piece of work ------------------------------------------------------------------------
 
     async def _do(self, work: _Work) -> list[_Work]:
+        """Run one node on one value, and return the work that can start as a result."""
         is_watched = self._plan.on_node is not None
         if is_watched:
             await self._tell(work, "started")
@@ -148,8 +154,10 @@ class FlowRun:
             del following  # it may have the error, whose frames keep their callers in Python 3.12
 
     async def _call(self, work: _Work, context: dict[str, Any]) -> Transition[Any] | Exception:
-        """Call the function of the node. Returns its error, so that no other frame is part of the
-        traceback: those have references to the error, which would become garbage.
+        """Call the function of the node, and return its transition or its error.
+
+        Raising the error would add the callers' frames to its traceback. Those frames refer to the
+        error, which would create a reference cycle.
         """
         EMIT.set(lambda transition: self._spawn(self._take(work, transition)))
         # The fallback and the callback get the input as it was before the node changed it.
@@ -190,6 +198,7 @@ class FlowRun:
             for value in transition.passed_on
             for number, edge in enumerate(self._edges(node, value))
         ]
+        # A node that is still running may emit more, so leave room for a further value.
         count = work.emitted + len(deliveries) + (not is_last)
         following = []
         for value, edge in deliveries:
@@ -225,6 +234,7 @@ class FlowRun:
     # -- what is in progress ----------------------------------------------------------------------
 
     def _begin(self, node: FlowNode, value: Any, position: Position) -> _Work:
+        """Register a piece of work, and make every join that it could reach wait for it."""
         work = _Work(node, value, position)
         self._working[work] = None
         self._counts[node.name]["started"] += 1
@@ -238,6 +248,7 @@ class FlowRun:
         return list(self._release(work.node.joins_reached))
 
     def _release(self, names: Iterable[str]) -> Iterator[_Work]:
+        """Decrement ``busy`` for these joins, and yield the work of each that is now complete."""
         joins = [self._joins[name] for name in names]
         for join in joins:
             join.busy -= 1
@@ -264,6 +275,7 @@ class FlowRun:
         return self._number
 
     def _being_worked_on(self) -> Iterator[Position]:
+        """Yield the positions of all running work, and of the joins at which values wait."""
         yield from (work.position for work in self._working)
         for join in self._joins.values():
             if join.values:

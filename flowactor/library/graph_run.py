@@ -88,7 +88,10 @@ class GraphPlan:
 
 
 class GraphRun:
-    """The values and states of one run of a graph."""
+    """The values and states of one run of a graph.
+
+    ``values``, ``states`` and ``notes`` are indexed by node number. Node 0 is the graph's input.
+    """
 
     __slots__ = ("_errors", "_missing", "_nursery", "_plan", "notes", "states", "values")
 
@@ -138,6 +141,7 @@ class GraphRun:
                 nursery.start_soon(self._follow, other)
 
     async def _perform(self, node: Node) -> Any:
+        """Collect the arguments of a node, call it, and record its state."""
         values = self.values
         number = node.number
         direct = node.direct
@@ -163,8 +167,9 @@ class GraphRun:
         return value
 
     async def _watched(self, node: Node, arguments: list[Any], on_node: OnNode) -> Any:
-        """Like the end of ``_perform``, and tells the callback of the graph."""
+        """Call a node, and report its start and its outcome to the ``on_node`` callback."""
         assert node.call is not None
+        # If ``tells`` is set, the first argument is the callback from ``_teller``. Skip it.
         given = isolated(arguments[node.tells :])
         await tell(on_node, NodeEvent(node.name, "started", given))
         try:
@@ -220,6 +225,8 @@ class GraphRun:
         return {"started": started, "done": done, "failed": failed}
 
     def _teller(self, number: int) -> Tell:
+        """Return the callback with which a node reports its progress or a handled error."""
+
         def note(text: str, failed: Exception | None = None, /) -> None:
             self.notes[number] = text
             if failed is not None:
@@ -229,7 +236,7 @@ class GraphRun:
         return note
 
     def _ready_after(self, number: int) -> list[int]:
-        """The nodes whose last argument comes from ``number``."""
+        """Count node ``number`` as finished, and return the nodes that now have all arguments."""
         missing = self._missing
         ready = []
         for follower in self._plan.followers[number]:

@@ -100,6 +100,7 @@ def monthly(day: int, time: str, timezone: str = "UTC") -> Timetable:
 
 
 def _clock(time: str) -> str:
+    """Convert a time such as ``"02:30"`` to the cron fields for minute and hour: ``"30 2"``."""
     match = _TIME.fullmatch(time)
     if match is None:
         raise ConfigurationError(
@@ -149,6 +150,7 @@ def _regular_term(term: str) -> str:
 
 
 def _digits(text: str) -> str:
+    """Normalize a number such as ``"+2"`` to plain digits. Return other strings unchanged."""
     if not (text.isascii() and text.isdecimal()):
         with suppress(ValueError):
             return str(int(text))

@@ -1,4 +1,13 @@
-"""The records of a script's journal, and the file that holds them."""
+"""The records of a script's journal, and the file that holds them.
+
+The journal lets an interrupted script skip the ``fa.run`` calls that it has already finished. An
+*execution* is one invocation of the script, and a call is identified by the number of its execution
+and its own number within it. A *job* is an interrupted execution together with those that continue
+it.
+
+An ordinary call appends ``CallBegun``, then ``CallClaimed`` with its workflow id, and then
+``FinishedCall`` with its outcome. Most other records control which outcomes can be reused.
+"""
 
 import os
 import zlib
@@ -61,9 +70,12 @@ class CallMatched:
 @record(2005)
 @frozen
 class CallDoubted:
-    """An execution has stopped at this call, to ask for a decision. It has ``offered`` the outcome
-    of the call that began with this execution and number, if there was one. The number 0 stands for
-    the end of the script.
+    """An execution has stopped at this call, to ask the user for a decision.
+
+    Attributes:
+        execution, number: identify the call. The number 0 stands for the end of the script.
+        offered: the execution and the number of the earlier call whose outcome the user could
+            choose to reuse, if there was one.
     """
 
     execution: int

@@ -1,5 +1,10 @@
 """Finds the call of an interrupted execution that a call repeats.
 
+An *execution* is one invocation of a script, and a *job* is an interrupted execution together with
+those that continue it. Suppose that a script finishes ``pay("ann")`` and is killed during
+``pay("bob")``. In the next execution, ``take`` returns the stored outcome for Ann, and the id of
+the interrupted run for Bob. A call's *context* is the names and values set with ``fa.context``.
+
 The command line and the input must be the same, and equal calls are matched in order. The context
 may hold both a tenant and a request id that is new in each execution. So a call gets an outcome
 from another context, and reports the difference, unless the journal shows that the difference
@@ -161,14 +166,18 @@ class JournaledCalls:
         self._jobs: Final[dict[int, int]] = {}  # by execution; finished jobs are left out
         calls = [each for each in self._replay(entries) if each.execution in self._jobs]
         self._all: Final = calls
+        # The calls that this execution has not matched yet, as an ordered set.
         self._left: Final = dict.fromkeys(calls)
+        # The last call of each job. An execution that repeats it continues that job.
         self._last: Final = {self._jobs[each.execution]: each for each in calls}
         self._used_jobs: Final[set[int]] = set()
         self._values: Final = {
             x for each in calls if self._is_own(each) for x in each.context.items()
         }
+        # Context names that have had the same value in this execution and in an earlier one.
         self._stable: Final[set[str]] = set()
         self._fresh: Final[set[str]] = set()  # names that are known to be new in each execution
+        # By execution and workflow: the context names that alone told its calls apart.
         self._telling: Final[dict[tuple[int, str], set[str]]] = {}
         own = [each for each in calls if each.command == command]
         is_retry = any(each.has_failed or each.is_repeated for each in own)
@@ -189,6 +198,7 @@ class JournaledCalls:
         ]
 
     def _as_retry(self) -> ScriptRetry:
+        """Convert the journal's calls to the form that the retry rule for workflows expects."""
         counts = Counter(each.sameness for each in self._order)
         latest = max((x.made[0] for x in self._order if x.made[0] in self._retried), default=0)
         calls = [
@@ -300,6 +310,7 @@ class JournaledCalls:
         return self._taken(found, context)
 
     def _taken(self, found: list[_EarlierCall], context: Mapping[str, str]) -> CallMatch:
+        """Mark these calls as matched, and return the outcome to reuse or the run to continue."""
         for each in found:
             del self._left[each]
             self._used_jobs.add(self._jobs[each.execution])
@@ -364,6 +375,7 @@ class JournaledCalls:
         return not (self._telling[key] and self._telling[key].issubset(names))
 
     def _replay(self, entries: Iterable[Entry]) -> list[_EarlierCall]:
+        # Rebuild the earlier calls and their jobs from the entries of the journal.
         calls: list[_EarlierCall] = []
         numbered: dict[tuple[int, int], _EarlierCall] = {}
         claims: dict[str, _EarlierCall] = {}

@@ -1,7 +1,13 @@
-"""Recognizes a loop that polls: it has made the same calls twice in a row.
+"""Recognizes a loop in a script that polls, by seeing the same calls twice in a row.
 
-Such a loop needs new outcomes after a restart. If it then moves on to other calls, it was only a
-list with equal rows, or a wait that has ended, and its outcomes are valid again.
+A restarted script normally gets the stored outcomes of its earlier ``fa.run`` calls. A loop that
+polls needs fresh outcomes instead. Suppose that one line of a script makes the calls A, B, A, B:
+
+1. At the second A, the *period* becomes 2, the distance to the previous equal call.
+2. When the second B finishes, a whole round has been repeated. All four runs are marked as polling,
+   so a restarted script would run them again.
+3. If the script then moves on to C, the marks are removed. The loop was only a list with equal
+   rows, or a wait that has ended, so its outcomes are valid again.
 """
 
 import hashlib
@@ -31,10 +37,13 @@ class Loop:
     def __init__(self) -> None:
         self.period = 0
         self._repeated = 0  # how many calls in a row were equal to the call one period earlier
+        # Calls are numbered in order. ``_keys`` has a digest of each call's input, ``_runs`` the
+        # run of each call with an outcome, and ``_indexes`` the latest call for each digest.
         self._keys: Final[list[bytes]] = []
         self._runs: Final[dict[int, RunId]] = {}
         self._indexes: Final[dict[bytes, int]] = {}
         self._latest: tuple[bytes, bytes] | None = None
+        # The runs that are currently marked as polling.
         self._polls: list[RunId] = []
 
     @property
@@ -71,6 +80,7 @@ class Loop:
         self.reused(run_id)
         if not 0 < self.period <= self._repeated:
             return []
+        # When polling is first recognized, also mark the calls that led up to it.
         count = 1 if self._polls else self._repeated + self.period
         indexes = range(len(self._keys) - count, len(self._keys))
         polls = tuple(self._runs[index] for index in indexes if index in self._runs)

@@ -1,4 +1,8 @@
-"""Applies the rule of retries (``call_matching``) to a script whose earlier calls have failed.
+"""Decides which stored outcomes a script can reuse when it is run again after a failed call.
+
+It uses the same rule as the retry of a workflow, so read ``call_matching`` first. A *repair* is the
+work that follows from a failed call that now succeeds. A *doubt* means that the rule cannot tell
+whether a call is new work or repeats a finished call, which is the doubt's *rival*.
 
 A script has no branches, and this process has the stack of each call. So it knows two things that a
 workflow does not: that it has made exactly the earlier calls so far, and whether a call is in the
@@ -79,7 +83,10 @@ class RetryAnswer:
     offered: int | None = None
 
     def to(self, doubt: Doubt) -> CallDecided | None:
-        """None unless it answers this question."""
+        """Return the user's decision about this doubt, or None if there is none.
+
+        A choice to reuse does not apply to a rival other than the call that was offered.
+        """
         reuses = self.choice.startswith("reuse")
         if not self.choice or (reuses and doubt.rival and doubt.rival.number != self.offered):
             return None
@@ -214,6 +221,7 @@ class ScriptRetry:
     def _next_in_step(
         self, new: EarlierCall, known: Evidence
     ) -> tuple[EarlierCall | None, Likeness] | None:
+        """Match the expected call, if ``new`` equals it or the user once chose to reuse it here."""
         if (call := self.expected) is None:
             return None
         if call in known.equal:
@@ -230,6 +238,7 @@ class ScriptRetry:
         return not (first - common).isdisjoint(values_of(new))
 
     def _follow(self, call: EarlierCall | None, stack: Stack) -> None:
+        """Advance past a call that matched ``call``, or that was new if ``call`` is None."""
         place = self._place
         failed = place.failed
         self.is_in_step &= call is not None and call is self.expected
@@ -257,8 +266,10 @@ class ScriptRetry:
 def _with_roles(
     calls: Sequence[EarlierCall], progress: Sequence[CallProgress], *, is_strict: bool
 ) -> list[EarlierCall]:
-    """A call that an earlier execution has repaired still counts as failed, because that execution
-    may have ended before it reached the closing calls.
+    """Return the calls with their roles (see ``call_roles``).
+
+    A call that an earlier execution has repaired still counts as failed, because that execution may
+    have ended before it reached the closing calls.
     """
     history = []
     for call in calls:

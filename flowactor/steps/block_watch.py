@@ -1,7 +1,9 @@
-"""Finds the steps that block an event loop, and where.
+"""Finds async steps that block their event loop, as ``time.sleep`` does, and reports the line.
 
-A blocked loop cannot tell, so a thread looks at it from outside, four times a second while step
-bodies run. It reads the running task of the loop and changes nothing.
+A blocked loop cannot report anything itself. So a separate thread samples it four times a second
+while steps run, without changing it. Each sample is called a *look*. It reads the loop's current
+*turn*: the number of the loop's iteration, and the running task. If successive looks find the same
+turn, that task has not yielded in between.
 """
 
 import asyncio
@@ -36,7 +38,13 @@ Turn = tuple[int, Any]
 
 @define(eq=False)
 class _Block:
-    """One task that has not let others run since ``since_ns``."""
+    """One task that has not let others run since ``since_ns``.
+
+    Attributes:
+        place: the line of user code at the first look.
+        is_known: the loop's ``on_block`` has been called.
+        is_reported: the observer has been told about this line.
+    """
 
     turn: Turn
     since_ns: int
@@ -144,7 +152,7 @@ class BlockWatch:
             enrolled.leave()
 
     def stir(self) -> None:
-        """A body begins, so there is something to watch."""
+        """Wake the thread if it is resting. Call this when a body begins."""
         if self._rests:
             self._rests = False
             self._wake.put(None)
@@ -173,6 +181,7 @@ class BlockWatch:
                         self._rests = False
 
     def _look(self, loop: WatchedLoop) -> None:
+        """Report the turn of the previous look if it has lasted too long, and note a new turn."""
         turn = loop.turn()
         block = loop.block
         now_ns = self._clock.monotonic_ns()
@@ -194,6 +203,7 @@ class BlockWatch:
                 loop.block = _Block(turn, now_ns, info, user_line(frame))
 
     def _tell(self, block: _Block, seconds: float) -> None:
+        """Send ``StepBlocked`` to the observer, once for each line of code."""
         if not block.is_reported and block.place not in self._places:
             self._places.add(block.place)
             info = block.info

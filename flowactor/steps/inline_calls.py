@@ -97,6 +97,11 @@ async def run_plain(invocation: Coroutine[Any, Any, T]) -> T:
 
 
 async def _run_in_greenlet(invocation: Coroutine[Any, Any, object]) -> BaseException:
+    """Run a plain step in a greenlet, and return what ``_run_to_end`` returns.
+
+    Whenever the body uses the client, ``call_blocking`` switches back to this task with an async
+    function. The task awaits that function, and resumes the body with the result or the error.
+    """
     greenlet = import_module("greenlet")
     body = greenlet.greenlet(_run_to_end)
     body.is_step_body, body.gr_context = True, greenlet.getcurrent().gr_context

@@ -1,4 +1,16 @@
-"""One attempt of a step on its way to the place where it runs, and back."""
+"""Hands an attempt of a step to the code that runs it, and enforces its time limit.
+
+A ``Job`` is one attempt, and its *body* is the user's function. A *place* is a ``BodyRunner``, such
+as the worker threads. A job normally passes through three stages:
+
+1. In the node's event loop, ``attend`` passes the job to ``place.begin``.
+2. A thread or an event loop calls ``job.take``, which makes it the *taker*, and runs the body.
+3. Back in the node's event loop, ``job.settle`` delivers the outcome.
+
+After a timeout or a cancellation, the node calls ``give_up``, which can race with ``take``. No lock
+is needed: both append to the list ``_takers``, which is atomic, and the first entry wins. The
+node's entry is None, so the body never begins if None comes first.
+"""
 
 import math
 from collections.abc import Callable
@@ -15,8 +27,7 @@ from flowactor.workflow import StepCall, StepInfo, encode_failure
 
 @define(eq=False)
 class Job:
-    """An attempt. It may be offered to several event loops, and given up at any time: whoever is
-    the first in ``_takers`` decides.
+    """One attempt of a step. It may be offered to several event loops, but runs at most once.
 
     Attributes:
         seconds: the time limit, or None.
@@ -85,6 +96,7 @@ class Job:
         deadline = min(now, self.begun) + self.seconds + self.waited
         if since is None or since >= deadline:
             return deadline
+        # The body is held back, so its clock is stopped. Check again after its remaining time.
         return now + max(LOOK_SECONDS, min(self.seconds, deadline - since))
 
     def give_up(self) -> Any:
@@ -178,7 +190,7 @@ def _begin(job: Job, place: BodyRunner) -> None:
 
 
 async def _end(job: Job, place: BodyRunner) -> Outcome | None:
-    """Cancel the job. Return the outcome that the body has all the same, if it ends in time."""
+    """Cancel the job. If the body still produces an outcome in time, return that outcome."""
     if job.outcome.done:
         return job.outcome.result()
     taker = job.give_up()

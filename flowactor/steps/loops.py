@@ -32,6 +32,10 @@ class OwnLoops:
     time, four other loops are offered one body each, then sixteen, as these may block, too. The
     first loop that turns out to be free gets all others. Bodies that have begun stay where they
     are. Steps that were found blocking get a loop for each body from then on.
+
+    To learn when a loop is free, this class queues ``loop.answer`` behind the loop's jobs. When the
+    loop gets that far, ``answered`` is called here. Offering a job to several loops is safe,
+    because ``Job.take`` succeeds only once.
     """
 
     cancels = True
@@ -81,7 +85,7 @@ class OwnLoops:
         taker.inbox.put(taker.cancel, job)
 
     async def watch(self) -> None:
-        """Leave a loop that does not begin its bodies. Runs as long as the node."""
+        """Offer jobs again if they have not begun in time. Runs as long as the node."""
         while True:
             waiting = self._waiting()
             if not waiting:
@@ -121,6 +125,7 @@ class OwnLoops:
         return loop
 
     def _try_others(self, waiting: list[Job]) -> None:
+        """Stop using the blocked loop, and offer each of the oldest jobs to a separate loop."""
         if self._loop is not None:
             self._loop.inbox.put(self._loop.answer)
             self._loop = None

@@ -7,6 +7,9 @@ never both take the last slot. That costs no system call.
 
 Nothing wakes a process when another one returns slots, so it polls while bodies are waiting. The
 process that returns slots can reuse them at once, unless another one is starving.
+
+A process is *starving* once it has polled ``_STARVING_POLLS`` times without getting a slot. The
+others then take no slots until the process that has starved longest has had its turn.
 """
 
 import mmap
@@ -50,6 +53,7 @@ class SharedSlots(Slots):
             if self._waiting and not self.is_draining:
                 await trio.sleep(_POLL_SECONDS)
                 self._polls += 1
+                # Publish the number of polls once it reaches the threshold, and 0 until then.
                 self._starving[self._index] = self._polls * (self._polls >= _STARVING_POLLS)
                 self._changed()
             else:
@@ -64,6 +68,7 @@ class SharedSlots(Slots):
             await trio.sleep(_POLL_SECONDS)
 
     def _claim(self, count: int) -> bool:
+        """Take the slots if they are free and no other process has been starving for longer."""
         if max(self._starving) <= self._starving[self._index]:
             self._taken[self._index] = self.taken + count
             with self._barrier:  # a lock keeps the CPU from reading before it has written

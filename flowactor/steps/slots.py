@@ -1,4 +1,9 @@
-"""Bounds the number of step bodies that run at once on a node."""
+"""Bounds the number of step bodies that run at once on a node.
+
+A step's *body* is the user's function. ``Slots`` is a fair semaphore for bodies, with support for
+shutdown: *draining* admits no more bodies and waits for those that are running. It does not wait
+for an *abandoned* body, such as a thread that has timed out but cannot be stopped.
+"""
 
 from collections import deque
 from typing import Final
@@ -95,10 +100,12 @@ class Slots:
         self._changed()
 
     def _left(self, taken: "TakenSlots") -> None:
+        """Count the slots of a body that has just been abandoned."""
         self._abandoned += taken.count
         self._changed()
 
     def _changed(self) -> None:
+        """Wake the waiters that now fit, in order. While draining, check for completion instead."""
         if self._drained is not None:
             if self.taken == self._abandoned:
                 self._drained.set()

@@ -1,4 +1,9 @@
-"""Worker threads for plain functions."""
+"""Runs plain (non-async) steps, each in a worker thread.
+
+``begin`` hands a job to the pacer, which delays it while too many threads compete for the GIL. The
+pacer calls ``_launch`` to start the thread, and ``_live`` runs the step there. The outcome returns
+to the node's event loop through ``back``, a thread-safe queue of calls.
+"""
 
 from contextvars import Context, copy_context
 from functools import partial
@@ -49,6 +54,7 @@ class WorkerThreads:
         trio.lowlevel.start_thread_soon(body, lambda ended: ended.unwrap(), name)
 
     def _refuse(self, job: Job, error: RuntimeError) -> None:
+        """Fail the attempt because the system cannot start another thread."""
         if job.take(self):
             self._back.put(job.settle, encode_failure(error))
             self._back.flush()
@@ -58,6 +64,7 @@ class WorkerThreads:
         self._back.flush()
 
     def _live(self, job: Job, paced: PacedBody) -> None:
+        """Run the job in the worker thread, unless it was given up or the node is stopping."""
         try:
             # The start of an at-most-once step is in the log, so no other node could run it.
             if self._slots.is_draining and not job.call.at_most_once:

@@ -51,11 +51,13 @@ class _Notice:
 
 
 def _adopt_orphans() -> None:
+    """Become the parent of every descendant whose own parent exits."""
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
 def _guard(worker: int, lifeline: int, notice: _Notice) -> NoReturn:
+    """Wait for the worker or kill it, kill its leftover processes, and report its exit code."""
     kills_group = True
     try:
         status = _wait(worker, lifeline)
@@ -76,6 +78,7 @@ def _guard(worker: int, lifeline: int, notice: _Notice) -> NoReturn:
 
 def _wait(worker: int, lifeline: int) -> int | None:
     """Return the wait status of the worker, or None if it must be killed."""
+    # Signals are written to this pipe, so one ``poll`` can wait for them and for the lifeline.
     woken, wake = os.pipe()
     os.set_blocking(wake, False)
     signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
@@ -125,6 +128,7 @@ def _main() -> None:
         for descriptor in of_worker:
             os.close(descriptor)
         _guard(worker, lifeline, notice)
+    # Only the worker gets here, because ``_guard`` never returns.
     os.close(lifeline)
     with suppress(OSError):  # if memory runs out, Linux should kill the step rather than the node
         Path("/proc/self/oom_score_adj").write_text("1000")

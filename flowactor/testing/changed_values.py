@@ -1,4 +1,12 @@
-"""Judges the differences between stored values and new classes, for ``check_deployment``."""
+"""Judges the differences between stored values and new classes, for ``check_deployment``.
+
+A stored value may still decode after its class has changed, and yet cause trouble later:
+
+- A new field has an *unstable default*, such as ``default_factory=uuid.uuid4``. Old values lack the
+  field, so every replay would fill in something different.
+- The new class lacks a stored field. Passing the value to ``continue_as_new`` could lose that data,
+  so the run would be parked.
+"""
 
 import inspect
 from collections.abc import Callable
@@ -40,7 +48,7 @@ def has_unstable_default(cls: Any, name: str) -> bool | None:
 
 
 def unstable_default(cls: type, name: str, *, is_certain: bool) -> str:
-    """The explanation for such a field."""
+    """Return the message that reports a field with an unstable default."""
     return (
         f"{cls.__qualname__} was stored without the field {name!r}, whose default factory"
         f" {'returns' if is_certain else 'may return'} another value each time that the stored"
@@ -61,6 +69,7 @@ def loss_at_continuation(definition: WorkflowDefinition, found: Differences) -> 
     """The loss that will park a run with these differences, if its code continues as new and has a
     parameter of the class in question. Otherwise empty.
     """
+    # The tail is the encoded description of the classes in the workflow's parameters.
     tail = description_of((*definition.run.hints.values(),)).tail
     losses = found.kept.losses(frozen=True)
     names = [name for name in losses if tail and name in stored_types(tail).by_name]

@@ -55,6 +55,7 @@ async def check_variables(client: Client) -> VariableFindings:
 
 
 async def _names(client: Client) -> AsyncIterator[str]:
+    """Yield the names of all variables. Each page says where the next one begins."""
     page = VariableNames((), 0, "")
     while page.slot < SLOTS:
         asked = ListVariables(page.slot, page.first)
@@ -64,8 +65,13 @@ async def _names(client: Client) -> AsyncIterator[str]:
 
 
 def _check(name: str, data: bytes, found: VariableFindings) -> None:
+    """Try to decode one variable, and add any problems to ``found``.
+
+    If decoding may have failed only because a class is not imported here, that is a warning.
+    """
     hint = Any
     unknown = []
+    # A payload may end with a description of the types that it was written with.
     if tail := split_description(data)[1]:
         types = stored_types(tail)
         hint = _hint_for(types.root, types)

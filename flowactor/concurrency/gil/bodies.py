@@ -1,4 +1,15 @@
-"""A plain step in its thread, and what the pacer knows about it."""
+"""Tracks the CPU time of one plain (non-async) step, so that the pacer can schedule its thread.
+
+The *pacer* (see ``pacing``) limits how many steps compete with the node for the GIL. This module
+uses its terms:
+
+- A *body* is the user's step function, running in its own thread.
+- A *look* is one round in which the pacer measures the running bodies.
+- A *permit* allows a body to start. The body needs it only for its first moments of CPU time.
+- A *gate* is a one-time hook in the body's thread, in which it can be paused (see ``pauses``).
+- A *slice* is the time since the body last waited.
+- A *credit* is time that the body lost waiting for the GIL. It extends the step's timeouts.
+"""
 
 from _queue import SimpleQueue  # gevent replaces the class in ``queue``
 from collections.abc import Callable
@@ -73,6 +84,8 @@ class PacedBody:
     def is_spared(self, blocks: frozenset[tuple[str, int]]) -> bool:
         """True if the body should not be interrupted inside these blocks just yet. It has entered
         one of them since its last pause, so it may be holding a lock for a moment.
+
+        A body is never spared twice in a row, so it cannot avoid pausing forever.
         """
         self._was_spared = self.is_interrupted and not (self._was_spared or blocks <= self.places)
         if not self._was_spared:
@@ -102,6 +115,7 @@ class PacedBody:
         assert self._credited_seconds <= now - self._began_at + _ROUNDING_SECONDS, (
             "a credit never exceeds the age of its attempt"
         )
+        # Report credits in batches, because each report wakes the node's event loop.
         self._waited += seconds
         if self._waited > _REPORTED_WAIT_SECONDS:
             seconds = self._waited

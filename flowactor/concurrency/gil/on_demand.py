@@ -1,4 +1,8 @@
-"""A background thread that exists only while it has work, and that survives its own errors."""
+"""A background thread that exists only while it has work, and that survives its own errors.
+
+The pacer and the GIL watchdog each have such a thread. They supply a function ``look``, which does
+one round of their monitoring. That function must also sleep, because it is called in a tight loop.
+"""
 
 import logging
 from collections.abc import Callable

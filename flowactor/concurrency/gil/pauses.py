@@ -1,5 +1,8 @@
 """Makes plain steps take turns when too many of them compute at once. This is the last resort.
 
+A *body* is a step function in its thread. The *pacer* (see ``pacing``) limits how fast bodies
+start. It measures them in rounds called *looks*, and then calls ``Pauses.balance``.
+
 Pacing the starts cannot help when hundreds of bodies wake up together, and neither can the switch
 interval. Beside 500 computing threads, another thread waited more than 20 s for the GIL, whether
 the interval was 5 ms or 50 ms. So bodies pause in a *gate*, a hook that fires once:
@@ -53,7 +56,11 @@ _FAVORED_SLICE_SECONDS: Final = 0.03
 
 
 class Pauses:
-    """The bodies in progress. Each is awake, asleep behind a gate, or paused.
+    """The bodies in progress. Each is in one of three collections:
+
+    - ``awake``: it may run, and the pacer measures it.
+    - ``asleep``: it is blocked in its own code, and will reach a gate when it wakes up.
+    - ``paused``: it waits inside a gate until it is resumed.
 
     Args:
         on_pause: called in the thread of a body that pauses. It must make ``balance`` run soon.
@@ -109,6 +116,8 @@ class Pauses:
         """Place gates and resume bodies, ``seconds`` after the previous look. The pacer has just
         waited ``wait`` seconds for the GIL.
         """
+        # In a stampede, many bodies have just woken up and many more may follow. The quota of
+        # wake-ups then stays used up, so that those bodies pause at their gates.
         is_stampede = self._wakeups >= 2 * _WAKEUPS_MAX and len(self.asleep) > PERMITS_MAX
         if self._wakeups and len(self.asleep) > PERMITS_MAX:
             self._crowd_woke_at = monotonic()
@@ -117,10 +126,13 @@ class Pauses:
             SWITCH_INTERVAL.release(self)
         computing = [body for body in awake if body.is_computing]
         is_free = wait < SWITCH_SECONDS_MAX or not computing
+        # The capacity is how many bodies may compute at once. It halves when the GIL is hard to
+        # get, and otherwise grows by one each second.
         if wait > _UNBEARABLE_SECONDS and len(computing) > PERMITS_MIN:
             self._capacity = max(PERMITS_MIN, min(self._capacity, len(computing)) // 2)
         else:
             self._capacity = min(self._capacity + seconds, PERMITS_MAX)
+        # While the GIL is easy to get, resume twice as many bodies at each look.
         self._batch = min(2 * self._batch or 1, PERMITS_MAX) if is_free else 0
         # A crowd often wakes through one lock, which changes hands only once per round of the GIL.
         is_waking = monotonic() - self._crowd_woke_at < _CHECK_SECONDS
@@ -151,6 +163,7 @@ class Pauses:
         bodies cannot starve them. Each body runs at least for a moment, since it may have a lock.
         """
         kept = 0 if self.is_hurrying else PERMITS_MIN
+        # Count new and long-running bodies separately. ``over`` lists those whose turn has ended.
         running = Counter[bool]()
         over = []
         for body in computing:
@@ -178,6 +191,7 @@ class Pauses:
         frames.pop(get_ident(), None)
         for body in (*self.awake, *self.asleep, *self.paused):
             frames.pop(body.thread.hook.thread if body.thread else 0, None)
+        # A thread that is at the same instruction as in the previous check counts as blocked.
         positions = [(frame, frame.f_lasti) for frame in frames.values()]
         self._standing = {each: self._standing.get(each, now) for each in positions}
         self.is_hurrying = any(
@@ -211,6 +225,9 @@ class Pauses:
         SWITCH_INTERVAL.release(self)
 
     def _add_gates(self, bodies: list[PacedBody], *, is_interrupted: bool) -> None:
+        """Install gates: to pause running bodies if ``is_interrupted``, or else for blocked bodies,
+        which then count as asleep.
+        """
         if not bodies or GIL_WATCH.is_off:
             return
         frames = current_frames()

@@ -1,6 +1,10 @@
-"""What the stack of another thread says about the locks that it holds or waits for.
+"""Guesses from a thread's stack whether it holds a lock or is waiting for one.
 
-The answers only decide who pauses where, and who continues first. A wrong one costs time.
+When too many steps compute at once, ``pauses`` suspends some of their threads in a hook called a
+*gate*. Pausing a thread that holds a lock, inside ``logging`` for example, would also block every
+thread that needs the lock. Python cannot list the locks of a thread, so these are heuristics.
+
+They only decide where a thread pauses and which continues first. A wrong guess only costs time.
 """
 
 import dis
@@ -33,7 +37,11 @@ def may_pause(innermost: FrameType) -> bool:
 
 
 def _is_pausable(stack: Iterable[FrameType]) -> bool:
-    """The standard library and generated code are judged by their caller."""
+    """True if the stack, given from the innermost frame, is in user code or in the codec.
+
+    Modules that are known to take locks are never pausable. The rest of the standard library and
+    generated code are judged by their caller.
+    """
     for frame in stack:
         package = top_package(frame)
         if package in _LOCKING:
@@ -51,6 +59,7 @@ def gate_frames(innermost: FrameType) -> list[FrameType]:
     """
     stack = frames_from(innermost)
     frames = (frame for index, frame in enumerate(stack) if _is_pausable(stack[index:]))
+    # Both share one iterator, so the handlers come after the frame that ``next`` takes.
     handlers = (frame for frame in frames if frame.f_code.co_exceptiontable)
     return [next(frames, innermost), *islice(handlers, 3)]
 

@@ -1,5 +1,9 @@
 """Tells a process that gets no CPU time apart from one in which a thread holds the GIL.
 
+The *watchdog* (see ``watch``) is a thread that sleeps briefly and measures how late it wakes up. It
+should not blame a step for a delay if the operating system did not run the process at all, which is
+called *starvation*. So it needs to distinguish starvation from a held GIL.
+
 Both make the watchdog wake up late, and neither needs to use CPU time. But a thread that waits for
 the GIL wakes up after each switch interval to ask for it again, and the kernel counts those
 wake-ups. They are missing while the whole process is suspended. A cgroup's limit may suspend
@@ -44,9 +48,11 @@ def starved_seconds(
 ) -> float:
     """How long the process could not run while the watchdog slept for ``slept`` seconds."""
     late = after.time - before.time - slept
+    # The part of the delay in which no thread of the process was computing.
     unused = late - (after.cpu_time - before.cpu_time)
     if unused < STARVED_GAP_SECONDS or after.wakeups == before.wakeups:
         return 0.0
+    # Each additional wake-up stands for one switch interval spent waiting for the GIL.
     waited = (after.wakeups - before.wakeups - _OTHER_WAKEUPS) * switch_interval
     is_held = waited >= late * _WAITING_SHARE and after.throttled == before.throttled
     return 0.0 if is_held else unused

@@ -174,6 +174,7 @@ class _GilWatch:
         self.enrolled: Final[dict[Enrolled, None]] = {}
         self.functions: Final = defaultdict[str, _Suspect](_Suspect)
         self.starvation: Final = Starvation()
+        # One entry for each open ``switched_off`` block. The list is a thread-safe counter.
         self._objections: Final[list[None]] = []
         self.traced: Final[set[Enrolled]] = set()
         self._reported: Final[set[str]] = set()
@@ -231,6 +232,7 @@ class _GilWatch:
             suspect.holds = 0
         pause_ends = monotonic() + 2 * GIL_PAUSE_SECONDS_MAX  # the thread may hold a lock
         while self._is_sampling:
+            # Look up the line only if the next hold would be reported.
             is_wanted = suspect.holds == _HOLDS_PROVEN - 1
             place = user_line(frame) if frame and is_wanted else thread.function
             now = self._sample(suspect, place).time
@@ -240,6 +242,11 @@ class _GilWatch:
             sleep(max(0, min(self._paused_until, pause_ends) - now))
 
     def _sample(self, suspect: _Suspect | None = None, place: str = "") -> _Sample:
+        """Record that the calling thread has the GIL now.
+
+        If the gap since the previous sample was a hold, blame that sample's suspect: extend its
+        tracing, and schedule a pause.
+        """
         now = monotonic()
         if now - self._cpu_reading[0] > _CPU_READING_SECONDS:
             self._cpu_reading = now, process_time()
@@ -272,6 +279,7 @@ class _GilWatch:
     # -- in the watchdog thread -------------------------------------------------------------------
 
     def _check(self) -> None:
+        """Sleep once, and start sampling if the wake-up was late."""
         due = monotonic() + _CHECK_SECONDS
         sleep(_CHECK_SECONDS)
         if monotonic() - due > 2 * _SAMPLE_SECONDS:
@@ -322,6 +330,10 @@ class _GilWatch:
         return seconds > 0
 
     def _trace_busy_threads(self, now: float, *, exempts: bool) -> None:
+        """Attach line hooks to the threads that may have caused a late wake-up.
+
+        With ``exempts``, skip suspects that were traced recently and had too few holds.
+        """
         frames = current_frames()
         # With this frame in it, the dict would be a cycle that keeps the locals of all threads.
         del frames[get_ident()]

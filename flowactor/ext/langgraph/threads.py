@@ -1,4 +1,9 @@
-"""The keyed actor that stores the checkpoints of one thread. It sees only serialized values."""
+"""The keyed actor that stores the checkpoints of one thread. It sees only serialized values.
+
+The terms are LangGraph's. A *thread* is one conversation, a *channel* is a field of the graph's
+state, and a *checkpoint* lists the version of each channel at one moment. Large values are stored
+as their difference from an earlier version, which is called their *base* (see ``deltas``).
+"""
 
 from dataclasses import dataclass, field
 from itertools import takewhile
@@ -114,6 +119,7 @@ class GraphThread:
         base = self.blobs.get(_key(namespace, channel, version))
         if base is None or not may_store_deltas():
             return blob
+        # ``base_number`` picks an earlier version as the base, to keep chains of deltas short.
         number = 1 + (delta.number if (delta := delta_of(base)) else 0)
         if (wanted := base_number(number)) is None:
             return blob
@@ -123,6 +129,7 @@ class GraphThread:
         return as_delta(blob, self._whole(namespace, base)[1], channel, version, number)
 
     def _whole(self, namespace: str, blob: Blob) -> Blob:
+        """Return the complete value, by applying a delta to its base, which may be a delta too."""
         if (delta := delta_of(blob)) is None:
             return blob
         base = self.blobs.get(_key(namespace, delta.channel, delta.version))

@@ -1,4 +1,10 @@
-"""Borrows a connection from the application's pool, and returns it as it was."""
+"""Borrows a connection from the application's pool, and returns it as it was.
+
+A transactional step needs a real transaction, even if the pool uses autocommit. The step may also
+change session settings, as with ``SET search_path``, which must not affect the connection's next
+user. Call ``begin``, ``watch``, ``prepare_commit`` and ``end``, in that order. ``end`` is also
+needed after an error.
+"""
 
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
@@ -48,7 +54,7 @@ class ConnectionGuard:
                 dialect.set_isolation_level(driver, level)
 
     def watch(self) -> None:
-        """Call this before the step's function runs."""
+        """Start tracking changes to session settings. Call this before the step's function runs."""
         if self._connection.dialect.name == "postgresql":
             self._settings.remember()
             self._must_compare = True
@@ -56,7 +62,7 @@ class ConnectionGuard:
             sql.event.listen(self._connection, "before_cursor_execute", self._notice)
 
     def prepare_commit(self) -> None:
-        """Call this just before the step's transaction commits."""
+        """Undo changes to PostgreSQL's settings. Call this just before the transaction commits."""
         if self._must_compare:
             self._settings.undo()
             self._must_compare = False

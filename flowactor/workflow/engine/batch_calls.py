@@ -5,6 +5,10 @@ retry reaches ``pay_all(["ann", "bob", "cid"])``. That call names the repaired i
 like new work, but it would pay Ann and Bob twice.
 
 A *batch* is a list, a set or the keys of a dict in the arguments of a call.
+
+The *repaired item* is the item of the call that had failed: Cid, in the example. Its *companions*
+are the other elements of its batch: Ann and Bob. Elements are compared by their *names*, which are
+the strings and numbers inside them. ``item_values`` explains the *values* of a call.
 """
 
 from collections.abc import Container, Iterator, Sequence
@@ -41,8 +45,12 @@ class FinishedBatches:
     def overlapping(
         self, new: EarlierCall, failed: EarlierCall, unmatched: Container[int]
     ) -> EarlierCall | None:
-        """The finished call that has handled an item which ``new`` lists beside the item of the
-        ``failed`` call. Only the calls whose numbers are ``unmatched`` count.
+        """Return a finished call whose work ``new`` would partly repeat, or None.
+
+        Args:
+            new: the call that the retry is about to make.
+            failed: the failed call, which names the repaired item.
+            unmatched: the numbers of the earlier calls to consider.
         """
         companions = _companions(new, failed)
         values = values_of(new)
@@ -101,7 +109,10 @@ def regrouped_elements(new: EarlierCall, earlier: EarlierCall) -> list[str]:
 
 
 def _names_in(element: Any) -> set[str]:
-    """Numbers become strings, as they do in the keys of a dict."""
+    """Return the element and each value inside it as strings.
+
+    Numbers are converted too, because JSON turns them into strings when they are keys of a dict.
+    """
     return {str(element), *map(str, leaves(element))}
 
 
@@ -111,6 +122,7 @@ def _batches_in(call: EarlierCall) -> Iterator[tuple[_Path, list[Any]]]:
 
 
 def _batches_below(path: _Path, value: Any) -> Iterator[tuple[_Path, list[Any]]]:
+    """Yield each batch in a value with its path. A list counts if its elements have one type."""
     if isinstance(value, dict) and value:
         yield path, list(value)
         for key, inner in value.items():

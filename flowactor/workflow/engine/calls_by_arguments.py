@@ -1,5 +1,8 @@
 """Matches a fork's calls with the calls of its origin by their arguments alone.
 
+A retry creates a new run, the *fork*, which reuses the finished work of an earlier run, its
+*origin*. If the origin finished ``pay("ann")``, the fork's first ``pay("ann")`` gets that result.
+
 This is the rule of level 8, and of ``matching="arguments"``. It can give a result to another item's
 call, so other retries use ``earlier_calls``.
 
@@ -39,10 +42,14 @@ class CallsByArguments:
     def __init__(self, calls: Iterable[EarlierCall], level: int, warn: Callable[..., Any]) -> None:
         self._level: Final = level
         self._warn: Final = warn
+        # ``_warned``, ``_reused`` and ``_repeated`` each hold the names for which one of the three
+        # warnings is done. ``_finished`` has the keys of reusable calls that are unclaimed.
         self._warned: Final[set[_Name]] = set()
         self._reused: Final[set[_Name]] = set()
         self._finished: Final[set[StepKey]] = set()
         self._repeated: Final[set[_Name]] = set()
+        # Arguments can only be decoded once a new call supplies their signature. The calls of that
+        # name then move from ``_unread`` to ``_by_meaning`` (see ``meaning_of``).
         self._unread: Final[dict[_Name, list[EarlierCall]]] = {}
         self._by_meaning: Final[dict[_Name, dict[bytes, deque[EarlierCall]]]] = {}
         for call in sorted(calls, key=lambda each: not each.is_reused):
@@ -79,6 +86,7 @@ class CallsByArguments:
                         describe_key(key),
                     )
                 return call
+        # Nothing matches, so the call will run. Warn if it may repeat finished work.
         if key in self._finished and name not in self._repeated:  # the likeliest repetition
             self._repeated.add(name)
             self._warn_about(key, key)

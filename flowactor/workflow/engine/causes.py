@@ -1,4 +1,9 @@
-"""The message that a task serves. See ``machine.call_identities``."""
+"""Identifies the message that a handler is processing, which is called the handler's *cause*.
+
+A step that a handler calls needs an idempotency key. That key must not depend on the order in which
+the handlers began, because messages can arrive in another order after a restore from a backup. So
+it is derived from the cause instead. ``machine.call_identities`` has an example.
+"""
 
 import random
 from functools import cached_property
@@ -12,7 +17,7 @@ Message = SignalReceived | UpdateReceived | Reminder | ReplyReceived
 
 
 class HandlerCause:
-    """The cause that the tasks of one handler share. It costs little until they make a call.
+    """The cause that the tasks of one handler share. Its digest is computed on first use.
 
     Args:
         parts, payload: identify the message.
@@ -31,6 +36,7 @@ class HandlerCause:
     @property
     def is_used(self) -> bool:
         """True once a call or a random number depends on it."""
+        # ``cached_property`` stores its result in the instance.
         return "identity" in vars(self)
 
     @cached_property

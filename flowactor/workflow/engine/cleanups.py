@@ -1,8 +1,12 @@
 """Tells which calls of a run were its cleanup, so that a retry can run them again.
 
-A call is cleanup if the code made it while it was handling a cancellation, or an error that the run
-then failed with. That covers ``finally``, ``except`` and the exit of ``async with``. It leaves out
-the fallback for an error that the code got over, and the work that follows a collected error.
+Suppose that ``work()`` fails, and a ``finally`` block calls ``release()`` before the run fails. A
+retry calls ``work()`` again, so it must also run ``release()`` again instead of reusing its result.
+
+A call is cleanup if the code made it while handling a cancellation, or an error that the run then
+failed with. That covers ``finally``, ``except`` and the exit of ``async with``. A fallback for an
+error from which the code recovered is not cleanup. Neither is work that the code did between
+catching an error and raising it again outside the ``except`` block.
 """
 
 import sys
@@ -27,7 +31,12 @@ def inherit_handled_error(context: Context) -> None:
 
 
 def cleanup_among(calls: dict[StepKey, BaseException], end: BaseException) -> tuple[StepKey, ...]:
-    """Select from calls, each with the error that was being handled, for a run that ends so."""
+    """Return the keys of the calls that were cleanup.
+
+    Args:
+        calls: for each call, the error that the code was handling when it made the call.
+        end: the error with which the run ends.
+    """
     fatal = _related(end).keys()
     return tuple(
         key

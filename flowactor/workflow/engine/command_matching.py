@@ -1,4 +1,10 @@
-"""Compares the commands that workflow code issues with the commands in its history."""
+"""Compares the commands that workflow code issues with the commands in its history.
+
+A *command* is something that workflow code asks for, such as scheduling a step or setting a timer.
+A replay must issue the same commands as the original run. If the history has ``charge(10)`` but the
+code now calls ``charge(12)``, ``compare`` returns a ``Mismatch``, which explains the difference to
+the user. ``_compared_fields`` defines which parts of a command must stay the same.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
@@ -168,11 +174,13 @@ def compare(
 
 
 def _agree(left: Command, right: Command, reread: Callable[[Command], Command]) -> bool:
+    """True if the recorded command (``left``) and the new command (``right``) are equivalent."""
     fields = _compared_fields(right)
     if _compared_fields(left) == fields:
         return True
     if type(left) is not type(right):
         return False
+    # The bytes may differ only because a class has changed, so encode the old values again.
     return _comparable(_compared_fields(reread(left))) == _comparable(fields)
 
 

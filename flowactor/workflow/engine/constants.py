@@ -1,5 +1,9 @@
 """Finds the program's constants among the attributes of a run, so that queries do not copy them.
 
+Queries and validators work on copies of the run's attributes (see ``read_only``). If they also
+copied a module-level object such as ``FROZEN = State()``, a comparison with ``is`` would be false
+in a query although it is true in the workflow.
+
 Code can tell a copy from its original only if it reaches the original in another way, as in
 ``self.state is FROZEN``. A constant is therefore any object that the code of the workflow, or of a
 value in its attributes, can reach by name: directly, or through collections and the program's own
@@ -39,11 +43,16 @@ class _Constants:
         )
         defaults = [(each.__defaults__, each.__kwdefaults__) for each in program.functions]
         self.by_id: Final = _reachable([*program.objects, *defaults], self.is_own)
+        # The search is cached. Remember enough for ``is_outdated`` to notice new constants.
         self._growing: Final = [x for x in self.by_id.values() if type(x) in _GROWING]
         self._sizes: Final = list(map(len, self._growing))
         self._unset: Final = list(self._unset_names(program))
 
     def _unset_names(self, program: Program) -> Iterator[tuple[Mapping[str, Any], str]]:
+        """Yield the namespace and the name of each global or class attribute that is None.
+
+        The program may assign a singleton to such a name later.
+        """
         for function in program.functions:
             names = set(names_in(function.__code__))
             space = function.__globals__
@@ -71,6 +80,7 @@ class ConstantFinder:
         self._by_class: Final[dict[type, _Constants]] = {}
 
     def _of(self, cls: type) -> _Constants:
+        """Return the constants of a class. The shared cache is validated once for each query."""
         if cls not in self._by_class:
             found = _FOUND.get((cls, self._workflow))
             if found is None or found.is_outdated:
@@ -79,11 +89,15 @@ class ConstantFinder:
         return self._by_class[cls]
 
     def inside(self, value: Any) -> tuple[dict[int, Any], list[Any]]:
-        """The constants that a value is or contains, by id, and the outermost ones. A bare
-        ``object()`` always is a constant.
+        """Find the constants that a value is or contains. A bare ``object()`` always counts.
+
+        Returns:
+            All of these constants by ``id``, and a list of the outermost ones: the value itself,
+            or constants that are held directly by a part that is not a constant.
         """
         is_own = self._of(self._workflow).is_own
         parts = _reachable([value], is_own)
+        # The methods of the parts can name further constants. This adds them to ``_by_class``.
         for cls in filter(is_own, set(map(type, parts.values()))):
             self._of(cls)
         keys = {key for key, part in parts.items() if type(part) is object}

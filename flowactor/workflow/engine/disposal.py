@@ -32,6 +32,7 @@ def close_permanently(body: Coroutine[Any, Any, Any]) -> None:
 
 
 def _close(body: Coroutine[Any, Any, Any]) -> None:
+    """Close the coroutine. If it is still suspended, finalize it and everything that it awaits."""
     try:
         body.close()
     except KeyboardInterrupt:

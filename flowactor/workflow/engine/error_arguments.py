@@ -70,6 +70,12 @@ def _failure_in(data: bytes) -> Failure:
 
 
 def _in_tuple(members: tuple[Any, ...], inner: list[ErrorArgument | None]) -> ErrorArgument:
+    """Combine the conversions of a tuple's members into a conversion for the whole tuple.
+
+    ``members`` are the type hints of the members. ``inner`` has the conversion for each of them, or
+    None for a member that is stored unchanged.
+    """
+
     def convert(value: Any, how: Callable[[ErrorArgument], Callable[[Any], Any]]) -> Any:
         if not isinstance(value, tuple) or len(value) != len(members):
             raise expected(f"a tuple of {len(members)} values", value)

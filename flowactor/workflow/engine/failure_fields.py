@@ -1,4 +1,12 @@
-"""Reduces the fields of an exception to what can be stored."""
+"""Reduces the fields of an exception to what can be stored.
+
+An exception may refer to anything, such as a socket or a huge response, but its failure must still
+be recorded. So a part that cannot be encoded is replaced with a *description* such as
+``"<Connection>"``, and a part that is too large with one such as ``"<str of 90000 bytes>"``.
+
+``fitting`` is the current algorithm. ``fitting_or_none``, with ``_cut`` and ``_storable``, remains
+for runs that started at an older feature level. Throughout, ``room`` is a budget in bytes.
+"""
 
 import math
 from contextlib import suppress
@@ -34,6 +42,7 @@ def fitting(fields: dict[str, Any], room: int, level: int) -> tuple[dict[str, An
         if (size := size_of({name: value}, level) + _RESERVE_BYTES) <= left:
             reduced[name] = value
             left -= int(size)
+    # Restore the original order of the fields.
     reduced = {name: reduced[name] for name in fields if name in reduced}
     return reduced, int(size_of(reduced, level))
 
@@ -51,6 +60,7 @@ class _Reducer:
         return self._part(value, room, 0)
 
     def _part(self, value: Any, room: int, depth: int) -> Any:
+        """Return the value if it fits, and otherwise a reduced copy or a description."""
         size = self._size_at(value, depth)
         if size <= room:
             return value
@@ -74,6 +84,7 @@ class _Reducer:
         """The size of a value that is ``depth`` levels inside a field. A dict with its order takes
         up to three levels of the encoding.
         """
+        # The codec limits nesting, so measure the value at its real depth. Each list adds a byte.
         levels = 3 * (depth + 1)
         for _ in range(levels):
             value = [value]

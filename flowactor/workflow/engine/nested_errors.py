@@ -3,6 +3,9 @@
 Django's ``ValidationError``, for example, has lists of further errors, and one of these lists
 contains the error itself. Such a field is stored twice. The ordinary form has descriptions in place
 of these parts, for older runs and clients. The second form has a marker for each exception.
+
+A *description* is a placeholder string such as ``"<ValueError>"`` (see ``failure_fields``). A
+*marker* is a dict ``{"__error__": encoded}``, from which the exception can be rebuilt.
 """
 
 import sys
@@ -79,8 +82,10 @@ def django_message(error: BaseException) -> str | None:
     with suppress(Exception):  # users' code
         filled = str(message % params)
         with suppress(Exception):
+            # Keep the template if strings and numbers alone produce the same message.
             plain = {name: x for name, x in params.items() if type(x) in (str, int, float)}
             if str(message) % plain == filled:
                 return str(message)
+        # Django will format the message again, so escape its percent signs.
         return filled.replace("%", "%%") if isinstance(params, dict) else None
     return None

@@ -5,6 +5,10 @@ would make each update slower as the list grows. But a placeholder for the list 
 user's code, because ``type`` and functions in C could tell the difference. So the copy is skipped
 only if the instructions that directly follow the read are known to consume the value. Anything
 else, including the instructions of an unknown Python version, gets a real copy.
+
+For example, while Python reads ``self.orders`` in ``len(self.orders[key].lines)``, the next uses
+are ``(ITEM, "lines", SIZE)``: a subscript, an attribute, and ``len``. In this module, a ``step`` is
+a bytecode instruction, not a workflow step.
 """
 
 import dis
@@ -41,6 +45,7 @@ def next_uses(frame: FrameType, name: str) -> tuple[str, ...]:
     read, uses, function = _uses_at(frame.f_code, frame.f_lasti)
     if read != name:
         return ()
+    # Look up the function, because the program may have its own ``len`` or ``bool``.
     found = frame.f_globals.get(function, frame.f_builtins.get(function))
     return (*uses, SIZE) if found is len or found is bool else uses
 
@@ -55,6 +60,7 @@ def _uses_at(code: CodeType, offset: int) -> tuple[str, tuple[str, ...], str]:
     name = steps[start].argval
     at = start + 1
     uses = list[str]()
+    # Follow the chain of attributes and subscripts.
     while True:
         step = steps[at]
         if _reads_attribute(step):
@@ -65,6 +71,7 @@ def _uses_at(code: CodeType, offset: int) -> tuple[str, tuple[str, ...], str]:
         elif step.opname != "EXTENDED_ARG":
             break
         at += 1
+    # ``step`` is now the first instruction after that chain.
     if step.opname in ("LOAD_METHOD", "LOAD_ATTR") and step.argval == "get":
         uses.append(GET)
     elif step.opname == "CONTAINS_OP":
@@ -84,6 +91,7 @@ def _end_of_subscript(steps: Sequence[dis.Instruction], start: int) -> int:
     """If the instructions from ``start`` on compute a key and look it up in the value below it on
     the stack, return the index of the lookup. Otherwise 0.
     """
+    # The number of values on the stack above the collection.
     depth = 0
     for at in range(start, len(steps) if steps[start].opname.startswith(_PUSHES) else 0):
         step = steps[at]

@@ -1,4 +1,11 @@
-"""Tracks the messages that a run has sent to other runs until they are answered."""
+"""Tracks the messages that a run has sent to other runs until they are answered.
+
+A message can get two responses. Its *answer* says whether it was accepted or rejected. Some
+messages also get a *reply* later, such as the result of a child workflow or of an update.
+
+At most ``MESSAGES_UNANSWERED_MAX`` messages of a run wait for an answer at once. Further senders
+block, and continue in order as the answers arrive.
+"""
 
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -125,7 +132,7 @@ class RunOutbox:
     def emit(
         self, task: Task, key: StepKey, to: tuple[str, str], message: Message, wanted: Wanted
     ) -> None:
-        """Issue the command."""
+        """Issue the ``Send`` command, without waiting or counting the message as unanswered."""
         calls_code = isinstance(message, StartChild | SendSignal | SendUpdate)
         identity = self._scheduler.identity_of(task, key) if calls_code else b""
         earlier = as_recorded(sent.earlier) if (sent := self._sent.get(key)) else None
@@ -139,6 +146,7 @@ class RunOutbox:
         # The size decides where an activation ends, which must not depend on the context.
         size = len(without_context(payload_of(message))) + len(getattr(message, "reason", ""))
         if isinstance(message, StartChild) and self._scheduler.level >= CHILDREN_IN_PORTIONS:
+            # A minimum size limits the number of children that one activation starts.
             size = max(size, ACTIVATION_BYTES_MAX // ACTIVATION_CHILDREN_MAX)
         self._scheduler.emit(command, size)
 
@@ -163,6 +171,7 @@ class RunOutbox:
         sent.waiting.clear()
 
     def _unblock_next_sender(self) -> None:
+        """Pass the place of an answered message to the first blocked sender, or else free it."""
         first = next(iter(self._blocked_senders), None)
         if first is None:
             self._unanswered -= 1

@@ -2,6 +2,9 @@
 
 The checks run like queries, under a name that no real query can have. They therefore see committed
 state, and are interrupted if they block.
+
+That name is ``PRECHECK``, the empty string. The argument of the query is one of the three records
+below, and ``precheck`` computes the answer.
 """
 
 from typing import Any, Final
@@ -24,7 +27,10 @@ PRECHECK: Final = ""
 @record(558)
 @frozen
 class CheckUpdate:
-    """Answered with the encoded ``Failure`` of the validator, or with no bytes."""
+    """Asks whether the validator of an update accepts these arguments.
+
+    The answer is empty if it does, and otherwise the encoded ``Failure``.
+    """
 
     name: str
     arguments: Payload
@@ -33,7 +39,10 @@ class CheckUpdate:
 @record(566)
 @frozen
 class CheckPromise:
-    """Answered with the payload of the value, which is given as a payload or as JSON."""
+    """Asks whether a value has the type that a promise expects. The answer is the encoded value.
+
+    The value is given in ``value`` or, if that is empty, in ``json``.
+    """
 
     key: str
     value: Payload
@@ -43,7 +52,10 @@ class CheckPromise:
 @record(1484)
 @frozen
 class DescribePromise:
-    """Answered with an encoded ``TypedInput``. ``json`` is empty, or an object with ``value``."""
+    """Asks for the type that a promise expects. The answer is an encoded ``TypedInput``.
+
+    ``json`` is empty, or a JSON object whose key ``value`` has a value to validate.
+    """
 
     key: str
     json: str

@@ -6,6 +6,13 @@ run's own objects, and only its result is copied (``next_uses``).
 
 The program's ``constants`` are not copied, because code compares them by identity. If a query
 changes one through an attribute, the change is undone and reported.
+
+For example, when a query evaluates ``self.by_id[key].lines``:
+
+1. ``self`` is the *view*, an empty instance of a subclass that intercepts reads (``_view_class``).
+2. ``_Copies.for_reader`` sees that a subscript comes next, and returns a ``_Lookup`` for the dict.
+3. The ``_Lookup`` finds the real item, and returns a placeholder with a copy of only its ``lines``.
+4. After the query, that copy is compared with its original to detect a change.
 """
 
 import copy
@@ -96,7 +103,12 @@ def _public_fields(value: Any) -> dict[str, Any]:
 
 
 class _Copies:
-    """Copies attributes into one view on demand."""
+    """Copies attributes into one view on demand.
+
+    Attributes:
+        shared: the constants that were handed out without copying, by ``id``.
+        comparable: the attribute name, the copy and the original of each value to check afterwards.
+    """
 
     def __init__(self, instance: Any, view: Any) -> None:
         self._instance: Final = instance
@@ -108,6 +120,7 @@ class _Copies:
         self.comparable: Final[list[tuple[str, Any, Any]]] = []
 
     def provide(self, view: Any, name: str) -> None:
+        """Copy an attribute into the view on its first read. ``vars`` and pickling need all."""
         if name in self._unread:
             object.__setattr__(view, name, self._copied(name, self._unread.pop(name)))
         elif name in {"__dict__", "__getstate__", "__reduce_ex__"}:
@@ -115,8 +128,9 @@ class _Copies:
                 self.provide(view, each)
 
     def for_reader(self, name: str, reader: FrameType) -> tuple[Any, ...]:
-        """Return a value that serves only the next uses in this frame, or nothing if the attribute
-        has to be copied.
+        """Return a value that supports only the next operations of the frame ``reader``.
+
+        The value is wrapped in a tuple. An empty tuple means that the attribute must be copied.
         """
         if type(value := self._unread.get(name)) not in _ATOMS:
             uses = next_uses(reader, name)
@@ -126,6 +140,7 @@ class _Copies:
 
     def part(self, name: str, value: Any, uses: tuple[str, ...]) -> Any:
         """The object that the reader gets for a part of an attribute, given its next uses."""
+        # Once a value has been copied, all further reads must see that copy.
         use = uses[0] if uses and id(value) not in self._memo else ""
         kind = type(value)
         if use == SIZE and kind in _COLLECTIONS:
@@ -184,7 +199,11 @@ class _Lookup:
         self._uses = uses
 
     def _for_key(self, key: Any) -> Any:
-        """An object that is compared by identity is found only among the copies."""
+        """Return the collection in which to look up the key: the real one, or else a copy.
+
+        The query's key may itself be a copy. If it compares by identity, only a copy of the
+        collection can contain it.
+        """
         with suppress(Exception):  # users' code
             if type(key) in _ATOMS or [key] == [copy.deepcopy(key)]:
                 return self._real
@@ -250,6 +269,8 @@ def _equal(left: Any, right: Any) -> bool:
 
 @cache
 def _view_class(cls: type, kind: str) -> type:
+    """Return a subclass that copies attributes when they are read, and refuses to set them."""
+
     def refuse(_self: Any, name: str, _value: Any = None) -> None:
         raise ReadOnlyViolation(f"{kind} set {name!r}; it {worded('must be read-only')}")
 

@@ -1,4 +1,11 @@
-"""Makes a replay read its history as the run did. Since level 10.
+"""Makes a replay decode its history the same way as the original run. Since level 10.
+
+Suppose that a run was started without a value for ``fee: int = 0``, and a deploy changes that
+default to 5. The history does not contain the argument, so a replay would silently use 5. A
+*reading* is how the code interpreted an event, and a *mark* is a command that records a reading.
+
+In the code below, ``scheduler.recorded`` holds the recorded commands during a replay, and is None
+otherwise. To *park* a run is to suspend it until its code is fixed.
 
 Comparing commands finds a change only once it affects a call. A signal that is no longer handled,
 or an argument with another default, can change the state of a run without that. So the run records
@@ -162,7 +169,10 @@ def recorded_arguments(
 
 
 def _encoded(signature: Signature, name: str, default: Any) -> bytes:
-    """Empty if the default cannot be stored, as for a sentinel. It may contradict its hint."""
+    """Encode a default, or return no bytes if it cannot be stored, as for a sentinel.
+
+    A default need not match its type hint, so it is also tried without the hint.
+    """
     for hint in (Any,) if type(default) in _ATOMS else (signature.hints[name], Any):
         with suppress(InvalidInput):
             return payloads.encode_exact(default, hint, name)
@@ -177,6 +187,8 @@ def _changed_defaults(
     match = match_names(Names(stored), signature.parameters.names)
     earlier = {match.renamed.get(name, name): data for name, data in stored.items()}
     current = {name: _encoded(signature, name, signature.defaults[name]) for name in names}
+    # A parameter that is gone may have been renamed to a new one. That is harmless if both have the
+    # same default. Otherwise the user must declare what happened.
     new = [name for name in names if name not in earlier and current[name]]
     for old in match.gone:
         if same := [name for name in new if current[name] == stored[old]]:

@@ -1,4 +1,9 @@
-"""The top-level tasks of a run, and how they determine its end."""
+"""The top-level tasks of a run, and how they determine its end.
+
+A run has one main task, and a task for each async handler in progress. Normally it ends when all of
+them have ended, with the result or the error of the main task. If a signal handler fails, the other
+tasks are cancelled and the run fails with the handler's error.
+"""
 
 from typing import Any, Final
 
@@ -31,6 +36,7 @@ class RunTasks:
         return self._main_ended and self._open == handlers
 
     def start(self, body: Any, site: str) -> None:
+        """Start the main task. ``body`` is its coroutine, and ``site`` its place in the code."""
         self._open += 1
         self._main = self._scheduler.spawn(
             body, self._scheduler.root_path, self, self._scheduler.root, site
@@ -39,8 +45,11 @@ class RunTasks:
     def start_handler(
         self, body: Any, site: str, parent: Parent | None = None, scope: CancelStatus | None = None
     ) -> Task:
-        """Handlers have negative numbers, so their paths never collide with branches of the main
-        task. Another ``parent`` must call ``child_finished`` in turn.
+        """Start the task of a handler.
+
+        Handlers are numbered -1, -2 and so on, so their paths never collide with branches of the
+        main task. If ``parent`` is given, it must forward the end of the task to
+        ``child_finished``.
         """
         self._open += 1
         self._handlers += 1
@@ -49,7 +58,11 @@ class RunTasks:
         return self._scheduler.spawn(body, path, parent or self, status, site)
 
     def begin_new_handlers(self) -> None:
-        """In an activation that is repeated, the handlers from here on run for the first time."""
+        """Note that the handlers that start from now on are running for the first time.
+
+        An activation that is executed again may include new messages. Their handlers must not be
+        treated as replaying.
+        """
         if self._scheduler.repeated_handlers is None:
             self._scheduler.repeated_handlers = self._handlers
 
@@ -58,6 +71,7 @@ class RunTasks:
         if task is self._main:
             self._main_ended = True
             self.result = value
+            # The error of a failed handler takes precedence over the outcome of the main task.
             if self.error is None or isinstance(self.error, Cancelled):
                 self.error = error
         elif error is not None and not isinstance(error, Cancelled):

@@ -1,5 +1,8 @@
 """Validates the updates of a run, runs their handlers and issues their answers.
 
+An *update* is a message whose caller waits for the handler's result. Its optional *validator* can
+refuse it by raising an error. The *owner* is the node that currently executes the run.
+
 The owner runs an update's validator before writing to the log, because a refused update should
 leave no trace. It runs it again right before the handler, because the run can change in between.
 Only a refusal by the second check is recorded (``AnswerUpdate.refused``), and replays read it
@@ -139,6 +142,7 @@ class RunUpdates:
         args: tuple[Any, ...],
         kwargs: Mapping[str, Any],
     ) -> None:
+        """Call the handler. Answer now if it is a plain function, or else start a task for it."""
         try:
             result = handler.call(self._definition.around, instance, args, kwargs)
         except Exception as error:  # noqa: BLE001  # user code: the caller gets its error
@@ -165,6 +169,7 @@ class RunUpdates:
             if self._scheduler.continuation and not root.called:
                 error = WorkflowCancelled("the run continued as new before the handler had ended")
         self._answer(update_id, handler, value, error)
+        # The error has gone to the update's caller, and must not fail the run.
         self._root.child_finished(task, None, None)
 
     def cancel_unfinished(self) -> bool:
@@ -188,6 +193,7 @@ class RunUpdates:
     def _answer(
         self, update_id: str, handler: HandlerDefinition, value: Any, error: BaseException | None
     ) -> None:
+        """Issue the answer. A result that cannot be encoded becomes a failure of the update."""
         result = b""
         where = f"result of update {handler.name}"
         if error is None:

@@ -1,8 +1,12 @@
-"""Keeps the message of an error that shows a value which cannot be stored. Since level 9.
+"""Preserves the message of an error whose arguments cannot be stored. Since level 9.
 
-Python builds the message of ``RuntimeError(inner)`` from its argument each time. So the failure
-records how each replaced part was printed, and the rebuilt error gets a part that prints the same.
-Only text that the message contains is recorded, so nothing else about such a value is revealed.
+Suppose that a step raises ``RuntimeError(connection)``. The connection cannot be stored, so
+``failure_fields`` replaces it with a *description* such as ``"<Connection>"``. Python builds the
+message from the error's arguments each time, so the workflow would see a different message.
+
+To prevent that, ``shown_parts`` records the ``str`` and the ``repr`` of each replaced part, and
+``restore_shown`` gives the rebuilt error a substitute that prints the same. Only text that the
+message contains is recorded, so nothing else about the value is revealed.
 """
 
 from collections.abc import Callable, Iterator
@@ -29,6 +33,9 @@ def shown_parts(
 ) -> Iterator[list[Any]]:
     """Yield the path, the ``str`` and the ``repr`` of each part that a description has replaced.
     ``in_message`` returns a string as it appears in the message, or None if it does not.
+
+    ``given`` is the original value, and ``stored`` is the same value with descriptions. A path
+    lists the keys and indexes that lead to a part.
     """
     if given is stored:
         return
@@ -48,6 +55,7 @@ def shown_parts(
 
 def restore_shown(fields: dict[str, Any], parts: list[list[Any]]) -> None:
     """Replace the descriptions in an error's fields with parts that print like the originals."""
+    # ``text`` is the original ``str``, and ``shown`` the ``repr``. Either may be None.
     for (*path, last), text, shown in parts:
         holder: Any = fields
         for key in path:

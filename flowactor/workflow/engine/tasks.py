@@ -52,7 +52,13 @@ class Parent(Protocol):
 
 
 class CancelStatus:
-    """A node of the cancellation tree. Dicts keep ``tasks`` and ``children`` in order."""
+    """A node of the cancellation tree. Dicts keep ``tasks`` and ``children`` in order.
+
+    Attributes:
+        called: this scope itself was cancelled.
+        cancelled: a cancellation is in effect here, from this scope or an enclosing one.
+        shield: cancellations of enclosing scopes have no effect here.
+    """
 
     __slots__ = ("called", "cancelled", "children", "parent", "reason", "shield", "tasks")
 

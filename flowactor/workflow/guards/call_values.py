@@ -1,4 +1,15 @@
-"""Reads from the bytecode what a function does with the value of a call."""
+"""Reads from the bytecode what a function does with the value of a call.
+
+The check for a forgotten ``await`` (see ``awaits``) needs to tell these cases apart::
+
+    await charge()      # Use.AWAITED
+    call = charge()     # Use.AWAITED_LATER, if the function has "await call"
+    call = charge()     # Use.UNREAD, if it never reads the variable
+    charge()            # the value is dropped; see is_dropping
+
+Each function is analyzed once. The results are stored by bytecode offset, so a running frame only
+needs a lookup of its ``f_lasti``. In this module, a ``step`` is a bytecode instruction.
+"""
 
 import dis
 import enum
@@ -77,6 +88,11 @@ def may_last(frame: FrameType) -> bool | None:
 
 
 def _analyze(code: CodeType) -> _Analysis:
+    """Analyze all calls of a function, and cache the result.
+
+    A frame may point into the inline cache that follows a call, so each call is entered under all
+    offsets up to the next instruction.
+    """
     listed = list(dis.get_instructions(code))
     read = {name for step in listed if "LOAD" in step.opname for name in _read(step)}
     losses = {
@@ -116,6 +132,7 @@ def _variables(steps: Sequence[dis.Instruction]) -> Mapping[str, bool]:
 def _use(
     code: CodeType, following: Sequence[dis.Instruction], variables: Mapping[str, bool]
 ) -> Use | None:
+    """Classify a call by the instructions that follow it. Return None if its use is unknown."""
     first = following[0]
     if first.opname == "GET_AWAITABLE":
         return Use.AWAITED
@@ -128,6 +145,7 @@ def _use(
         return None
     if code.co_name in _COMPREHENSIONS:
         return Use.COLLECTED
+    # The call is in an inlined comprehension. Check whether the collection is ever read.
     names = [step.opname for step in following]
     if names[1:3] == ["JUMP_BACKWARD", "END_FOR"]:
         for step in following[3:]:
@@ -139,7 +157,10 @@ def _use(
 
 
 def _drops(steps: Sequence[dis.Instruction], at: int) -> bool:
-    """``break`` and ``return`` discard the iterator of a loop. That does not count."""
+    """True if the instruction discards or tests a value that was just computed.
+
+    ``break`` and ``return`` discard the iterator of a loop, which does not count.
+    """
     name = steps[at].opname
     if name not in _TESTS and not name.startswith("POP_JUMP"):
         return False
@@ -165,6 +186,7 @@ def _names(step: dis.Instruction) -> tuple[Any, ...]:
 
 
 def _read(step: dis.Instruction) -> tuple[Any, ...]:
+    """The names of the local and closure variables that a load instruction reads."""
     if not step.opname.endswith(("_FAST", "_CHECK", "_CLEAR", "_BORROW", "_DEREF", "_CLOSURE")):
         return ()
     names = _names(step)

@@ -1,4 +1,11 @@
-"""The order of the elements of a set in workflow code. Histories depend on it."""
+"""Defines the order in which workflow code iterates over a set.
+
+Python's own order depends on hashes, which differ between processes. A loop over a set could then
+call its steps in another order during a replay. So the elements are sorted by their content.
+
+Recorded histories depend on this order. Changing it requires a new feature level, and older runs
+must keep the old function, as they do with ``in_order_before_level_10``.
+"""
 
 import enum
 from collections.abc import Collection
@@ -17,6 +24,7 @@ _NUMBERS: Final = frozenset({bool, int, float, Decimal, Fraction})
 
 
 def _sort_naturally(elements: Collection[Any]) -> bool:
+    """True if the elements are all strings, all integers or all bytes, and need no sort key."""
     kinds = set(map(type, elements))
     return len(kinds) < 2 and kinds <= {str, int, bytes}
 
@@ -30,8 +38,10 @@ def in_order(elements: list[Any]) -> list[Any]:
 
 
 def _key(value: Any) -> tuple[Any, ...]:
-    """The key leaves out what a harmless edit can change: the module and the kind of a class, the
-    order and the hints of its fields, and the values of an enum.
+    """Return a sort key. It begins with a category, so that any two values can be compared.
+
+    A harmless edit must not change the order. So the key ignores the module and the kind of a
+    class, and the order and the hints of its fields. Enum members sort by name first.
     """
     kind: Any = type(value)
     if kind is str or kind is bytes:

@@ -3,6 +3,9 @@
 Correct code sometimes abandons a stored call, for example a compensation that was not needed. Such
 code has an ``await`` that could have run the call. The only awaits that certainly cannot are direct
 calls of steps and of flowactor's functions, apart from ``gather`` and ``race``.
+
+For example, after ``undo = refund(order)``, a later ``await helper()`` might run ``undo``, but
+``await fa.sleep(1)`` cannot. In the code below, ``step`` and ``steps`` are bytecode instructions.
 """
 
 import dis
@@ -27,8 +30,11 @@ def may_await_later(frame: FrameType) -> bool:
 
 
 def _offsets_before_awaits(code: CodeType, names: Mapping[str, Any]) -> set[int]:
+    """Return the offsets from which an ``await`` that may run a stored call is reachable."""
     bytecode: Any = dis.Bytecode(code)  # typeshed lacks ``exception_entries``
     steps: list[dis.Instruction] = list(bytecode)
+    # Build the control flow graph in reverse: for each offset, the offsets that lead to it by
+    # falling through, by a jump, or by an exception.
     sources: defaultdict[int, list[int]] = defaultdict(list)
     for step, following in pairwise(steps):
         # A frame may point at the inline cache behind an instruction.
@@ -39,6 +45,7 @@ def _offsets_before_awaits(code: CodeType, names: Mapping[str, Any]) -> set[int]
             sources[step.argval].append(step.offset)
     for handler in bytecode.exception_entries:
         sources[handler.target].extend(range(handler.start, handler.end, 2))
+    # Then walk that graph backward from each such ``await`` and each ``async for``.
     waiting = [
         step.offset
         for at, step in enumerate(steps)
@@ -57,6 +64,7 @@ def _callee(steps: Sequence[dis.Instruction], names: Mapping[str, Any]) -> objec
     """The global or module attribute that the last instruction calls, or None if it is unknown."""
     if not steps[-1].opname.startswith("CALL"):
         return None
+    # Go back to where the call expression begins. As a whole, it pushes one value.
     first = len(steps)
     depth = 0
     while depth < 1:

@@ -1,4 +1,12 @@
-"""Finds the functions of the user's program that a workflow class or a stored value may run."""
+"""Finds the functions of the user's program that a workflow class or a stored value may run.
+
+The search starts at a class and follows references: to its methods, to the globals and closure
+variables that they name, and so on. If ``Order.run`` mentions ``pricing.total``, that function is
+included, whether or not it is ever called. The search does not enter the functions of libraries.
+
+The result says in which functions sets need a deterministic order, and which objects are constants
+that a query must not copy.
+"""
 
 import functools
 import gc
@@ -43,6 +51,7 @@ class Program:
         self.objects: Final = list(seen.values())
 
     def _visit(self, item: Any) -> Iterator[Any]:
+        """Yield the objects to which the search continues from ``item``."""
         if _is(item, type):
             for base in item.__mro__:
                 if self.owns(base.__module__):
@@ -71,6 +80,7 @@ class Program:
             yield type(item)
 
     def _visit_function(self, function: types.FunctionType) -> Iterator[Any]:
+        """Record a function and the libraries that it uses, and yield the objects that it names."""
         self.functions.append(function)
         for used in _through_modules(_used_by(function), set(names_in(function.__code__))):
             yield used
@@ -89,7 +99,7 @@ class Program:
 
 
 def _is(item: object, *kinds: type) -> bool:
-    """``isinstance`` would evaluate lazy objects, such as Django's settings."""
+    """Like ``isinstance``, but does not evaluate lazy objects such as Django's settings."""
     return issubclass(type(item), kinds)
 
 
@@ -189,6 +199,7 @@ def _is_declaration(value: Any) -> bool:
 
 
 def _parts_of(declaration: Any) -> Iterator[Any]:
+    """Yield the functions and other objects that a graph or flow contains."""
     waiting = [declaration]
     seen = set()
     while waiting:

@@ -86,6 +86,7 @@ def _is_alias(hint: Any) -> bool:
 
 
 def _is_plain(hint: Any) -> bool:
+    """True if stored keys already have this type, and need no conversion."""
     if _is_alias(hint):
         return False  # it may refer to itself
     hint = _unwrapped(hint)
@@ -125,6 +126,10 @@ def _is_tuple(key: Any) -> bool:
 
 
 def _instance(key: Any, cls: Any) -> Any:
+    """Convert a plain key to ``cls``, or raise ``ValueError``.
+
+    The result must equal the key, or it would refer to another row.
+    """
     if cls is Any or not isinstance(cls, type) or isinstance(key, cls):
         return key
     message = f"{key!r:.80} is not a valid {cls.__name__}"
@@ -161,6 +166,7 @@ def with_shapes_of(keys: Iterable[Any], shapes: str) -> str:
 
 
 def _shape_of(key: Any) -> Any:
+    """Return the shape of a key. For ``(Color.RED, 7)``, it lists the enum's name and ``""``."""
     if _is_tuple(key):
         shapes = list(map(_shape_of, key))
         return shapes if any(shapes) else ""
@@ -217,6 +223,7 @@ def annotations_in_init(cls: type) -> dict[str, Any]:
     for base in reversed(cls.__mro__):
         init = _init_of(base)
         for name, text in _annotated_attributes(init):
+            # ``get_type_hints`` evaluates the string if it is the annotation of some object.
             holder = types.SimpleNamespace(__annotations__={name: text})
             with suppress(Exception):  # Python never evaluates it, so it may name anything
                 found |= typing.get_type_hints(holder, init.__globals__)
@@ -231,5 +238,6 @@ def _annotated_attributes(init: Any) -> Iterator[tuple[str, str]]:
     for node in ast.walk(tree):
         match node:
             case ast.AnnAssign(ast.Attribute(ast.Name(owner), name), annotation):
+                # Only attributes of the first parameter count, which is normally ``self``.
                 if (owner,) == init.__code__.co_varnames[:1]:
                     yield name, ast.unparse(annotation)

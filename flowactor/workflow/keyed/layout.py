@@ -5,6 +5,10 @@ message. Comparing that list with the current class shows what was renamed, by t
 ``codec.changes.classes``. The row of an attribute that is gone stays, for a rollback.
 
 A renamed ``Map`` or ``Log`` keeps its rows, because it may be too large to move in one message.
+
+For example, if the map ``items`` is renamed to ``lines``, its rows stay under ``items``, which is
+called its *place*: ``places == {"lines": "items"}``. If the plain attribute ``count`` is renamed to
+``total``, its single row can move: ``moved == {"total": "count"}``.
 """
 
 from collections.abc import Mapping
@@ -62,6 +66,7 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
     stored = payloads.decode_payload(row, dict[str, Any], _WHERE) if row else _from_keys(rows)
     if not stored["names"]:
         return usual
+    # The stored layout differs, so match its names with those of the current class.
     names = Names(stored["names"], stored["other"], stored["removed"])
     match = match_names(names, names_of(cls, dict(keys)))
 
@@ -79,6 +84,7 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
     moved = {}
     for name, hint in keys:
         place = stored["places"].get(earlier[name], earlier[name])
+        # Only a stored collection has a HEAD row.
         if not rows.get(HEAD + place.encode()):
             moved[name] = place
         elif (problem := changed_keys(stored["keys"].get(earlier[name], b""), hint)) and any(
@@ -90,6 +96,7 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
     for name in [name for name in moved if name in places.values()]:
         # It is new, and a renamed collection still uses its name.
         places[name] = moved[name] = f"{name}'"
+    # Keep only the entries that differ from the default.
     places = {name: place for name, place in places.items() if place != name}
     moved = {name: place for name, place in moved.items() if place != places.get(name, name)}
     return ActorLayout(_encoded(cls, keys, places, level), places, moved)
@@ -97,6 +104,7 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
 
 @lru_cache(1024)
 def _usual_layout(cls: type, keys: KeyHints, level: int) -> ActorLayout:
+    """The layout in which every attribute is stored under its own name."""
     return ActorLayout(_encoded(cls, keys, {}, level), {}, {})
 
 

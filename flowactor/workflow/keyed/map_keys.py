@@ -1,4 +1,9 @@
-"""The keys of a ``Map`` as bytes that sort as the keys do."""
+"""Encodes the keys of a ``Map`` as bytes that sort in the same order as the keys.
+
+Rows are stored in byte order, so a map can be iterated in key order without loading all of it. The
+first byte gives the type. Integers have a fixed width and are offset by ``_ZERO``, so that negative
+numbers sort first. Stored actors depend on this format.
+"""
 
 from typing import Any, Final, get_origin
 from uuid import UUID

@@ -1,4 +1,8 @@
-"""The rows of one actor as its code sees them: read in pages as needed, then kept.
+"""A cache of one actor's stored state, which is loaded in pages as the code needs it.
+
+The state consists of *rows*: pairs of a key and a value, both bytes, sorted by key. An empty value
+means that the row does not exist. A *page* has all rows in a range of keys. The cache remembers
+which ranges it has loaded, so it also knows which keys are absent without reading again.
 
 The workflow thread receives the first 64 rows with the request, and waits for the engine to read
 any other page (``UserCode.in_engine``). Restarting the handler instead would take quadratic time.
@@ -70,6 +74,7 @@ class StateRows:
             at = bisect_left(self._keys, start)
             if at < len(self._keys) and (key := self._keys[at]) < end:
                 yield key
+                # Continue at the smallest possible key after this one.
                 start = key + b"\x00"
             else:
                 start = end
@@ -111,6 +116,11 @@ class StateRows:
         return self._keep(at, key, page)
 
     def _keep(self, at: int, start: bytes, page: StatePage) -> bytes:
+        """Cache a page that begins at the key ``start`` as range number ``at``. Return its end.
+
+        The page may lack recent changes. So it is cut off where the next known range begins, and
+        rows under a prefix that has been cleared are skipped.
+        """
         end = min([page.end, *self._starts[at : at + 1]])
         cleared = tuple(self._cleared)
         self._starts.insert(at, start)

@@ -2,6 +2,13 @@
 
 Every message and every query gets a new object. So it makes no difference whether the actor has
 been in memory, and a message that fails leaves nothing behind.
+
+*Rows* are the actor's stored keys and values. An ordinary attribute is a single row. A ``Map`` or a
+``Log`` has a *head* row with its bookkeeping, and a row for each *entry*. For each message:
+
+1. ``ActorObject`` calls the user's ``__init__``, and overwrites the attributes that have rows.
+2. The handler runs on ``ActorObject.instance``.
+3. ``changes`` encodes the attributes again, and returns the rows that differ.
 """
 
 import typing
@@ -88,6 +95,7 @@ def _keys_of(name: str) -> dict[str, Any]:
 
 
 def _attribute(definition: ActorDefinition, name: str, initial: object = None) -> _Attribute:
+    """Work out how an attribute is stored, from its annotation or else its initial value."""
     annotation = definition.hints.get(name)
     # ``fa.Map[str, Order]()`` remembers its types.
     hint = annotation or getattr(initial, "__orig_class__", Any)
@@ -186,6 +194,7 @@ class ActorObject:
         return Optional[bare(hint)] if attribute.name in self._optional else hint  # noqa: UP045
 
     def _load(self, attribute: _Attribute) -> None:
+        """Set an attribute from its rows. If it has none, it keeps its initial value."""
         rows = self._rows
         key = attribute.row
         where = attribute.where
@@ -248,6 +257,7 @@ class ActorObject:
                 cleared.append(attribute.prefix)
         if kept:
             kept.check(self._definition.name)
+        # Delete the old rows of renamed attributes. An empty value deletes a row.
         for place in self._layout.moved.values():
             writes.setdefault(ATTRIBUTE + place.encode(), b"")
         row = self._layout.row

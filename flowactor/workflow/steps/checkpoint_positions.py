@@ -1,5 +1,11 @@
 """Finds out which recorded calls a step skips when it resumes from a heartbeat.
 
+A *checkpoint* is the recorded result of a call inside a step. It is found by the name of the call
+and its number among the calls of that name. Suppose that a step calls ``fetch(page)`` in a loop,
+sends a heartbeat after each page, and crashes after pages 0 to 2. The next attempt reads the
+heartbeat and begins with ``fetch(3)``. That is its first call, but it must get number 3, or it
+would receive the result for page 0. ``resumed_index`` chooses that number.
+
 From level ``CHECKPOINT_POSITIONS`` on, the heartbeats of a step with checkpoints say how many calls
 of each name had returned, and each checkpoint notes the heartbeat before it and a digest of its
 arguments. The counts say where a resumed loop continues. The digests reveal a body that repeats
@@ -68,6 +74,7 @@ def with_note(payload: bytes, note: tuple[Any, ...]) -> bytes:
     views and older clients show only the value. It ends with the size of the note.
     """
     encoded = cbor2.dumps(list(note if note[-1] else note[:2]))
+    # In CBOR, 0x82 begins an array of two items, and 0x42 a string of two bytes.
     return b"".join((_HEAD, payload, b"\x82", encoded, b"\x42", len(encoded).to_bytes(2)))
 
 
@@ -123,9 +130,11 @@ def resumed_index(
         is_past_setup = count > 1 or recorded[0].beat < recorded[1].beat
         if is_past_setup:
             return count  # the body is repeating its calls one by one
+    # The number of calls before the heartbeat, which is where a resumed loop continues.
     passed = saved.counts.get(name) or sum(each.beat < saved.beat for each in recorded)
     if count >= passed:
         return count
+    # The numbers of the recorded calls that had the same arguments as this call.
     same = [index for index, each in enumerate(recorded) if digest and each.digest == digest]
     if passed in same:
         return passed
