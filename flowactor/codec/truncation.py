@@ -37,8 +37,11 @@ def shown(value: object) -> str:
 
 
 def _clipped(value: Any, room: list[int]) -> Any:
-    """The first items of a caller's value. A union makes an error for each member that it tries,
-    and the ``repr`` of the whole value could take a second each time.
+    """Copy only the first items of a client's value, so that its ``repr`` is cheap.
+
+    A union creates an error for each member that it tries, and the ``repr`` of the whole value
+    could take a second each time. ``room`` holds the remaining number of characters. It is a list
+    so that the recursive calls share it.
     """
     kind = type(value)
     room[0] -= 2

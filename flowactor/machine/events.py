@@ -1,4 +1,15 @@
-"""The events of a run: the input of its interpreter, in order of consumption."""
+"""The events of a run: everything that its workflow code learns from the outside.
+
+An event waits in the run's inbox until the code consumes it, and then becomes part of the history.
+For example, a workflow that calls one step and then sleeps consumes ``RunStarted``,
+``StepCompleted`` and ``TimerFired``. A replay feeds it the same events in the same order.
+
+Several records concern forks. A fork is a new run that keeps the history of another run, its
+origin, up to the fork point. A retry is a fork that continues an unsuccessful run.
+
+These records are stored and replicated, so their format must stay compatible. ``@record`` gives the
+tag that identifies a record, and ``since(n)`` marks a field that was added at feature level n.
+"""
 
 import enum
 
@@ -82,7 +93,7 @@ class EarlierCall:
 
     @property
     def kind(self) -> tuple[str, bool]:
-        """The same for all calls of one step, or messages of one name."""
+        """A key that is equal for all calls of one step, or for all messages with one name."""
         return self.key[1], self.is_message
 
     @property
@@ -99,9 +110,11 @@ class EarlierCall:
 @record(735)
 @frozen
 class Origin:
-    """The origin of a fork, which the fork's code sees in place of its own run. The ids count until
-    ``Forked``. A fork that keeps no activations has its ``earlier`` calls here, because its code
-    starts before ``Forked``.
+    """The identity of the run from which a fork was made.
+
+    Until the ``Forked`` event, the fork's code sees these ids instead of its own, so that it
+    replays the kept history exactly. ``earlier`` is normally part of ``Forked``. A fork that keeps
+    no activations has it here, because its code starts before that event.
     """
 
     workflow_id: str
@@ -135,7 +148,7 @@ class Forked:
 @record(2000)
 @frozen
 class CallDecided:
-    """An operator's decision about the doubtful call of a retry. Since level 9.
+    """An operator's decision whether a retry reuses a call's earlier result. Since level 9.
 
     Attributes:
         call: the key of the call, as people see it.
@@ -331,5 +344,8 @@ def handler_name(event: RunEvent) -> str:
 
 
 def is_actor_message(event: RunEvent) -> bool:
-    """True if a keyed actor handles the event in its turn. Others are for its current message."""
+    """True if the event is a new message for a keyed actor, which handles one message at a time.
+
+    Other events, such as step results, belong to the message that the actor is already handling.
+    """
     return bool(handler_name(event))

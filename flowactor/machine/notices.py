@@ -1,8 +1,15 @@
-"""Notices: hints for the actors of the node on which an entry was applied.
+"""Notices tell the rest of a node what an applied log entry has changed.
 
-They contain no state; actors read it from the machine by position (rule *one_delivery_path*). The
-exception is ``Advanced``, which carries the events it consumed, because they are no longer in the
-state.
+The state machine cannot start a step or wake a task itself. Instead, applying an entry returns
+notices, and the node's actors react to them. For example, a signal produces ``InboxGrew``, which
+prompts the run's owner (the node that executes the run) to read the inbox.
+
+Notices are only hints: actors read the state itself from the machine, by position (rule
+*one_delivery_path*). The exception is ``Advanced``, which carries the events it consumed, because
+they are no longer in the state.
+
+Several notices carry an ``epoch``. This number rises when a run's ownership changes, so that late
+proposals from a previous owner can be refused.
 """
 
 from attrs import frozen
@@ -28,9 +35,10 @@ class RunOpened:
 
 @fast_frozen
 class Advanced:
-    """``advance`` is committed, and the run is at ``position``. ``events`` are the events it
-    consumed, in order. Its ``now_ns`` never lies before an earlier one of the run. ``row`` is its
-    number in the history.
+    """An activation, which is one round of running the workflow's code, has been committed.
+
+    The run is now at ``position``. ``events`` are the events that ``advance`` consumed, in order,
+    and ``row`` is its row number in the history. Within a run, ``advance.now_ns`` never decreases.
     """
 
     run_id: RunId
@@ -239,7 +247,7 @@ class OperationRefused:
 
 @frozen
 class RunImported:
-    """A closed run has come from a file. If it ``is_current``, its workflow id names it."""
+    """A closed run was imported. If ``is_current``, its workflow id now refers to this run."""
 
     run: RunSummary
     is_current: bool
@@ -247,7 +255,7 @@ class RunImported:
 
 @frozen
 class RunDeleted:
-    """A closed run is gone: its retention has ``expired``, or somebody has asked for it."""
+    """A closed run was deleted, either because its retention has ``expired`` or on request."""
 
     run_id: RunId
     workflow_id: str

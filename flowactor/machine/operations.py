@@ -1,7 +1,13 @@
-"""Internal operations, which nodes propose without a client.
+"""Internal operations, which nodes propose to the Raft log without a client.
 
-They have no reply. Each carries the state it was based on (epoch and position, attempt, or the
-leader's term) and is refused if that is stale when it is applied.
+They have no reply, and may be committed late or more than once. Each therefore names the state that
+it was based on, and is refused if that state has changed by the time it is applied.
+
+For a run, that state is its *epoch*, which counts its owners, and its *position*, which counts its
+activations (the rounds in which its code has run). For example, if a node proposes an ``Advance``
+in epoch 1, but the run is reassigned first, the run is in epoch 2 and the ``Advance`` has no
+effect. Other operations name a step's attempt, the leader's term, or a node's *incarnation*, which
+changes when the node restarts.
 """
 
 from attrs import frozen
@@ -68,8 +74,8 @@ class Advance:
 @record(734)
 @frozen
 class KeepResult:
-    """An attempt has returned while its run is paused or needs a decision, and has no activation.
-    Since level 4.
+    """Store the result of an attempt whose run cannot consume it yet, because the run is paused or
+    needs a decision. Since level 4.
     """
 
     run_id: RunId

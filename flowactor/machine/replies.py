@@ -29,8 +29,10 @@ class RunStatus(enum.Enum):
 @record(60)
 @frozen
 class Done:
-    """Applied. ``changed`` is False if there was nothing to change. The reply to an update has the
-    ``run_id``, as the workflow id may have another run when the answer is read.
+    """The operation was applied. ``changed`` is False if there was nothing to change.
+
+    The reply to an update includes the ``run_id``, because the workflow id may belong to another
+    run by the time the client reads the update's answer.
     """
 
     changed: bool = True
@@ -59,7 +61,7 @@ class Written:
 @record(804)
 @frozen
 class Received:
-    """The group has so many rows of an import. The next piece must follow them."""
+    """The number of rows of an import that the group has. The next piece must start after them."""
 
     rows: int
 

@@ -1,4 +1,8 @@
-"""The drawing of a graph or flow, with how far each node is."""
+"""Lays out the drawing of a graph or flow, which shows the progress of each node.
+
+The run's ``progress`` query returns the nodes. Each has a ``name``, a ``state``, a ``note``, and in
+``after`` the names of the nodes that it depends on. All sizes are in pixels.
+"""
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -54,7 +58,7 @@ class Drawing:
 
 
 async def graph_of(site: Site, handle: WorkflowHandle[Any], run: RunView) -> Drawing | None:
-    """The drawing, or None if the run is not a graph. The site remembers which types are none."""
+    """The drawing, or None if the run is not a graph. Types without the query are asked once."""
     key = (run.workflow_type, run.version)
     if key in site.without_graph:
         return None
@@ -71,7 +75,7 @@ async def graph_of(site: Site, handle: WorkflowHandle[Any], run: RunView) -> Dra
 
 
 def _is_node(node: Any) -> bool:
-    """Users may have a query ``progress`` of their own."""
+    """Check the shape of an item, because a user's workflow may have its own ``progress`` query."""
     return isinstance(node, dict) and node.keys() >= {"name", "state", "after", "note"}
 
 
@@ -139,7 +143,7 @@ def _is_done(shape: PlacedShape) -> bool:
 
 
 def _free_row(used: list[float], wanted: float) -> float:
-    """The place in a column that is nearest to ``wanted``, and takes it."""
+    """Reserve and return the free y position in a column that is nearest to ``wanted``."""
     candidates = [wanted, *(place + way for place in used for way in (-_ROW, _ROW))]
     free = [place for place in candidates if all(abs(place - other) >= _ROW for other in used)]
     chosen = min(free, key=lambda place: (abs(place - wanted), -place))
@@ -148,7 +152,7 @@ def _free_row(used: list[float], wanted: float) -> float:
 
 
 def _path(source: PlacedShape, target: PlacedShape, shapes: Iterable[PlacedShape]) -> str:
-    """A curve from the right side of a shape to the left side of another, below what is between."""
+    """The SVG path from ``source`` to ``target``. It passes below any shapes in its way."""
     x0 = source.x + _WIDTH
     y0 = source.y + _HEIGHT / 2
     x1 = target.x

@@ -1,11 +1,12 @@
-"""Reads whole histories, so that counts cover the whole run.
+"""Reads and caches whole histories, so that the counts on a run's page cover the whole run.
 
-Long histories are remembered, and the next request reads only their new events. They are remembered
-for each account separately, because accounts may see different values.
+Long histories are cached, and the next request reads only their new events. Each account has its
+own entries, because accounts may see different values. A history is dropped from the cache if a
+missing encryption key has hidden some of its values, since the key may arrive later.
 
-A history in which a missing key hid values is forgotten. For a closed run, the position of every
-page is remembered too, so later pages can be fetched directly. Only ``GetHistory`` is used, which
-older nodes answer too.
+A *place* is the cursor ``(after, offset)`` of a ``GetHistory`` request. The place of every page is
+cached too, so that later pages of a closed run can be fetched directly. No other request is used,
+so this also works with older nodes.
 """
 
 from collections.abc import Sequence
@@ -29,7 +30,7 @@ _SHORT_EVENTS_MAX: Final = 200
 """A history up to this length is simply read again."""
 _RUNS_MAX: Final = 8
 _EVENTS_MAX: Final = 200_000
-"""The remembered histories together. The latest one is kept even if it is longer."""
+"""The limit on events in all cached histories. The latest history is kept even if it is longer."""
 _PLACEHOLDER: Final = placeholder("")[:-1]
 """The first bytes of the payload that stands for an encrypted value."""
 

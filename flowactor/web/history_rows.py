@@ -1,4 +1,12 @@
-"""Turns the events of a run into rows: one for each step, timer, child and message. Pure."""
+"""Turns the events of a run into timeline rows: one for each step, timer, child and message.
+
+A ``Row`` consists of ``Bar`` objects, one for each period of its life. For example, a step that
+fails once and then succeeds has three bars: ``failed``, ``backoff`` and ``done``.
+
+An event names its step or child only in its ``detail`` string, such as ``charge attempt 2``. The
+patterns below parse these strings, so they must match the wording in
+``cluster.service.event_views``. This module does no I/O.
+"""
 
 import re
 from collections import deque
@@ -319,14 +327,19 @@ class DisplayRows:
                 self._answer(event, ("message", first, True), "" if rest == "completed" else rest)
 
     def _ask(self, event: EventView, key: tuple[str, str, bool], name: str, subject: str) -> None:
+        """Add a row that waits for an answer.
+
+        ``key`` is (the kind of call, its id or target, whether it expects a reply).
+        """
         bar = Bar("promise" if key[0] == "promise" else "running", event.stamp_ns)
         row = self._add(name, key[0], subject, bar)
         row.input = self._value(event)
         self._unanswered.setdefault(key, deque()).append(row)
 
     def _answer(self, event: EventView, key: tuple[str, str, bool], error: str) -> None:
-        """End the oldest row that waits for this kind of answer. Events do not tell apart calls to
-        one run that overlap.
+        """End the oldest row that waits for this kind of answer.
+
+        If several calls to one run overlap, the events do not say which of them was answered.
         """
         if waiting := self._unanswered.get(key):
             row = waiting.popleft()

@@ -1,5 +1,8 @@
-"""The parts of a run's page. To add one, write its function, name it in ``PANELS``, and add its
-template to ``templates/panels``.
+"""The panels on the page of a run, such as "Waits for", "Timeline" and "Log".
+
+``read_run_page`` first reads the data that the panels share. Each panel then has a function that
+returns the values for its template, or None to hide the panel. To add a panel, write that function,
+list it in ``PANELS``, and add its template to ``templates/panels``.
 """
 
 import json
@@ -67,11 +70,14 @@ class RunPageData:
     may_read_values: bool
 
     def slice(self, items: Sequence[T], name: str, size: int = _MEMBERS_SHOWN) -> Slice[T]:
-        """The page of a list that the address asks for."""
+        """One page of ``items``. The query parameter ``name`` holds the page number."""
         return slice_of(items, name, self.visit.number(name), size)
 
     def address(self, name: str, number: int, timeline: int = 0) -> str:
-        """The address of this page, with another page of one list, and perhaps of the timeline."""
+        """The URL that shows page ``number`` of the list ``name``.
+
+        Other lists stay on their current pages, unless ``timeline`` selects a page of the timeline.
+        """
         asked = self.visit.request.query_params
         kept = {key: asked[key] for key in asked if key.startswith(PAGE_PREFIX)}
         kept |= {_TIMELINE: str(timeline)} if timeline else {}
@@ -101,7 +107,7 @@ def types_of(run: RunView) -> EventTypes:
 
 _STREAMS_SHOWN: Final = 5
 _VALUES_SHOWN: Final = 20
-"""The page has so many of the newest values of the first streams."""
+"""How many of its newest values are shown for each stream."""
 _PROMISES_SHOWN: Final = 10
 _FAILED_SHOWN: Final = 10
 """Failed messages of an actor in one page."""
@@ -162,6 +168,11 @@ async def _waits(page: RunPageData) -> Values | None:
 
 
 async def _family(page: RunPageData) -> Values | None:
+    """The run's parent and children.
+
+    Many similar children are collapsed into a group, which is built from the history and paginated.
+    The remaining children are shown as a tree.
+    """
     run = page.run
     client = page.visit.client
     children = (row for row in page.history.rows if row.kind == "child")
@@ -194,8 +205,10 @@ async def _family(page: RunPageData) -> Values | None:
 
 
 async def _repaired_children(page: RunPageData) -> dict[str, RunView]:
-    """The children whose retry has completed, by workflow id. A fork also inherits the children of
-    its origins. Children of other runs with the same workflow id started at other times.
+    """The children whose retry has completed, by workflow id.
+
+    A fork inherits the children of its origins, so those are searched too. The search is limited by
+    start time, to exclude the children of unrelated runs with the same workflow id.
     """
     found: dict[str, RunView] = {}
     ended = (row for row in page.history.rows if row.outcome in ("failed", "cancelled"))

@@ -1,4 +1,9 @@
-"""Supports the retries that a person starts, in the dashboard or at a terminal."""
+"""Supports the retries that a person starts, in the dashboard or at a terminal.
+
+These differ from a program's retries in two ways. They use strict matching by default, which asks
+for a decision when it is unclear whether an earlier result may be reused. And ``preview`` can show
+beforehand which calls would be kept and which would be repeated.
+"""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar

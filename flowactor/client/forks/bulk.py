@@ -1,11 +1,13 @@
-"""The forks of a bulk operation. A selected child is forked before its parent.
+"""Forks the runs that a bulk operation has selected, children before their parents.
 
-The fork of a parent starts a child again from the beginning unless the child's workflow id has a
-run that is open or has completed. The order of the selection cannot ensure that: runs are handled
-50 at a time, and groups have clocks of their own.
+Suppose that an order has failed because its child, a shipment, failed, and both are selected. The
+order's fork would start the shipment from the beginning, unless the shipment's workflow id has a
+run that is open or has completed. So ``prepare`` forks the shipment first. Sorting the selection
+would not be enough, because runs are handled 50 at a time, and each group has its own clock.
 
-A child is not forked if a saga or ``before`` has moved the fork point of a selected parent before
-its start. The parent's fork starts it again, for example after it has repeated a refunded payment.
+There is one exception. A child is not forked if a saga or ``before`` has moved the fork point of a
+selected parent to before the child's start. The parent's fork then starts the child again, for
+example after repeating a refunded payment.
 """
 
 from contextlib import suppress
@@ -47,8 +49,10 @@ from flowactor.protocol.selection import SelectRuns
 
 
 class BulkForks:
-    """Plans the forks of one operation. The fork of a run always has the same run id, so it starts
-    once, however often it is sent. ``now_ns`` is the log time at which its step was called.
+    """Plans the forks of one bulk operation.
+
+    A fork's run id is derived from the ids of the operation and the origin, so sending the request
+    twice starts only one fork. ``now_ns`` is the log time at which the operation's step was called.
     """
 
     def __init__(self, bulk: StartBulk, sender: RequestSender, now_ns: int) -> None:
@@ -62,10 +66,11 @@ class BulkForks:
     async def prepare(
         self, workflow_id: str, run_id: str, above: tuple[str, ...] = ()
     ) -> ForkRun | None:
-        """Fork the selected children that the run's fork needs, and return the request for the run
-        itself. None if another run has replaced or continued it, or will start it again.
-        ``above`` has the workflow ids of its ancestors: a run may have failed because it gave a
-        child such an id, or its own.
+        """Fork the selected children that the run's fork needs, and return the run's own request.
+
+        Returns None if another run has replaced or continued this run, or will start it again.
+        ``above`` holds the workflow ids of the ancestors that are being prepared. It prevents
+        endless recursion if a run has given a child its own id or an ancestor's id.
 
         Raises:
             FlowactorError: the run cannot be forked, or such a child would begin again.
@@ -165,7 +170,10 @@ class BulkForks:
         return await WorkflowHandle[Any](self._sender, workflow_id, origin.run_id, Any).describe()
 
     async def _restarted_by(self, parent: RunView) -> set[str]:
-        """The children after its fork point, if it is selected. Siblings share one export."""
+        """The ids of the children that the parent's fork starts again, if the parent is selected.
+
+        The result is cached, so the parent's history is exported only once for all its children.
+        """
         if parent.status.is_open or (parent.status is RunStatus.COMPLETED and not self._bulk.name):
             return set()
         async with self._reading:

@@ -1,5 +1,12 @@
-"""The checkpoints and original keys that a fork inherits, so that the steps which it resumes do not
-repeat their effects.
+"""Lets a fork resume the steps that its origin left unfinished, without repeating their effects.
+
+Suppose that a step recorded two results with ``fa.compute``, called a payment service, and then
+failed. When a retry runs the step again, the step needs two things from the failed run: the
+recorded results (its checkpoints), and its original idempotency key, by which the service can
+recognize the payment. ``inherited_checkpoints`` and ``with_resumed_steps`` provide them.
+
+In this module, ``origin`` is the stored rows of the origin's history, and ``history`` is the same
+history as a list of activations.
 """
 
 from collections.abc import Iterable, Sequence
@@ -37,6 +44,7 @@ def inherited_checkpoints(
     steps = {row.step for row in recorded} - _not_resumed(origin, history, point, plan)
     resumable = (x for x in plan.own_earlier if x.first_key or not x.is_checked)
     steps |= {call.key for call in resumable if not (call.outcome or call.target)}
+    # A checkpoint is valid only for the arguments with which its step was called.
     digests = {
         each.step: digest_of_arguments(each) for each in _calls(history) if each.step in steps
     }

@@ -1,8 +1,13 @@
 """Finds the steps that a run's sagas have compensated, so that a fork can execute them again.
 
+For example, a saga charges a card, fails to ship, and refunds the charge. A retry that began at the
+failed step would ship an unpaid order. It must begin at the charge instead.
+
 From level 6 on, a history records when a saga starts and finishes compensating, and
-``Compensations`` reads these undo marks. Older histories have no such marks, so
+``Compensations`` reads these undo marks (``MarkUndo``). Older histories have no such marks, so
 ``OldCompensations`` infers from the source line of each call what may have been compensated.
+
+See ``effects`` for the terms activation, position, number and path.
 """
 
 from bisect import bisect_left
@@ -59,6 +64,10 @@ class _Saga(NamedTuple):
 
 
 def _is_within(key: StepKey, scope: tuple[int, ...], spawned: int) -> bool:
+    """True if the call was made by the task with the path ``scope``, or by one of its branches.
+
+    The task's first ``spawned`` branches are excluded, because they began before the block.
+    """
     path = key[0]
     depth = len(scope)
     return path[:depth] == scope and not (len(path) > depth and path[depth] < spawned)
@@ -120,6 +129,8 @@ class Compensations:
         for saga in undone:
             self._check_explained(saga)
         last = max(failed, *(saga.finished for saga in undone))
+        # Moving the fork point back also discards work that parallel branches did in the meantime.
+        # That work was not compensated, so it must not be repeated.
         own: list[RecordedEffect] = []
         others: list[RecordedEffect] = []
         for effect in self._effects:
@@ -241,6 +252,7 @@ class OldCompensations:
         waits = list(_interrupted(issued, failed, cause))
         self._failed: Final = failed
         self._earlier: Final = [each for each in calls if each.position < failed]
+        # The suspects are the calls after the failure that may have been compensations.
         self._suspects: Final = [
             each
             for each in calls
@@ -271,7 +283,11 @@ class OldCompensations:
         return next((each.key for each in likely if point.keeps(each)), None)
 
     def _in_blocks(self, calls: Iterable[RecordedEffect]) -> list[RecordedEffect]:
-        """The calls below a suspect's line. For a compensation, that is the ``async with`` line."""
+        """The calls that are probably inside a saga's block.
+
+        A compensation is recorded with the line of its ``async with``, so these are the calls
+        further down in the same function than a suspected compensation.
+        """
         starts = {_parse_site((), each.command.site) for each in self._suspects}
         return [each for each in calls if any(at.is_above(_site_of(each)) for at in starts)]
 

@@ -1,5 +1,13 @@
 """The side effects in a history (steps and messages), and which of them a fork keeps or repeats.
 
+A history is a sequence of *activations*. In each one, the workflow's code receives some events and
+issues commands, such as "schedule this step". An activation's index is its *position*, and a
+command's index in the whole history is its *number*. A fork is a new run that keeps the first
+activations of another run, its *origin*, and executes the rest again.
+
+A call is identified by a ``StepKey``, which is ``(path, name, occurrence)``. The *path* is a tuple
+that identifies the task that made the call. A branch's path extends its parent's path.
+
 ``check_repeats`` prevents a fork from repeating an at-most-once step unless the caller asks for it.
 """
 

@@ -171,8 +171,10 @@ class RunWork:
         ]
 
     def has_moved(self, keys: Collection[StepKey]) -> bool:
-        """True if this run is a retry that has given one of these steps another key than the next
-        in its count. Only ``checked_calls`` lets a fork give the step that key again.
+        """True if this run is a retry that has numbered one of these steps out of sequence.
+
+        The calls of a step are normally numbered 0, 1, 2 and so on within their task. A fork can
+        reproduce any other numbering only with the list from ``checked_calls``.
         """
         counts = Counter[object]()
         for key in (each.key for each in self._every if each.is_step and self._is_checked):
@@ -214,8 +216,11 @@ class RunWork:
         *,
         is_strict: bool = False,
     ) -> tuple[EarlierCall, ...]:
-        """Like ``earlier_calls``, for ``call_matching``. That also needs the calls that will be
-        repeated. Empty if the run did nothing after its failure that a retry could confuse.
+        """The earlier calls for a retry that uses checked or strict matching (``call_matching``).
+
+        Unlike ``earlier_calls``, the list includes the calls that will be repeated, so that the
+        retry can tell them from similar finished calls. It is empty if there is no result to reuse,
+        no decision to ask for, and no idempotency key to pass on.
         """
         restarted = self._restarted(joins)
         calls = {each.number: self._checked(each, joins, restarted) for each in self.calls()}
@@ -276,6 +281,11 @@ class RunWork:
     def _checked(
         self, effect: RecordedEffect, joins: Mapping[str, RunId], restarted: Collection[str]
     ) -> EarlierCall:
+        """Like ``as_earlier``, with the additional fields that checked matching needs.
+
+        Cleanup, compensated calls and messages to a restarted child lose their outcome, because the
+        retry must execute them again.
+        """
         call = self.as_earlier(effect, joins)
         note = effect.command.note or CallNote()
         is_cleanup = effect.key in self.cleanup
@@ -365,7 +375,10 @@ def _is_matched(effect: RecordedEffect) -> bool:
 
 
 def _sameness(call: EarlierCall) -> tuple[object, ...]:
-    """Equal for calls that a retry cannot tell apart. It generates other ids for its children."""
+    """A key that is equal for calls that a retry cannot tell apart.
+
+    The generated id of a child is left out, because the retry generates a different id.
+    """
     target = (
         ""
         if _GENERATED_ID.fullmatch(call.target) and call.key[1].startswith("start ")

@@ -1,7 +1,12 @@
-"""Checks the other runs whose work a retry could repeat: the run's other forks, and its children.
+"""Checks that a retry will not repeat the work of the run's other forks or of its children.
 
-A run knows only one fork with another id, so a family of forks must stay a single line: only its
-newest run can be retried. A fork that ended without finishing anything does not count.
+A retry is a fork: a new run that keeps the finished work of its origin. Suppose that run A fails,
+and its retry B charges a card and then fails too. Retrying A again would charge the card twice,
+because A's history does not contain the charge. The user is told to retry B instead.
+
+A run records only one fork with a different workflow id, so a family of forks must remain a single
+chain, in which only the newest run can be retried. A fork that ended without finishing anything
+does not count.
 """
 
 from collections.abc import Collection
@@ -142,6 +147,11 @@ class Relatives:
         return ""
 
     async def _finished_by(self, run: RunView, seen: set[RunId], *, only_own: bool = False) -> str:
+        """Describe some work that a run or its descendants have finished, for an error message.
+
+        Returns an empty string if there is none. ``only_own`` leaves out work that a fork
+        inherited.
+        """
         if run.run_id in seen:  # a child may have been given the id of an ancestor
             return ""
         seen.add(run.run_id)
@@ -178,6 +188,7 @@ async def check_retry(
 
 
 def _fork_of(run: RunView) -> tuple[str, str] | None:
+    """The workflow id and run id of the run's fork, or None if it was never forked."""
     if run.fork_id:
         return run.fork_id, run.fork_run_id
     return (run.workflow_id, run.repair.replaced_by) if run.fork_status else None

@@ -116,7 +116,11 @@ class Inspector:
 
 
 def _compared(answer: Answer, sent_ns: int, received_ns: int) -> Answer:
-    """A clock that agrees with ours shows a time between the question and the answer."""
+    """Fill in how far the answering node's clock is ahead of this node's clock.
+
+    A clock that agrees with ours reports a time between ``sent_ns`` and ``received_ns``. Only the
+    distance outside that interval counts, so network delay is not mistaken for clock skew.
+    """
     if not isinstance(answer, Hosts):
         return answer
     return Hosts(

@@ -24,10 +24,10 @@ _TIMEOUT_SHARE: Final = 0.8
 async def statistics_everywhere(
     request: Request, body: GetStatistics, groups: Callable[[], Sequence[GroupId]], ask: Ask
 ) -> RunStatistics:
-    """Return the statistics of all groups that answer in time, and name the others.
+    """Return the statistics of all groups that answer in time, and name the other groups.
 
-    While a slot changes its group, two answers may include it, or none. Then all groups are asked
-    once more, and if that does not help, the answer says so.
+    While a hash slot moves between groups, its runs may be counted twice or not at all. In that
+    case all groups are asked once more. If the problem remains, the result has ``is_moving`` set.
     """
     check_period(body)
     seconds = min(_GROUP_SECONDS, request.timeout_ms / 1000 * _TIMEOUT_SHARE)

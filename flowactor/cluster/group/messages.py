@@ -1,4 +1,8 @@
-"""The messages in a group's mailbox, and their sorting into one batch of input."""
+"""The messages in the mailbox of a group's actor.
+
+The actor handles its mail in batches. It sorts the waiting messages by kind into a ``BatchInput``,
+so that many proposals can share one log entry.
+"""
 
 from collections.abc import Callable, Sequence
 
@@ -32,7 +36,7 @@ class Completion:
 
 @frozen
 class Alarm:
-    """Check the time."""
+    """Wakes the actor so that it checks the time."""
 
 
 @frozen

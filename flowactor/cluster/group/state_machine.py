@@ -1,4 +1,9 @@
-"""The interface between a group's actor and the state machine that its log drives."""
+"""The interface between a group's actor and the state machine that its log drives.
+
+The same actor drives two kinds of machine: ``Machine`` holds runs and variables, and
+``ManagementMachine`` holds the cluster's topology. ``apply_entry`` passes a committed Raft entry to
+either kind, and ``nodes_with_work`` tells the leader which followers are waiting for that commit.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, Protocol, TypeVar, assert_never
@@ -111,8 +116,11 @@ def nodes_with_work(
 
 
 def _owners(machine: Machine, notices: Sequence[Any]) -> Iterator[NodeId]:
-    """The owners of affected runs. For a slot migration, all voters: any may have to fetch rows.
-    The same for results, answers of updates and values of streams: a client may wait at any.
+    """The nodes of an execution group that need to act on these notices.
+
+    New work for a run concerns only its owner. A slot migration concerns all voters, because any of
+    them may have to fetch rows. So do results, answers to updates and stream values, because a
+    client may be waiting for them on any node.
     """
     for notice in notices:
         kind = type(notice)

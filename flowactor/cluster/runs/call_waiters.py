@@ -1,4 +1,9 @@
-"""Requests that wait on this node for something to happen in a run."""
+"""Requests that wait on this node for something to happen in a run.
+
+A request waits for a subject, which is a string that names what it is interested in. For example, a
+client that has sent an update waits with the update's id as the subject, and is woken when an
+applied log entry answers that update. The constants below are the other subjects.
+"""
 
 from collections.abc import Sequence
 from typing import Final
@@ -18,15 +23,15 @@ from flowactor.machine.notices import (
 )
 
 ADVANCED: Final = "\0advanced"
-"""The subject of those who wait for any activation."""
+"""The subject for waiting until the run's next activation is committed."""
 WOKE: Final = "\0woke"
-"""The subject of those who wait for a dormant run to be loaded."""
+"""The subject for waiting until a dormant run is loaded."""
 STREAMS: Final = ""
 """The subject for all streams of a run. Other subjects are the ids of updates."""
 
 
 class CallWaiters:
-    """Waiters by run and subject. Waking is a hint: each of them then reads the state."""
+    """The waiting requests, by run and subject. A woken request must check the state again."""
 
     def __init__(self) -> None:
         self._runs: Final[dict[RunId, dict[str, dict[Promise[None], None]]]] = {}
@@ -47,7 +52,7 @@ class CallWaiters:
                 del self._runs[run_id]
 
     def notify(self, applied: Sequence[Notice]) -> None:
-        """Wake those whom an applied log entry concerns."""
+        """Wake the requests that are affected by the notices of an applied log entry."""
         if not self._runs:
             return
         for notice in applied:
@@ -66,7 +71,7 @@ class CallWaiters:
                 self._wake(notice.run_id, STREAMS)
 
     def wake_all(self) -> None:
-        """A snapshot has replaced the state, or hash slots have left."""
+        """Wake every request, after a snapshot has replaced the state or hash slots have left."""
         for run_id, subjects in self._runs.items():
             self._wake(run_id, *subjects)
 

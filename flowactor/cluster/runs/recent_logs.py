@@ -18,7 +18,10 @@ from flowactor.workflow.steps.calls import StepInfo, current_step
 
 
 class RecentLogs:
-    """A ring of strings in memory. It needs no lock, which interrupted workflow code could keep."""
+    """A ring buffer of log lines in memory.
+
+    It deliberately has no lock, because workflow code that is interrupted might never release it.
+    """
 
     def __init__(self, node: NodeId) -> None:
         self.node: Final = node

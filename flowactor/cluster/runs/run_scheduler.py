@@ -1,8 +1,9 @@
-"""Runs all run actors of a group in one task.
+"""Runs all run actors of a group in one Trio task.
 
-A run has no task of its own. An actor with mail is queued, and one wake-up gives a turn to every
-queued actor. Actors still fail independently: an error in an actor's turn or in one of its tasks
-ends only that actor.
+A run actor (``RunActor``) drives one run on this node. It has a mailbox, but no task of its own.
+When mail arrives, the actor is queued for a *turn*: a synchronous call in which it handles that
+mail. Actors still fail independently: an error in an actor's turn, or in a task that it has
+started, ends only that actor.
 
 Thousands of runs can have mail at once, for example after a failover. They get their turns in
 slices of ``PASS_SECONDS``, between which the node sends heartbeats and answers requests.
@@ -122,7 +123,7 @@ class _ScheduledActor:
         return False
 
     def cancel_steps(self) -> None:
-        """Cancel the steps while they can still get a task to wait for their bodies."""
+        """Cancel the steps while the nursery can still start tasks that wait for their bodies."""
         self._actor.cancel_steps()
 
     def stop(self) -> None:

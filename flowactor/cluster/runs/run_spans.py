@@ -1,7 +1,12 @@
-"""Describes the spans of runs, steps and messages.
+"""Builds the tracing spans of runs, steps and messages.
 
-Spans come from step bodies and from the applied log, never from workflow code. So neither a replay
-nor a standby makes any.
+Spans come from step bodies and from the applied log, never from workflow code. Replaying a run
+therefore creates no duplicate spans.
+
+A run can outlive a process, so its span is not kept open. It is recorded when the run closes, from
+the stored start and end times. Steps can refer to it before then, because span ids are derived from
+stable keys: the run id for a run, and the idempotency key and attempt number for a step. A
+``SpanPlan`` holds such a key together with the span's name, parent and attributes.
 """
 
 from collections.abc import Callable, Sequence
@@ -71,8 +76,10 @@ class RunSpans:
         return self._recorder is not None and is_tracing()
 
     def with_trace(self, body: B, request: Request) -> B:
-        """Copy the caller's trace to an operation that has a field ``trace``. Without one, a node
-        that makes spans begins a trace, so that the children of the run share it.
+        """Copy the caller's trace context to an operation that has a ``trace`` field.
+
+        If a run is started without a context and this node makes spans, a new trace begins here, so
+        that the run and its children share one trace.
         """
         operation: Any = body
         if start := getattr(operation, "start", None):
@@ -95,8 +102,11 @@ class RunSpans:
         seconds: float | None,
         ended: Callable[[], None],
     ) -> Outcome | None:
-        """``StepExecutor.run`` with a span. The body's thread creates it. Another process may be
-        killed or have no provider, so this node records the span for a body that may run in one.
+        """Call ``StepExecutor.run`` inside a span.
+
+        Normally the thread that runs the step's body creates the span. If the body may run in
+        another process, this node records the span instead, because that process may be killed or
+        may have no tracer provider.
         """
         attributes: dict[str, str | int] = {
             **self._identity(run),
@@ -171,8 +181,11 @@ class RunSpans:
         return EndedSpan(plan, at_ns, at_ns, attributes, None)
 
     def _reports(self, run: RunSummary) -> bool:
-        """True on the owner, or on the leader if there is none. Entries that are applied again
-        after a restart come before the announcement of this incarnation.
+        """True if this node is responsible for recording the run's spans.
+
+        Every replica applies each log entry, but only the run's owner records spans, or the leader
+        if the run has no owner. After a restart, a node applies old entries again. It records
+        nothing for them, because they precede the entry that announces its new incarnation.
         """
         known = self._group.machine.nodes.get(self._node)
         if known is None or known.incarnation != self._incarnation:
@@ -180,7 +193,11 @@ class RunSpans:
         return run.owner == self._node if run.owner else self._group.is_leader
 
     def _parent_of_steps(self, run: RunState | RunSummary, key: str) -> SpanPlan | TraceContext:
-        """A keyed actor never ends, so it has no span. Its steps are below the message's sender."""
+        """The parent span for the steps of a run, which is normally the run's own span.
+
+        A keyed actor never ends, so it has no span. Its steps use the trace context of the message
+        that it is handling.
+        """
         actor = self._group.machine.actors.active.get(run.run_id)
         if actor is None:
             return self._plan(run)
@@ -226,7 +243,10 @@ def _context_of(span: SpanPlan | TraceContext) -> TraceContext:
 
 
 def _span_name(action: object) -> str:
-    """Empty for messages and commands without a span. A child has the span of its run."""
+    """The span name for a message or command, or an empty string if it gets no span.
+
+    Starting a child needs no span, because the child run has its own.
+    """
     match action:
         case MarkPatch(name):
             return f"patch {name}"

@@ -60,7 +60,11 @@ def _call_of(definition: WorkflowDefinition, kind: str, name: str) -> tuple[Sign
 
 @lru_cache(256)
 def _type_of(signature: Signature) -> TypedInput:
-    """The schema of a nested model takes tens of milliseconds, during which workflows wait."""
+    """Describe a signature's input.
+
+    This is cached because building the schema of a nested model blocks workflows for tens of
+    milliseconds.
+    """
     return _input_of(signature, "")
 
 

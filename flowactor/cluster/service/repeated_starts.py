@@ -1,8 +1,9 @@
-"""Recognizes a repeated start whose payload differs from that of the first start.
+"""Recognizes a repeated start whose input is the same as before, but is encoded differently.
 
-The state machine knows no classes, so it only compares the digests of the two inputs. When it has
-refused a start, a node that has the classes decodes both inputs and compares them again
-(``same_input``). This also helps if only one of the two starts was encrypted.
+By default, starting a workflow id again with the same input returns the existing run. The state
+machine cannot decode the application's classes, so it compares only digests, and refuses the start
+if they differ. A node that has the classes then decodes both inputs and compares the values
+(``run_with_same_input``). This also helps if only one of the two starts was encrypted.
 """
 
 from attrs import evolve

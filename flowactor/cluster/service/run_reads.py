@@ -1,6 +1,7 @@
 """Handles requests that describe runs, list them, or read their histories.
 
-The handlers wait for a barrier and then let ``RunQueries`` read this node's own state.
+A handler first waits for a read barrier, which ensures that this replica has applied every write
+that was committed before the request. ``RunQueries`` then reads this node's own state.
 """
 
 from contextlib import suppress
@@ -52,7 +53,10 @@ async def describe(context: RequestContext, request: Request, body: DescribeRun)
 
 
 def _may_use_workers(context: RequestContext, run: RunSummary) -> bool:
-    """True if a running step may have a label. Without the run's code, any step may have one."""
+    """True if a running step may have a label (``on=``), which sends it to a worker.
+
+    A node that lacks the run's code cannot tell, and assumes that any step may have a label.
+    """
     machine = context.group.machine
     live = machine.runs.get(run.run_id)
     if live is None or machine.level < WORKERS:

@@ -1,4 +1,10 @@
-"""Handles requests about cluster variables. Each request goes through the variable's actor."""
+"""Handles requests about cluster variables. Each request goes through the variable's actor.
+
+To update a variable, a client reads it, computes a new value, and writes it with compare-and-set.
+Concurrent updaters would keep invalidating each other's reads, so ``begin_update`` and
+``end_update`` let them take turns. Turns only reduce conflicts: an updater that has waited too long
+proceeds anyway, and compare-and-set keeps the result correct.
+"""
 
 from functools import partial
 from typing import Final, get_args
@@ -37,7 +43,7 @@ OWN_TIMEOUT: Final = frozenset({WriteVariable, CompareAndSetVariable})
 _WAIT_SHARE: Final = 0.8
 """The share of a request's timeout that an updater may wait for its turn."""
 _ROWS_AT_ONCE: Final = 16
-"""A row comes with its value, which may be large."""
+"""How many rows a listing reads at a time. Each row includes its value, which may be large."""
 
 
 async def write(

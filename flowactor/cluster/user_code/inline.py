@@ -1,5 +1,7 @@
-"""The workflow side in the event loop of the engine, for simulations and mock clocks. It answers
-each request at once.
+"""Runs workflow code directly in the engine's event loop, instead of in a separate thread.
+
+Simulations and tests with a mock clock use this. Each request is answered before ``submit``
+returns.
 """
 
 from collections.abc import Callable, Hashable, Iterable

@@ -1,7 +1,11 @@
-"""Reports the fields that a reader has dropped or filled in, to the code that needs to know.
+"""Collects the differences between stored values and their current classes during decoding.
 
-A field that its class lacks may belong to newer code that has been rolled back, so it must survive
-when the value is written back. The reader therefore keeps it with its object (``kept_fields``).
+A class may have changed since a value was stored. The reader *fills in* a field that was added
+since, and *drops* a stored field that the class lacks. It reports both with the ``note_...``
+functions, and code that needs to know decodes inside ``with noting_differences()``.
+
+A dropped field may belong to newer code that has been rolled back, so it must survive when the
+value is written back. The reader therefore keeps it with its object (``kept_fields``).
 """
 
 import dataclasses

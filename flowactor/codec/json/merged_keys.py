@@ -1,7 +1,8 @@
-"""Finds keys of a JSON object that became one key of a dict, such as ``"1"`` and ``"01"``.
+"""Detects distinct JSON keys that become the same key when they are converted.
 
-The later entry would silently replace the earlier one. Pydantic converts the dicts inside a model
-itself, so the JSON is compared with the finished value.
+For example, reading ``{"1": "a", "01": "b"}`` as ``dict[int, str]`` would silently lose the first
+entry. This cannot be checked during the conversion, because Pydantic converts the dicts inside a
+model itself. So the JSON is compared with the finished value, to find dicts that have shrunk.
 """
 
 import sys

@@ -1,4 +1,9 @@
-"""Converts JSON to and from the wire form, without knowing the types of the values."""
+"""Converts JSON to and from the wire form, without knowing the types of the values.
+
+The wire form is the tree of lists, maps, scalars and tags that a payload's CBOR holds. An object
+that carries its class name is tag 27 there: ``27(["shop.Item", {"id": 1}])`` corresponds to the
+JSON ``{"$type": "shop.Item", "id": 1}``.
+"""
 
 import binascii
 from collections.abc import Mapping
@@ -72,7 +77,12 @@ def _typed_json(name: str, body: Any) -> dict[str, Any]:
 
 
 def _annotated_to_json(name: str, first: Any, rest: Any) -> Any:
-    """The first form, with what it lacks where JSON has a place for it."""
+    """Convert an annotated value (see ``payloads.forms``) to JSON.
+
+    ``first`` is the value in the original payload format, and ``rest`` holds what that format
+    cannot express, such as a time zone's name or additional fields. The two are merged where JSON
+    allows.
+    """
     if name == UNDECLARED:
         return to_json_form(rest)
     if first is NO_FIRST_FORM:

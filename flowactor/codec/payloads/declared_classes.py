@@ -1,8 +1,11 @@
-"""The classes that the program has declared as values. Only their code may run for a caller.
+"""Tracks which classes the program has declared as values.
+
+A client's payload can name any class, and building an object runs that class's code. To keep
+clients from running arbitrary code on a node, that is allowed only for declared classes.
 
 A class is declared if a type hint of a workflow, handler, step or promise names it, or if
 ``App(values=...)`` lists it. So are its subclasses, and the classes of its fields. Hints are
-resolved when the answer is first needed, because they may name classes that are defined later.
+resolved when they are first needed, because they may name classes that are defined later.
 """
 
 import sys
@@ -72,7 +75,7 @@ def note_sent(cls: type) -> None:
 
 
 def was_sent(cls: type) -> bool:
-    """True if the program itself passes such objects, as one with an embedded node can."""
+    """True if a client in this process has sent this class, for example to an embedded node."""
     return cls in _SENT
 
 

@@ -1,9 +1,12 @@
-"""Limits the work of converting a caller's value to its type.
+"""Limits the CPU time and memory spent on converting a client's value to its declared type.
 
-``input_shape`` bounds the value itself. But a union reads a part again for each member, an empty
-object may stand for many defaults, and a description of types applies to every item. So the readers
-count what they do in ``CALL.work``, which is None for a recorded value. A unit is about the work
-of reading one item.
+``input_shape`` limits the value itself, but a small value can still be expensive. Nested unions
+read the same part once for each member, an empty object may expand to many defaults, and one
+description of types applies to every item.
+
+The readers therefore charge their work to a budget, the ``InputWork`` in ``CALL.work``. One unit is
+about the work of reading one item. Values that are already recorded have no budget, so
+``CALL.work`` is None for them.
 """
 
 from typing import Any, Final
@@ -35,7 +38,7 @@ _OWN_HASH: Final = 2**60
 
 
 class WorkExceeded(BaseException):
-    """Ends the reading at once. A union or a validator would continue after an ``Exception``."""
+    """Aborts decoding. It is not an ``Exception``, which a union or a validator would catch."""
 
 
 class InputWork:
@@ -52,7 +55,11 @@ class InputWork:
         self._keys: dict[int, list[Any]] = {}
 
     def spend(self, units: int) -> None:
-        """Count work. The input is measured only once the allowance for any input is used up."""
+        """Charge work to the budget.
+
+        Every input gets ``WORK_MIN`` units. Only when those are used up is the input measured, and
+        the budget extended once in proportion to its size. Most inputs are thus never measured.
+        """
         self._left -= units
         if self._left < 0:
             if self._given is not None:
@@ -74,7 +81,10 @@ class InputWork:
             raise WorkExceeded(_TOO_MANY_FIELDS)
 
     def count_key(self, key: Any) -> Any:
-        """Return a key of a dict or an item of a set, unless too many others have its hash."""
+        """Return a key of a dict or an item of a set, unless too many others have its hash.
+
+        Many colliding hashes would make building the dict or set take quadratic time.
+        """
         kind = type(key)
         if kind is not str and kind is not bytes and (kind is not int or abs(key) > _OWN_HASH):
             others = self._keys.setdefault(hash(key), [])

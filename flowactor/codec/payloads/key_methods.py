@@ -1,8 +1,11 @@
-"""Recognizes a hand-written ``__hash__`` or ``__eq__`` that does no more than a generated one.
+"""Recognizes a hand-written ``__hash__`` or ``__eq__`` that only hashes or compares fields.
 
-A dict or a set cannot be built without calling these methods of its keys. A method that only hashes
-or compares fields has no side effects, so it may run for a caller even if its class is undeclared.
-The method's source is matched against a small grammar, and everything else is rejected.
+Decoding a client's value must not run the code of undeclared classes (see ``declared_classes``).
+But a dict or a set cannot be built without calling these two methods of its keys. A method is
+therefore allowed if its source matches a small grammar without side effects.
+
+For example, ``return hash((self.x, self.y))`` is accepted, and so is ``return isinstance(other,
+Point) and self.x == other.x``. ``return hash(self.key())`` is rejected.
 """
 
 import ast
@@ -119,7 +122,11 @@ class _Grammar:
         return self
 
     def _outcome_for_instances(self, node: ast.expr) -> bool | None:
-        """The result that proves ``other`` to be an instance. None for any other expression."""
+        """If ``node`` checks the type of ``other``, the result that proves it to be an instance.
+
+        That is True for ``isinstance(other, C)`` and False for ``type(other) is not C``. Returns
+        None if the expression is not such a check.
+        """
         text = ast.unparse(node)
         other = self.other
         for cls in self.classes:

@@ -1,4 +1,9 @@
-"""The rows that an application writes to the outbox."""
+"""The rows that an application writes to the outbox.
+
+The outbox is a set of tables in the application's own database. The application inserts a ``Start``
+or a ``Message`` in the same transaction as its other changes, and the relay delivers the row to the
+cluster after the commit. A transaction that is rolled back therefore sends nothing.
+"""
 
 import math
 from contextlib import suppress
@@ -19,10 +24,13 @@ ID_BYTES_MAX: Final = 1024
 IfRunning = Literal["attach", "refuse", "replace"]
 IfClosed = Literal["attach", "refuse", "replace", "retry"]
 CONFLICT: Final = "AlreadyExists: workflow id "
-"""Begins the column ``error`` of a start whose id belongs to another run."""
+"""The prefix of the ``error`` column for a start whose workflow id belongs to another run."""
 _POLICIES: Final = b"policies "
-"""Begins a line before the serialized call. The table cannot get new columns, and an older relay
-must refuse such a row, whereas it would ignore a new field of the call.
+"""The prefix of an optional line before the serialized call, as in ``policies attach,retry``.
+
+The line holds ``if_running`` and ``if_closed``. They are stored this way because the table cannot
+get new columns, and because an older relay must refuse such a row. It would silently ignore a new
+field inside the call.
 """
 
 
@@ -73,6 +81,7 @@ class Start:
             )
         data = call.in_current_context().to_shared_bytes()
         now = system.now()
+        # Check that the call can be read back, while the caller can still handle the error.
         fa.Call.from_bytes(data)
         if if_running is not None or if_closed is not None:
             running = _checked_policy("if_running", if_running, get_args(IfRunning))

@@ -1,7 +1,13 @@
 """The operations that carry messages to another group, and their answers back.
 
-Each may arrive late, twice or never. Like a client's request it has a reply, which the proposer
-finds by ``session``: a string that it never uses again. No session is stored.
+The messages from one run to one target form a ``Lane``, in which they are numbered. A round trip
+has three steps. First, ``Deliver`` is applied in the target's group. Second, its reply
+``Delivered`` says which messages were accepted or refused. Third, ``Settle`` records those answers
+in the sender's group. A lane's ``floor`` acknowledges the answers below that number, so that the
+target can forget them.
+
+Each operation may arrive late, twice or never. The proposer finds its reply by ``session``, which
+here is just a string that is never used again. No session is stored.
 """
 
 from bisect import bisect_right
@@ -88,7 +94,7 @@ class Settlement:
 @record(526)
 @frozen
 class Deliver:
-    """For the group of the targets. The reply is ``Delivered``."""
+    """Hands messages to the group of their targets. The reply is ``Delivered``."""
 
     needs = Role.NODE
     level = MESSAGES
@@ -110,7 +116,7 @@ class Delivered:
 @record(528)
 @frozen
 class Settle:
-    """For the group of the senders."""
+    """Records the targets' answers in the group of the senders."""
 
     sequence = 0
 

@@ -1,7 +1,11 @@
 """The hash slots that a group serves.
 
-They are checked when an operation is applied, so a stale router cannot start a run in two groups or
-change a variable that has moved.
+Every workflow id and variable name hashes to a slot, and at most one Raft group serves a slot at a
+time. When a slot moves, it goes from ``SERVED`` through ``LEAVING`` to ``AWAY`` in the source
+group, and from ``AWAY`` through ``ARRIVING`` to ``SERVED`` in the target group.
+
+The slot is checked when an operation is applied, so a router with outdated information cannot start
+a run in two groups or change a variable that has moved.
 """
 
 import enum

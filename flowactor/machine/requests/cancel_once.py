@@ -1,4 +1,9 @@
-"""Cancel a run with a request that is safe to repeat. Since level 8."""
+"""Cancel a run with a request that is safe to repeat. Since level 8.
+
+Suppose that a sender cancels a workflow id, loses the reply, and sends the request again. By then,
+the id may belong to a new run, which must not be cancelled. So the group remembers the id of each
+cancellation, together with the run that it reached.
+"""
 
 from attrs import frozen
 

@@ -1,4 +1,9 @@
-"""Import a closed run. ``client.imports`` cuts it into pieces, and a node has checked each."""
+"""The replicated operation that imports a closed run from an export.
+
+A history can be too large for one log entry, so ``client.imports`` sends it in pieces. A node
+validates each piece before proposing it. Each reply tells the client how many rows the group has,
+so repeating a piece is harmless. The run becomes visible only with the last piece.
+"""
 
 from attrs import frozen
 
@@ -78,7 +83,7 @@ class ImportRun:
         return Received(imports.rows_of(run_id))
 
     def _instead(self, state: MachineState) -> Reply | None:
-        """The reply if one of its ids is taken. An import never changes a run that is there."""
+        """The reply if the run id or workflow id is taken. An existing run is never changed."""
         name = self.workflow_id
         if run := state.live.find("", self.run_id):
             own = (name, self.workflow_type, self.started_ns, self.position)
@@ -100,6 +105,7 @@ class ImportRun:
         return None
 
     def _busy(self, state: MachineState) -> Rejected | None:
+        """Refuse the piece if too many imports are unfinished, or another has this run id."""
         begun = state.imports.unfinished.get(self.run_id)
         if begun is None and len(state.imports.unfinished) >= IMPORTS_UNFINISHED_MAX:
             why = f"{IMPORTS_UNFINISHED_MAX} imports are unfinished: finish them"

@@ -1,4 +1,9 @@
-"""Signal a run."""
+"""The replicated operation that sends a signal to a run.
+
+A signal is a one-way message: the operation succeeds as soon as the signal is in the run's inbox. A
+sender can give the signal an id, so that sending it again has no effect. Accepted ids are
+remembered in ``interaction.signal_ids``.
+"""
 
 from typing import TYPE_CHECKING
 
@@ -46,7 +51,7 @@ class SignalRun:
 
     @property
     def level(self) -> int:
-        """The lowest level of a node that can answer."""
+        """The lowest feature level that a node needs in order to handle this request."""
         if self.fingerprint:
             return FINGERPRINTS
         return REPEATABLE_SIGNALS if self.id else 1 if self.start is None else UPDATES

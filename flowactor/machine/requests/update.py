@@ -1,4 +1,10 @@
-"""Update a run."""
+"""The replicated operation that sends an update to a run.
+
+An update is a call to a handler of the run, whose answer the caller waits for. This operation
+records the update as pending and puts it in the run's inbox. The run answers later, with an
+``AnswerUpdate`` command. The update's id makes retries safe: an id that is pending or already
+answered is not delivered again.
+"""
 
 from attrs import frozen
 
@@ -47,7 +53,7 @@ class UpdateRun:
 
     @property
     def level(self) -> int:
-        """The lowest level of a node that can answer."""
+        """The lowest feature level that a node needs in order to handle this request."""
         return FINGERPRINTS if self.fingerprint else UPDATES
 
     def apply(self, state: MachineState, cause: bytes = b"") -> Reply:
@@ -87,7 +93,11 @@ class UpdateRun:
 def same_update(
     run_id: str, update_id: str, name: str, fingerprint: bytes, known: PendingUpdate | AnswerUpdate
 ) -> Done | Rejected:
-    """The reply to an update whose id is known."""
+    """The reply to an update whose id was used before.
+
+    A retry of the same update succeeds without effect. Reusing the id for another handler, or with
+    a conflicting fingerprint of the arguments, is rejected.
+    """
     if known.name == name:
         if contradict(known.fingerprint, fingerprint):
             return KEY_REUSED

@@ -1,5 +1,11 @@
 """Two counters of a run that its next activation resets. Since level 2.
 
+``RefusedEnds`` counts how often the run could not end because new signals had arrived. At a limit,
+further signals must wait, so that they cannot keep the run open forever.
+
+``Suspicion`` rises when a node's process dies while the run's code is executing. It identifies a
+run that keeps crashing nodes (see ``limits.SUSPICION_MAX``).
+
 A counter at 0 has no row and is left out of the digest. Groups at level 1 therefore have the same
 rows and digests as in the first release.
 """

@@ -23,6 +23,8 @@ class Timers:
 
     def __init__(self, due: DueQueue) -> None:
         self._due: Final = due
+        # The timers that have changed since the last ``take_writes``, and whether each had a row
+        # then. A timer that is armed and disarmed in between needs no write at all.
         self._had_row: Final[dict[tuple[RunId, TimerKey], bool]] = {}
 
     def arm(self, run: RunState, key: TimerKey, due_ns: int) -> None:

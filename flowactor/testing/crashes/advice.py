@@ -1,4 +1,10 @@
-"""The fixes that reports suggest, in the terms of the system that runs the code."""
+"""The fixes that the crash test suggests in its reports.
+
+The right fix depends on the system that runs the code. For example, a step can recognize a repeated
+attempt by its idempotency key, whereas a Celery task needs ``self.request.id``. The end of this
+file defines an ``Advice`` for each kind of code, and each ``for_...`` method words the fixes for
+one kind of finding.
+"""
 
 import re
 from collections.abc import Sequence
@@ -30,13 +36,13 @@ _EXPIRING_LOCK: Final = (
 
 
 def may_repeat(what: str) -> str:
-    """How to excuse a repetition."""
+    """Tell the user how to mark a repeated effect as harmless."""
     marker = f'@pytest.mark.crash_test(may_repeat=["{what}"])'
     return f"if a repetition is harmless, mark the test with {marker}"
 
 
 def ignore(columns: Sequence[str]) -> str:
-    """How to excuse a difference."""
+    """Tell the user how to mark differences in these columns as harmless."""
     names = ", ".join(f'"{each}"' for each in columns)
     marker = f"@pytest.mark.crash_test(ignore=[{names}])"
     return f"if the difference is harmless, mark the test with {marker}"
@@ -65,7 +71,11 @@ class Advice:
     def for_loss(
         self, crashed_after: str, message: Effect | None, lock: LockKind
     ) -> tuple[str, ...]:
-        """For work that the retry does not do, which may include a message."""
+        """The fixes for work that is lost because the retry skips it.
+
+        If the lost work includes a ``message``, the fix may cause that message to be sent twice, so
+        the advice covers the repetition too.
+        """
         fix = (
             "the retry no longer finds the file. Remove or rename it last"
             if crashed_after.startswith(("removing", "renaming"))
@@ -114,8 +124,10 @@ class Advice:
         return ("write a temporary file, and rename it when it is complete",)
 
     def for_store(self, name: str, gain: int, columns: Sequence[str] = ()) -> tuple[str, ...]:
-        """For a table or a file that a repetition has changed, so that it has ``gain`` more rows
-        than it should, or other values in these columns.
+        """The fixes for a table, file or other store whose contents a retry has left wrong.
+
+        ``gain`` is the number of surplus rows, and is negative if rows are missing. ``columns`` are
+        the columns whose values differ.
         """
         if gain < 0:
             fix = (
@@ -143,7 +155,7 @@ STEP: Final = Advice(
     "put @once (Django) or @db.once (SQLAlchemy) below @fa.step, or ",
 )
 AT_MOST_ONCE: Final = evolve(STEP)
-"""Marks a step that is never repeated."""
+"""The same advice as ``STEP``, as a separate object that marks a step that is never repeated."""
 CELERY_TASK: Final = Advice(
     "task",
     "a stable id (of the record, or self.request.id)",

@@ -1,8 +1,12 @@
-"""Ranks findings, and keeps the file of those that a project already knows.
+"""Ranks the crash test's findings, and maintains the file of known findings.
 
-Each line of the file has a key and, after a tab, a test that shows the finding. A key names the
-step and the damage, but no line and no test, so it survives edits and new tests of a known fault.
-It also survives when a transaction gains a table, as a cascade does with each new foreign key.
+A finding is a problem that a crash has revealed, such as lost or repeated work. ``--crash-record``
+saves the current findings in ``crash-findings.txt``, after which only new findings fail a test.
+
+Each line of the file has a key, a tab, and a test that shows the finding. The key names the step
+and the damage, but no source line or test, so it still matches after the code is edited or tests
+are added. It also still matches when a transaction writes to one more table, as a cascading delete
+does with each new foreign key.
 """
 
 import re
@@ -18,7 +22,7 @@ LOST: Final = "lost"
 REPEATED: Final = "repeated"
 UNTESTED: Final = "untested"
 NOTE: Final = "note"
-"""It cannot happen with the project's settings, so it does not fail a test."""
+"""A finding that cannot happen with the project's settings, and so does not fail a test."""
 KINDS: Final = (LOST, REPEATED, UNTESTED, NOTE)
 _HEADER: Final = "# Known findings of flowactor's crash test. Update them with --crash-record.\n"
 _KEY: Final = re.compile(
@@ -55,7 +59,7 @@ def key_of(kind: str, what: str) -> str:
 
 
 class KnownFindings:
-    """The entries of the file in a directory, as the test of each key."""
+    """The contents of the findings file in ``root``: each key, with a test that shows it."""
 
     def __init__(self, root: Path) -> None:
         self.path: Final = root / FILE
@@ -75,7 +79,7 @@ class KnownFindings:
                 )
 
     def has(self, finding: Finding) -> bool:
-        """True if the finding does not fail its test."""
+        """True if all keys of the finding are recorded, in which case it does not fail its test."""
         return bool(finding.keys) and all(
             any(finding.matches(key, recorded) for recorded in self._tests) for key in finding.keys
         )

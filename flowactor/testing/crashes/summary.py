@@ -1,4 +1,12 @@
-"""The end of pytest's output. Under pytest-xdist, the controller adds up the workers' reports."""
+"""Prints the "crash test" section at the end of pytest's output.
+
+Each test attaches a ``Result`` to its pytest report, and ``Summary`` collects the results from the
+reports. This also works under pytest-xdist, whose controller receives only the workers' reports.
+
+A finding is a problem that a crash has revealed. Known findings were saved earlier with
+``--crash-record``. The summary lists the new findings, the known findings that no longer occur, and
+everything that could not be checked.
+"""
 
 from collections import Counter
 from typing import Any, Final
@@ -48,7 +56,7 @@ def relative(config: pytest.Config, text: str) -> str:
 
 
 class Summary:
-    """The hooks."""
+    """The pytest hooks that collect the results and print the summary."""
 
     def __init__(self, config: pytest.Config, known: KnownFindings) -> None:
         self._config: Final = config
@@ -78,7 +86,11 @@ class Summary:
             self._recorded = self._known.write(self._findings, self._gone)
 
     def _was_examined(self, test: str) -> bool:
-        """Also true for a test that no longer exists."""
+        """True if this session can tell whether the known findings of ``test`` still occur.
+
+        It can if all crash points of the test were tried, or if the test no longer exists. A test
+        counts as removed if its file is gone, or if the file ran unfiltered without that test.
+        """
         if test in self._ran:
             return test in self._results and self._results[test].is_complete
         file = test.partition("::")[0]
@@ -120,7 +132,7 @@ class Summary:
         say(", ".join(parts), yellow=not points["tested"])
 
     def _notes(self, results: dict[str, Result], steps: set[str]) -> list[str]:
-        """Each note once, with the first test that has it."""
+        """List each note once. A note about particular tests names the first of them."""
         tests: dict[str, list[str]] = {}
         for test, result in results.items():
             for note in result.notes:

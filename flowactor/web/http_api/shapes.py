@@ -1,4 +1,4 @@
-"""The schemas of the API's own responses."""
+"""JSON Schemas for the HTTP API's responses that are the same for every app."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -15,7 +15,10 @@ _MAP: Final[Schema] = {"type": "object", "additionalProperties": True}
 
 
 def named(name: str) -> Schema:
-    """Refer to a schema of ``SHAPES``. No class of an app has a dot in its name."""
+    """A reference to a schema in ``SHAPES``.
+
+    The prefix ``flowactor.`` prevents clashes with the app's classes, whose names contain no dot.
+    """
     return {"$ref": f"{PREFIX}flowactor.{name}"}
 
 
@@ -37,7 +40,7 @@ def _status(*statuses: RunStatus) -> Schema:
 
 
 def ended(result: Schema) -> Schema:
-    """A closed run. Only a completed one has a result."""
+    """The schema of a closed run. Its ``result`` is null unless the run has completed."""
     others = (each for each in RunStatus if not each.is_open and each is not RunStatus.COMPLETED)
     common = {"id": STRING, "run_id": STRING, "reason": STRING}
     failure = _or_null(named("Failure"))

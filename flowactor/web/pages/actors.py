@@ -40,6 +40,7 @@ async def show(visit: Visit) -> Response:
     for name, _, count in (await RunFilter(kind=ACTORS).select(visit, kinds).page(0)).counts:
         sizes[name] += count
     found = SelectedRuns((), (), is_exact=True)
+    # If the user has not chosen a type, show the first type that has matching actors.
     for name in [wanted.type] if wanted.type else sorted(sizes):
         found = await _page(visit, kinds, evolve(wanted, type=name), after)
         if found.total:
@@ -73,7 +74,12 @@ async def show(visit: Visit) -> Response:
 async def _page(
     visit: Visit, kinds: Kinds, wanted: RunFilter, after: ListPlace | None
 ) -> SelectedRuns:
-    """A list is ordered by id only if it has a prefix. Without one, its total is exact and free."""
+    """Read one page of actors in key order, with one extra row to detect a next page.
+
+    A listing is ordered by id only if it has an id prefix, so the type serves as the prefix when no
+    key was given. The total then comes from a second query without a prefix, for which the count is
+    exact and cheap.
+    """
     if wanted.key:
         return await wanted.select(visit, kinds).page(ROWS + 1, after=after)
     by_key = wanted.select(visit, kinds, id_prefix=f"{wanted.type}/")

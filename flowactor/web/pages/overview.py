@@ -41,7 +41,7 @@ _ERRORS_SHOWN: Final = 10
 _TREND: Final = timedelta(minutes=5)
 """The change in the number of open runs is shown for this period, whichever period is chosen."""
 _ANSWER_SECONDS: Final = 5.0
-"""How long the page waits for each of its parts. It is needed most when something is down."""
+"""The timeout for each part of the page, which must still load when some nodes are down."""
 
 
 @frozen
@@ -168,9 +168,11 @@ def _startable(visit: Visit, view: ClusterView) -> list[str]:
 
 
 def _figures(period: Period, start: datetime, runs: RunStatistics) -> dict[str, Any]:
+    """The template's values for the charts and for the tables of types, tasks and errors."""
     ended = {"failed": runs.failed, "stopped": runs.stopped, "completed": runs.completed}
     active = [each for each in runs.types if each.started or each.completed or each.failed]
     tasks = task_rows(runs.open_tasks, runs.tasks)
+    # Django tasks share one workflow type, and are listed by task name instead.
     if tasks:
         active = [each for each in active if each.workflow_type != TASK_TYPE]
     series = (runs.started, runs.completed, runs.failed, runs.stopped)

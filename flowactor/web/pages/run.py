@@ -113,7 +113,11 @@ def _handle(visit: Visit) -> WorkflowHandle[Any]:
 
 
 def _said(visit: Visit, run: RunView) -> str:
-    """The message about an action that has redirected back to this page."""
+    """The confirmation of an action that has redirected back to this page.
+
+    It is encoded in the query parameter ``did``. For example, ``pause:1`` means that the run was
+    paused, and ``pause:`` means that the action changed nothing.
+    """
     name, _, changed = visit.asked("did").partition(":")
     if not name:
         return ""
@@ -196,8 +200,10 @@ def fork_action(ended: Ended, history: DisplayRows, repair: str = "") -> Action:
 
 
 async def _parent_warning(visit: Visit, run: RunView) -> tuple[str, str, str] | None:
-    """The ids of the parent that has received the run's failure, and what that means for a retry.
-    A fork has the same parent as its origin.
+    """Warn that retrying a child will not change the outcome that its parent has received.
+
+    Returns the parent's workflow id, its run id and the warning, or None if no warning is needed.
+    For a fork, the parent is that of the original run.
     """
     if run.status is RunStatus.COMPLETED or not FORK.fits(run):
         return None

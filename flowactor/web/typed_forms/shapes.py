@@ -1,4 +1,11 @@
-"""Simplifies a JSON Schema to the alternatives among which the user of a form can choose."""
+"""Simplifies a JSON Schema to the alternatives among which the user of a form can choose.
+
+For example, the schema of ``date | str | None`` becomes a nullable ``ValueShape`` with two members.
+Both members are strings in JSON, so the shape is *ambiguous*, and the submitted value must say
+which member the user chose: ``{"$type": "date", "$value": "2030-01-31"}``.
+
+The keywords ``x-wrapper`` and ``x-in-union`` are notes that this module adds to schemas.
+"""
 
 import json
 import re
@@ -23,13 +30,13 @@ _WRAPPERS: Final = {
     "uuid": "UUID",
     "decimal": "Decimal",
 }
-"""Without its type, such a string would stay a string in ``date | str``."""
+"""The ``"$type"`` for each string format. Without it, ``date | str`` would read a date as a str."""
 _IN_UNION: Final = "x-in-union"
 """Marks the items of a collection in a union. They tell ``list[Cat]`` from ``list[Dog]``."""
 _ITEMS: Final = ("items", "additionalProperties")
 _TYPE_NAMES: Final = {"array": "list", "object": "dict", "number": "float"}
 _REFERENCES_MAX: Final = 16
-"""A type alias may refer to itself."""
+"""Limits how deeply references are followed, because a type alias may refer to itself."""
 
 
 @frozen

@@ -1,4 +1,10 @@
-"""asyncpg: its connections, and the prepared statements that SQLAlchemy uses."""
+"""Lets the crash test observe asyncpg's connections and prepared statements.
+
+SQLAlchemy uses the prepared statements. Each statement is handed to ``sql.statements``, which has
+the logic that all drivers share. That logic is synchronous, so it cannot await the rollback with
+which it simulates a crash. It appends the rollback to a list (``undone``) instead, and the async
+wrapper sends it at the next opportunity (``catch_up``).
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -32,20 +38,22 @@ def _read(host: str, port: Any, given: Any) -> dict[str, Any]:
 
 
 def _store(db: Any, _is_private: bool) -> Store:
-    """The driver has no public names for the parameters of a connection."""
+    """Describe the connection's database. asyncpg has its address only in private attributes."""
     address, given = db._addr, db._params  # noqa: SLF001
     host, port = address.split("/.s.PGSQL.") if isinstance(address, str) else address
     return Store(postgres.identity(host, port, given.database), partial(_read, host, port, given))
 
 
 async def _execute_all(db: Any, statements: list[str]) -> None:
-    """Send the observer's own statements, which it has decided on in plain code."""
+    """Send the queued rollbacks, without observing them as effects of the user's code."""
     with covered():
         while statements:
             await db.execute(statements.pop())
 
 
 def _observing(describe: Callable[..., tuple[Any, str]]) -> Callable[[Any], Any]:
+    """Make a decorator for a method. ``describe`` maps its arguments to (connection, SQL)."""
+
     def wrap(original: Callable[..., Any]) -> Callable[..., Any]:
         async def observed(*args: Any, **kwargs: Any) -> Any:
             if (attempt := current_attempt()) is None:

@@ -1,4 +1,9 @@
-"""Reads a PostgreSQL database with statements that return only text, so any driver will do."""
+"""Reads all tables of a PostgreSQL database, so that the crash test can compare their contents.
+
+The queries return text, so that they work with every driver. Serial keys, and the foreign keys that
+refer to them, are masked: a rolled-back insert still uses up a sequence value, so these ids can
+differ after a crash even if the code is correct.
+"""
 
 import json
 import re
@@ -8,6 +13,8 @@ from typing import Any, Final
 from flowactor.testing.crashes.hosts import is_local
 from flowactor.testing.crashes.observers import sql
 
+# For each table: its name, its schema, its quoted full name, its masked columns as JSON, and
+# whether this user can read all of its rows.
 _TABLES: Final = """
     WITH serial AS (
         SELECT attrelid, attnum FROM pg_attribute
@@ -41,7 +48,10 @@ def identity(host: str, port: int | str, database: str) -> Hashable:
 
 
 def read_tables(query: Callable[[str], Sequence[Sequence[str]]]) -> dict[str, Any]:
-    """All tables. Serial keys, and the foreign keys that refer to them, are left out."""
+    """Return the rows of each table, or None for a table that cannot be read completely.
+
+    The result also has an entry for each used sequence, with the range of its values so far.
+    """
     found = [each for each in query(_TABLES) if not each[0].startswith(sql.OWN_TABLES)]
     listed = [each for each in found if each[4] == "true"]
     selects = [

@@ -1,4 +1,9 @@
-"""psycopg 3, plain and async. Its own statements go through libpq, which both kinds share."""
+"""Lets the crash test observe the SQL statements that are sent through psycopg 3.
+
+Each statement is handed to ``sql.statements``, which has the logic that all drivers share. The
+observer sends its own queries and rollbacks directly through libpq (``pgconn``), which works
+without ``await`` on both sync and async connections.
+"""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, closing, nullcontext
@@ -57,7 +62,7 @@ def _copy(attempt: ObservedAttempt, cursor: Any, statement: Any, *_: Any, **__: 
 
 
 def _commanding(command: Callable[..., Any]) -> Callable[..., Any]:
-    """All commits, rollbacks and savepoints of both kinds of connection pass this generator."""
+    """Wrap the generator through which psycopg sends all commits, rollbacks and savepoints."""
 
     def observed(db: Any, text: Any, *args: Any, **kwargs: Any) -> Any:
         attempt = current_attempt()

@@ -1,4 +1,9 @@
-"""psycopg2. Its classes cannot be patched, so ``connect`` creates subclasses."""
+"""Lets the crash test observe the SQL statements that are sent through psycopg2.
+
+psycopg2's connection and cursor are C classes, whose methods cannot be patched. So ``connect`` is
+replaced with a function that uses subclasses, combined with any factory that the user passes. The
+subclasses hand each statement to ``sql.statements``, which has the logic that all drivers share.
+"""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, closing, nullcontext
@@ -41,6 +46,7 @@ def _undo(db: Any, text: str) -> None:
 
 
 def _observed(db: Any, text: Any) -> AbstractContextManager[None]:
+    """A context manager around one statement. It does nothing outside an observed attempt."""
     if (attempt := current_attempt()) is None or db.closed:
         return nullcontext()
     if not isinstance(text, str):
@@ -57,6 +63,7 @@ def _observed(db: Any, text: Any) -> AbstractContextManager[None]:
 
 @cache
 def _connection_class() -> type:
+    """Build the observing subclasses. This happens on first use, because psycopg2 is optional."""
     extensions: Any = import_module("psycopg2.extensions")
 
     def executing(name: str, text_of: Callable[..., Any]) -> Callable[..., Any]:

@@ -1,4 +1,10 @@
-"""redis-py: the plain and the async client, and their pipelines."""
+"""Lets the crash test observe redis-py: the sync and async clients, and their pipelines.
+
+Each command or pipeline that writes is reported as an ``Effect``. The effect includes a function
+that reads the whole database as a table, so that its contents can be compared with and without a
+crash. Keys that look like locks are noted too, because a crashed attempt's lock can block its
+retry.
+"""
 
 import re
 from collections.abc import Callable, Iterator, Sequence
@@ -21,6 +27,7 @@ _OPTIONS: Final = ("host", "port", "db", "username", "password")
 
 
 def _commands(client: Any, commands: Sequence[Sequence[Any]]) -> Effect | None:
+    """Describe the commands as one effect, or return None if they only read."""
     names = [x[0].decode() if isinstance(x[0], bytes) else str(x[0]) for x in commands]
     writes = [name.upper() for name in names if not _READS.fullmatch(name.upper())]
     if not writes:
@@ -37,7 +44,7 @@ def _commands(client: Any, commands: Sequence[Sequence[Any]]) -> Effect | None:
 
 
 def _connect(pool: Any) -> Any:
-    """Use a new connection, which needs no event loop and does not decode."""
+    """Open a separate sync connection to the pool's server, which returns raw bytes."""
     redis = import_module("redis")
     given = pool.connection_kwargs
     options = {name: given[name] for name in _OPTIONS if name in given}
@@ -59,6 +66,7 @@ def _locking(attempt: ObservedAttempt, client: Any, *args: Any, **_: Any) -> Ite
 
 
 def _release(pool: Any, key: Any, only_expiring: bool) -> bool:
+    """Delete a lock. With ``only_expiring``, keep a lock without a timeout and return False."""
     with _connect(pool) as client:
         if only_expiring and client.pttl(key) == -1:
             return False
@@ -74,7 +82,11 @@ def _read(pool: Any) -> dict[str, list[dict[str, Any]]]:
 
 
 def _rows(client: Any, key: bytes) -> list[dict[str, Any]]:
-    """Each key has a column of its own, so that a generated value hides no other key."""
+    """Represent a key as table rows, with one row for each of its elements.
+
+    The column is named after the key, with ids masked: ``order:17`` becomes ``order:*``. Keys get
+    separate columns so that ignoring a generated value in one key does not hide changes in others.
+    """
     kind = client.type(key).decode()
     readers: dict[str, Callable[[], Any]] = {
         "string": lambda: [client.get(key)],

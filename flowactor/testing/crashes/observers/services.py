@@ -1,4 +1,8 @@
-"""Libraries that play a service in the test's process: moto, botocore's ``Stubber``, mongomock."""
+"""Observes libraries that fake a service in the test's process.
+
+These are moto and botocore's ``Stubber`` for AWS, and mongomock for MongoDB. Their calls never
+reach the network, so the crash test would otherwise not see them as side effects.
+"""
 
 from collections.abc import Callable
 from functools import partial
@@ -19,7 +23,10 @@ _MONGO_WRITES: Final = (
 
 
 def _calling_aws(original: Callable[..., Any]) -> Callable[..., Any]:
-    """A request that reaches a server is an effect of its own, so this call then does not count."""
+    """Wrap botocore's API call, so that it is observed like a call of a mock.
+
+    If the request reaches a real server, the request is the effect, and this call is not counted.
+    """
 
     def called(client: Any, operation: str, parameters: dict[str, Any]) -> Any:
         method = import_module("botocore").xform_name(operation)

@@ -1,4 +1,10 @@
-"""Notices writes to sockets that no other observer accounts for."""
+"""Notices writes to sockets that no other observer accounts for.
+
+This is the fallback for libraries that the crash test does not know. A step's write to such a
+socket counts as an effect whose outcome cannot be checked. A write by a library's background thread
+belongs to no step, and is only reported as unobserved. While another observer is handling a call,
+``IS_COVERED`` is set, so that its writes are not counted twice.
+"""
 
 import socket
 import sys
@@ -53,7 +59,7 @@ def _background_library() -> str:
 
 
 def _peer_of(own: socket.socket, args: tuple[Any, ...]) -> Any:
-    """Empty for the pair of sockets that wakes an event loop."""
+    """The destination of a write. It is empty for the socket pair that wakes an event loop."""
     with suppress(OSError):
         return own.getpeername()
     return args[-1] if args and isinstance(args[-1], tuple | str) else None
