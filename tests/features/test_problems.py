@@ -319,7 +319,12 @@ async def test_counters_start_at_zero(autojump_clock, tmp_path, monkeypatch):
         await trio.sleep(1)
         samples = (await scrape(c.node(1))).samples
     counters = {name for name, metric in CATALOG.items() if metric.kind == "counter"}
-    assert counters - {name for name, _ in samples} == {"flowactor_patches_total"}
+    # The names of patches and of Django tasks are not known in advance.
+    assert counters - {name for name, _ in samples} == {
+        "flowactor_patches_total",
+        "flowactor_task_attempts_total",
+        "flowactor_task_runs_closed_total",
+    }
     for name, labels in {
         "runs_started": {"type": "Shipment"},
         "runs_closed": {"status": "failed", "type": "Shipment"},
