@@ -1,5 +1,9 @@
 """Deletes the blobs that no kept backup refers to. In any doubt, it deletes nothing and says why.
 
+A *blob* is a large value in an external store, of which the cluster keeps only a reference. A
+backup's *cut* is the instant that it captures. A restore gives a cluster a new id but keeps its
+*origin*, and the clusters that it was restored from are its *ancestors*.
+
 Next to the blobs, a store has these objects::
 
     owner               the cluster that has taken over the store, and the location of its backups
@@ -158,7 +162,9 @@ class BlobCollector:
         self._takes_over: Final = takes_over
         self._ancestors: Final = ancestors
         self._announced: Final = {store: Announcement(store, token) for store in stores}
+        # Each store's own time at ``begin``, or the error that ``begin`` got from it.
         self._began: Final[dict[Store, int | FlowactorError]] = {}
+        # The names of the backups that ``_needed_here`` has listed.
         self._counted: frozenset[str] = frozenset()
 
     def begin(self) -> None:
@@ -324,6 +330,7 @@ class BlobCollector:
     ) -> tuple[list[StoredObject], str]:
         """Return the blobs that this cluster may delete, and why an owner could delete more."""
         own = {author_tag(new.origin, new.cluster)}
+        # The empty tag is for blobs that were not written by a node.
         inherited = {"", *(author_tag(new.origin, each) for each in self._ancestors)}
         authors = [author_of(found.key) for found in blobs]
         allowed = own | inherited if is_owner else own

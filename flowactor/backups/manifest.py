@@ -1,5 +1,8 @@
 """The manifest of a backup, and the names of its objects.
 
+A backup captures all Raft groups at one instant, its *cut*. For each group it has a copy of the
+state file, and the log entries that bring this copy up to the cut.
+
 ::
 
     NAME/group-1/state-000000      the copy of the group's state file, in parts

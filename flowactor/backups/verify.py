@@ -158,6 +158,9 @@ def check_keys(store: Store, backups: Iterable[Backup], ring: KeyRing) -> None:
 
 
 def _stored_data(store: Store, backup: Backup) -> Iterator[bytes]:
+    """Yield the data that may contain *envelopes*, which are sealed values that begin with
+    ``HEAD``: all log entries, and the SQLite values that have these bytes.
+    """
     if backup.keys == ():
         return
     for copy in backup.groups:

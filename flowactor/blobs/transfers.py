@@ -111,6 +111,8 @@ class Upload:
     def _queue_chunk(self) -> None:
         content = bytes(self._content)
         self._content.clear()
+        # Every reference contains a key. ``_tail`` is the end of the previous chunk, in case a key
+        # lies across the boundary.
         if _KEY.search(content) or _KEY.search(self._tail + content[:_KEY_BYTES]):
             raise InvalidInput(
                 "a blob cannot contain a reference to another blob, because backups would not see"

@@ -4,6 +4,11 @@ everyone else why it is refused.
 A node that was down learns only here that it was removed from the cluster meanwhile, or that its
 data directory is an old copy. A removal is final and applies to one data directory. So any node
 that has applied it may report it, even if its own log is far behind.
+
+Both sides first send a ``Hello``, whose optional fields are read with ``facts_of``. A worker
+connects as a client that has the field ``WORKER_FACT``. The caller's ``Account`` comes from its
+token, or else from its TLS certificate (``certified``). ``EVERYTHING`` is the account with all
+rights.
 """
 
 from collections.abc import Callable

@@ -10,6 +10,10 @@ A node stops in these stages:
 
 What it cannot hand over in time is left as after a crash. Leadership goes only to a voter that has
 caught up, and the transfer is tried once, because it blocks proposals.
+
+Stage 1 is ``announce_drain``, whose ``FinishSteps`` sets the node's ``is_finishing`` in the group's
+state. ``hand_over`` does the rest, and its ``DrainNode`` sets ``draining``. A proposal can be lost,
+so both are repeated until the state shows them.
 """
 
 from collections.abc import Callable, Iterable

@@ -1,5 +1,10 @@
 """Finds what a tool has changed in an agent's ``deps``, and repeats the change in a later attempt.
 
+In pydantic-ai, ``deps`` is the user's object that every tool receives. A retry skips the tool calls
+that were recorded, so their changes to it would be lost. For example, ``deps.cart.append(x)`` on a
+list of two items is recorded as ``"extend"`` at the path ``("cart",)``, with the payload
+``(2, [x])``.
+
 Only data is compared. An object that holds something else, such as a client with its connections,
 is neither compared nor restored.
 

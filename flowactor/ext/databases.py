@@ -1,5 +1,9 @@
 """What both integrations must know about each kind of database.
 
+The integrations are Django and SQLAlchemy. The *outbox* holds starts and messages in the
+application's database, and the *relay* delivers them to the cluster. A ``once`` step commits its
+writes and its result in one transaction.
+
 **MySQL and MariaDB.** InnoDB locks every row that an UPDATE or a DELETE looks at, and scans a small
 table even if it is given primary keys. It would then wait for the uncommitted rows of other
 transactions. So the relay reads without locks at READ COMMITTED, forces the index in an UPDATE, and
@@ -140,6 +144,7 @@ class SessionSettings:
     def __init__(self, query: Query) -> None:
         self.is_changed = False
         self._query: Final = query
+        # The value to restore for each setting. None stands for its default.
         self._before: dict[str, str | None] = {}
 
     def remember(self) -> None:
@@ -170,6 +175,8 @@ class SessionSettings:
         name gets its default back.
         """
         now = self._read([*self._before, "synchronous_commit"])
+        # Set each one twice: the old value for the session, then the step's value for the rest of
+        # this transaction.
         changes = [
             f"set_config({_literal(name)}, {_literal(value)}, {is_local})"
             for name, old in reversed(self._before.items())

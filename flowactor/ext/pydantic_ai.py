@@ -6,6 +6,12 @@ builds a workflow around an agent, which waits for approvals between its steps.
 Parallel tool calls start in any order, so the name of a checkpoint includes its tool call id. That
 id comes from ``cache_key``, which the library calls opaque, so a test depends on it. A step never
 waits for a person: it returns the pending calls, and the workflow waits for one promise per call.
+
+The library calls each model request or tool call a *durable unit*, and passes it to
+``_Backend.execute``. A retry runs the agent from its beginning, and recorded units return their
+results without being executed. Tools may also change ``deps``, the user's object that they all
+receive, so ``_ToolCalls`` records and repeats these changes. The names and contents of checkpoints
+are stored in histories, and must stay compatible.
 """
 
 from flowactor.ext.extras import require
@@ -142,6 +148,7 @@ def _runs_here() -> _Runs:
 
 
 def _keeps_deps() -> bool:
+    """True if changes to ``deps`` are recorded. Runs from version 0.3.0 and earlier lack them."""
     scope = checkpoint_scope()
     return scope is not None and not scope.is_legacy
 
@@ -176,7 +183,10 @@ class _ToolCalls:
         )
         self._before: DepsSnapshot | None = None
         self._running: Final[set[str]] = set()
+        # The calls that raised after ``deps`` had changed.
         self._failed: Final[set[str]] = set()
+        # The calls that were unfinished when a restored change was recorded. They may have made
+        # part of it, so they must not run again.
         self._involved: Final[set[str]] = set()
         self._count = 0
         self._has_restored = False
@@ -608,6 +618,7 @@ def _build(
             calls.append((*_NEW_DEPS, {"deps": stored}))
         return output, messages, calls
 
+    # Values are stored and validated by their type hints, so put in the agent's own types.
     returned: Any = tuple[Optional[output_hint], str, list[_Call]]  # noqa: UP045
     turn.__annotations__ |= {"deps": deps_hint, "return": returned}
     policy = fa.RetryPolicy(maximum_attempts=durable.maximum_attempts) if retry is None else retry

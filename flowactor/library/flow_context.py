@@ -1,5 +1,10 @@
 """The context that the nodes of a flow share, and the rules by which their updates are merged.
 
+A *flow* passes values between functions, its *nodes*, and its branches run concurrently. A node can
+update fields of the context, and a field's *rule*, such as ``operator.add``, combines the old value
+with the update. If branch 1 adds ``["b"]`` before branch 0 adds ``["a"]``, the field still ends up
+as ``["a", "b"]``. Replays repeat these merges, so their order must not change.
+
 A context field keeps the updates that an earlier branch may still precede, and merges them again if
 one does. An update becomes permanent when no work before it is left.
 
@@ -40,7 +45,11 @@ _SETTLE_MIN: Final = 64
 
 @frozen
 class Places:
-    """Gives work its place.
+    """Gives work its place. Places are compared as tuples.
+
+    In a flow with one join, steps count in twos. The work at ``(0,)`` is followed by ``(2,)``. If
+    that splits, its branches are ``(2, 0, 0)`` and ``(2, 1, 0)``. Their join is at ``(5,)``: the
+    next step, 4, plus the number of the join.
 
     Attributes:
         joins: how many joins the flow has. Two of them may follow the same branches, so there is
@@ -60,6 +69,8 @@ class Places:
         listed = list(positions)
         low = min(listed)
         high = max(listed)
+        # ``differ`` is the index at which the places part. Even indexes are steps, and odd ones are
+        # branches. A single value leaves its innermost branch.
         if len(listed) == 1:
             differ = max(1, len(low) - 2)
         else:
@@ -131,6 +142,8 @@ class _Ordered:
 
     def __init__(self, value: Any, rule: Rule) -> None:
         self._rule: Final = rule
+        # ``_base`` includes the permanent updates, and ``_updates`` has the others, sorted by
+        # place.
         self._base = _copied(value)  # a rule may change its first argument in place
         self._value = value
         self._merged = 0

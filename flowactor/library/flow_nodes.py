@@ -1,4 +1,9 @@
-"""Nodes made of functions that know nothing of the flow, and those that wait for something."""
+"""Nodes made of functions that know nothing of the flow, and those that wait for something.
+
+A *flow* is a workflow in which values travel along edges between async functions, its *nodes*. A
+node returns a ``Transition``: ``Next`` passes on one value, ``NextAll`` several, and ``Hold`` none.
+With ``pass_on``, a node passes on a value and keeps running.
+"""
 
 import datetime as dt
 from collections.abc import Awaitable, Callable, Iterable, Mapping

@@ -1,4 +1,11 @@
-"""The nodes and edges of a flow, checked when its module is imported."""
+"""The nodes and edges of a flow, checked when its module is imported.
+
+A *flow* is a workflow in which values travel between *nodes*, which are async functions of
+``(context, value)``. Besides plain edges, there are three kinds. A ``JOIN`` collects all values
+into one list for its target, which is called a *join*. A ``FALLBACK`` passes on the input and the
+error of a node that raised. A ``BACK`` edge closes a cycle, and the flow must be acyclic without
+those. In this module, a ``way`` is one ``PlannedEdge``.
+"""
 
 import typing
 from collections import Counter
@@ -255,6 +262,7 @@ class FlowPlan:
         for node in order:
             for target in (*(way.target for way in node.edges), *node.forward()):
                 before[target.name].append(node)
+        # Search backwards from each join, along all edges. ``waiting`` grows during its loop.
         reached: dict[str, list[str]] = {node.name: [] for node in order}
         for name in names:
             found = {
@@ -268,6 +276,7 @@ class FlowPlan:
                 more = {each.name: each for each in before[node.name] if each.name not in found}
                 found |= more
                 waiting += more.values()
+        # The same without back edges, for which one pass in reverse order is enough.
         below: dict[str, set[str]] = {}
         for node in reversed(order):
             here = below[node.name] = {way.target.name for way in node.edges if way.is_join}

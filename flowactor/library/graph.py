@@ -278,6 +278,12 @@ class Graph(Generic[I]):
         ways: tuple[Way, ...] = (),
         function: Callable[..., Any] | None = None,
     ) -> Any:
+        """Append a node, and return the placeholder for its value.
+
+        A run awaits ``call``, which first gets a callback for progress notes if it ``tells``.
+        ``form`` is the node's shape in diagrams, ``result`` is its type, and ``ways`` are the
+        functions that it may branch to.
+        """
         self._check_open()
         self._check_owned(arguments)
         count = self._names[name] = self._names.get(name, 0) + 1
@@ -295,6 +301,9 @@ class Graph(Generic[I]):
         otherwise: Callable[..., Awaitable[Any]] | None,
         labels: tuple[str, ...],
     ) -> Any:
+        """Add a node that calls the case which ``key`` returns. ``shown`` is the user's function
+        behind ``key``, which gives the node its name.
+        """
         name = name_of(shown)
         if is_async(shown):
             raise ConfigurationError(f"{self.name}: {name} must not be async: write 'def {name}'")

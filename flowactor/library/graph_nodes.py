@@ -1,4 +1,17 @@
-"""The nodes of a graph: what they call, what they wait for, and how they are drawn."""
+"""The nodes of a graph: what they call, what they wait for, and how they are drawn.
+
+A graph is built once, at import, and all its runs share it::
+
+    stock = g.step(reserve, g.input)
+    g.step(charge, [stock], 5)
+
+Each line adds a ``Node``, and returns a ``NodeValue`` as a placeholder for its result. A run keeps
+the real results in a list, by node number. Once ``reserve`` has finished, ``fill`` replaces the
+placeholder in ``[stock]``, and the run awaits the second node's ``call``.
+
+Error messages can be part of a history, so ``worded`` gives older runs a phrase's old wording.
+``isolated`` makes a deep copy, so that functions cannot change each other's values.
+"""
 
 import copy
 import dataclasses
@@ -37,6 +50,9 @@ class Node:
     Attributes:
         number: its place in the graph; arguments come from lower ones.
         name: unique in the graph.
+        form: its shape in diagrams.
+        function: the function that was given to ``Graph.step``. ``call`` is the same function, or
+            a wrapper that adds the fallback.
         call: called with ``Tell`` first if ``tells``, then with the arguments.
         arguments: values, some of which are or contain a ``NodeValue``.
         after: the numbers of the nodes in the arguments, in order, each once.
@@ -55,7 +71,7 @@ class Node:
     function: Callable[..., Any] | None = None
     after: tuple[int, ...] = field(init=False)
     direct: tuple[int, ...] | None = field(init=False)
-    """The numbers of the arguments, if each is the value of a node."""
+    """The numbers of the arguments, if each is the value of a node. A run then skips ``fill``."""
 
     @after.default
     def _after(self) -> tuple[int, ...]:

@@ -1,5 +1,18 @@
 """The actor of a queue, or of one of its shards: it decides which waiting run begins next.
 
+A run's *key*, such as a customer id, groups it with others for limits and fairness. The state
+machine reports each run's progress to ``hear``:
+
+1. ``joined``: the run gets a place in its key's line, and ``_line_up`` gives the key a turn.
+2. ``admit`` takes the first turn, moves that key's first run to ``running``, and tells it to begin.
+   The message repeats the run's *ticket*, so that the run can ignore an outdated admission.
+3. ``began``: sent only if a rate needs to know (``reports``).
+4. ``left``: the slot is free again.
+
+``keys`` and ``turns`` must always agree, so call ``_line_up`` after changing a key's runs or
+limits. All attributes are stored, and each ``Map`` is sorted by its keys. ``remind`` schedules a
+message to this actor. A *release* is the version number of the app that declares the queue.
+
 No handler waits, and the work for one run does not depend on the depth of the queue.
 
 A queued run holds its slot from its admission until the queue has handled its end. Each key has its
@@ -116,12 +129,16 @@ class QueueActor:
     is_withdrawn: bool = False
     changed: str = ""
     changed_in: int = -1
+    # The highest number of shards that was ever declared.
     actors: int = 1
     pause_note: str | None = None
+    # One counter for arrivals, turns and returning tokens, which makes their keys unique.
     number: int = 0
     starting: int = 0
     places: Map[str, Place] = field(default_factory=Map)
+    # The values are (workflow id, run id, ticket).
     lines: Map[Place, tuple[str, str, int]] = field(default_factory=Map)
+    # The time of each arrival, by its number.
     arrivals: Map[int, int] = field(default_factory=Map)
     turns: Map[Turn, str] = field(default_factory=Map)
     keys: Map[str, tuple[int, Turn | None]] = field(default_factory=Map)
@@ -313,8 +330,10 @@ class QueueActor:
             elif what == "waits":
                 self._note_child(workflow_id, run_id, key)
             elif what == "throttled":
+                # A step has raised ``RetryAfter``. Here ``ticket`` is the delay in nanoseconds.
                 self._hold(key, time_ns() + ticket)
             elif admitted := self.running.get(run_id):
+                # An admitted run "began", "left", or "withdrew" without beginning.
                 (self._withdrew if what == "withdrew" else self._began)(run_id, *admitted)
                 if what != "began":
                     del self.running[run_id]
@@ -390,7 +409,10 @@ class QueueActor:
         return limit is not None and len(self.running) >= self._share(queue, limit)
 
     def _rate_seconds(self, queue: Queue) -> float:
-        """The time until the rate allows a run; infinite until an admitted run has begun."""
+        """The time until the rate allows a run; infinite until an admitted run has begun.
+
+        The result is negative if a run may begin now.
+        """
         if queue.rate is None:
             return -1
         free = self._share(queue, queue.rate.count) - self.starting
@@ -409,6 +431,7 @@ class QueueActor:
             self.starting -= 1
             if kept := self.queue.rate.count if self.queue and self.queue.rate else 0:
                 self.begun.append(time_ns())
+            # Dropping at most two bounds the work, and still shrinks the log after a change.
             self.begun.drop(min(2, len(self.begun) - kept))
             if self.unstarted and (window := self.unstarted.pop(run_id, None)):
                 self._return_at(time_ns() + window[1] + 1000, window)
@@ -564,6 +587,8 @@ class QueueActor:
             for run_id, (_, children, _) in self.parents.items()
             if (places := [self.places[child] for child in children if child in self.places])
         }
+        # If these parents hold all slots, they are all stuck. Otherwise keep only those whose child
+        # needs a key that stuck parents have filled, until nothing changes.
         while not (queue.concurrency and len(stuck) >= self._share(queue, queue.concurrency)):
             held = Counter(self.running[run_id][0] for run_id in stuck)
             full = {key for key in held if held[key] >= (self._limits_of(key)[0] or math.inf)}

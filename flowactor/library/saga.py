@@ -1,4 +1,8 @@
-"""Sagas: steps that are undone, last first, if their block does not succeed."""
+"""Sagas: steps that are undone, last first, if their block does not succeed.
+
+``SagaMarks`` records in the history which calls a saga has compensated, so that a fork of the run
+does not rely on work that was undone.
+"""
 
 import inspect
 from collections.abc import Awaitable, Callable

@@ -2,6 +2,14 @@
 
 A schedule has one reminder, and handles one scheduled time per message. When it is changed or
 paused, it first handles the times that were already due under the old calendar.
+
+A *time* is one occurrence in the calendar, and a *reminder* is a durable timer that sends the actor
+a message. ``_plan`` sets the reminder for ``go_on``, so it must follow every change to the waiting
+times. ``go_on`` takes a due time, and ``_keep`` starts, buffers or skips it. The run's workflow id
+contains the time.
+
+The signals from ``declare`` to ``retire`` follow the app's code, whose version number is its
+*release*. The updates come from operators.
 """
 
 import datetime as dt
@@ -231,6 +239,8 @@ class ScheduleActor:
     @signal
     async def go_on(self) -> None:
         """Deal with one time, so that a pause or the end of a run never waits long."""
+        # ``serve`` makes the identity of the start depend on the scheduled time, rather than on the
+        # message that happens to handle it.
         if (ready := self._ready()) is not None:
             if ready is self.buffer:  # a backfill repeats a time on purpose, with new keys
                 serve(self._id(ready[0]))

@@ -1,5 +1,13 @@
 """The commands that workflow code issued in one activation: part of an ``Advance``.
 
+An *activation* runs the code with new events until it waits again, and an ``Advance`` is its record
+in the log. A replay must issue matching commands. A *fork* is a run that continues a copy of the
+history of another run, its *origin*. A *retry* is a fork that reuses the calls which had finished.
+
+These classes are a stored format. Never change the tag in ``@record`` or the order of fields. Add a
+field at the end with ``since(level, ...)``, where the *level* is the feature level that all nodes
+must support before it is used.
+
 ``site`` is the line of user code that issued the command (``module:function:line``). It is stored
 for diagnostics and never compared: moving a line is not a determinism violation.
 """

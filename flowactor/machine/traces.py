@@ -9,6 +9,8 @@ owners. With a span for each owner, a killed owner would leave its steps without
 records the span when the run ends, because a span recorded at the start could show neither duration
 nor outcome. It is lost if the owner dies just then.
 
+**Tracing a new feature** needs no change to this module:
+
 - For a span around a request, give its class ``span = "signal {0.name}"``.
 - To pass the caller's trace to an operation, give it a ``trace`` field, which
   ``RunSpans.with_trace`` fills.
@@ -36,6 +38,7 @@ TRACES: Final = 4
 
 _STATE_MAX: Final = 512
 """W3C Trace Context requires this many characters of ``tracestate`` to be propagated."""
+# The groups are the trace id, the span id, the flags and the state.
 _TEXT: Final = re.compile(r"00-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})?(?: ([ -~]*))?")
 
 
@@ -90,11 +93,23 @@ def _derived_id(name: str, size: int) -> int:
 def traced_commands(
     live: "LiveState", advance: Advance, events: Sequence[RunEvent]
 ) -> Sequence[Command]:
-    """Add trace contexts to the commands of an actor's activation that consumed ``events``."""
+    """Add trace contexts to the commands of an actor's activation that consumed ``events``.
+
+    An *activation* is one turn of the actor's code, and ``advance`` is its record. It can handle
+    several messages in a row. The commands of each finished message are followed by its
+    ``EndMessage``. Only a message that is still unfinished at the end gets a ``BeginMessage``. For
+    example::
+
+        Send a, EndMessage 7, Send b, EndMessage 8, BeginMessage 9, Send c
+
+    Here a gets the trace of message 7, b of message 8, and c of message 9. A finished message is
+    named only after its commands, so the list is walked backwards.
+    """
     if not any(isinstance(command, Send) for command in advance.commands):
         return advance.commands
     consumed = zip(advance.consumed, events, strict=True)
     messages = {item.number: event for item, event in consumed if isinstance(item, InboxRef)}
+    # The message that an earlier activation has left unfinished, if any.
     before = live.records.table(ACTORS).require(advance.run_id).current
     if before is not None:
         messages[before.number] = before.event

@@ -1,4 +1,9 @@
-"""Counts what happens in one group: it watches the Raft core and the state machine as a probe."""
+"""Counts what happens in one group: it watches the Raft core and the state machine as a probe.
+
+The group calls a *probe* after each step of Raft and each applied entry. Every replica applies
+every entry, but sums across nodes must count an event once. So only the leader or the run's owner
+counts it, and entries that are applied again after a restart do not count.
+"""
 
 from collections import deque
 from collections.abc import Sequence
@@ -73,6 +78,7 @@ class GroupMetrics:
         self._types: dict[RunId, str] = {}
         self._machine: AnyMachine | None = None
         self._last_replayed = 0
+        # The state machine's own counts, which it fills. A key is one of ``_TALLIES``, then labels.
         self._tally: dict[tuple[str, ...], int] = {}
         self._term = 0
         self._leader = NodeId(0)

@@ -3,6 +3,11 @@
 Operators move these directories by hand, and may put them in the wrong place. So a start checks
 them all before it changes any, and a process deletes only its own files, one by one, once its
 identity says that the cluster has removed it.
+
+With ``--cores``, each process of a machine is a node of its own. The first one (index 0) uses the
+data directory itself, and the *further* ones use ``core-2``, ``core-3`` and so on. In a stored
+identity, ``addresses`` has all members of the cluster, and ``cores`` has the index of each node of
+this machine.
 """
 
 import os
@@ -116,6 +121,7 @@ def check_directories(data: Path) -> None:
             if stored := read_identity(disk):
                 check_usable(stored, own, disk.describe())
         places = own.cores.get(first.node), own.cores.get(own.node)
+        # If no indexes are stored yet, all we know is that a founder must be a first process.
         is_in_place = places == (0, index) if own.cores else not (index and own.founders)
         if own.cluster != first.cluster or not is_in_place:
             raise ConfigurationError(
@@ -124,6 +130,7 @@ def check_directories(data: Path) -> None:
             )
         members.add(own.node)
     # Only a machine that is the whole cluster is sure to know the latest topology.
+    # So this means: a member has no directory here, and all members belong to this machine.
     if members < first.addresses.keys() <= first.cores.keys():
         with closing(DirectoryDisk(data)) as disk, open_group(disk, MANAGEMENT_GROUP) as group:
             topology = group.machine.topology

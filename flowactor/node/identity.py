@@ -1,4 +1,9 @@
-"""Identifies a node: from its data directory or, at first, by creating or joining a cluster."""
+"""Identifies a node: from its data directory or, at first, by creating or joining a cluster.
+
+A *seed* is a member that ``--join`` names. The *disk id* is the random id of a data directory,
+which always gets the same node id. With ``--cores``, each process of a machine is a node. They have
+consecutive ports (``shifted``), and the further ones join through the first.
+"""
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
@@ -99,6 +104,7 @@ def _at_address(disk: Disk, identity: NodeIdentity, own: str) -> NodeIdentity:
     if known == own:
         return identity
     cores = identity.cores or {identity.node: 0}
+    # All members are on this machine, so no other machine knows the old addresses.
     if identity.addresses.keys() <= cores.keys():
         first = shifted(own, -cores[identity.node])
         addresses = {node: shifted(first, cores[node]) for node in identity.addresses}
@@ -132,6 +138,7 @@ async def _join_machine(
                 reason = "not all nodes have started with this version, or the level is held"
             else:
                 labels = {CORE_LABEL: str(index), MACHINE_LABEL: str(view.node)}
+                # An earlier process of this machine at this address, whose directory is now gone.
                 before = (x for x in view.nodes if (x.address, x.machine) == (own, view.node))
                 try:
                     return await _join(disk, config, world, own, ring, labels)

@@ -10,6 +10,11 @@ The file ``encrypted`` marks a directory that has encrypted, and a restored back
 node that lacks its peers' key also reassigns its runs, and its groups drop its own operations with
 new values, which covers those that were already waiting for a leader. The file ``peer-keys`` has
 the key ids of the peers.
+
+A *hello* is the first message on a connection, and *facts* are its optional fields. A ``KeyRing``
+is the content of a key file. Its *family* is a fingerprint that all copies of that file share. A
+node that encrypts sends ``keys=FAMILY`` and ``key=ID``. Any other node passes on what it has heard,
+as ``seen=FAMILY:NODE:ID:NODE:ID...``. The ``Sealer`` encrypts the node's values.
 """
 
 import json
@@ -107,6 +112,7 @@ class PeerKeys:
         self._sealer: Final = sealer
         self._marker: Final = marker
         self._observer: Final = observer
+        # The key id of each peer that encrypts. It is empty if we have no copy of its key file.
         self._keys: Final = self._usable(marker.load_peer_keys())
         self._relayed: Final[dict[int, str]] = {}  # about members that have not greeted this node
         self._known: Final[set[int]] = set()  # members that have greeted it, or are gone

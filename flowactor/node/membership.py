@@ -7,6 +7,10 @@ applied change of the topology, and other nodes' answers while there is no leade
 
 It also stops a node that must not take part: one that was removed, one whose directory is an old
 copy, and one that does not know the cluster's level.
+
+Old copies are recognized by *marks*: rising counters that each node writes to its directory and
+tells its peers. The *founders* are the cluster's first nodes, and a founder's *greeting* is its
+feature level and its zone.
 """
 
 from collections.abc import Callable, Mapping
@@ -242,7 +246,11 @@ class Membership:
                 self.identity = learned
 
     def on_removed(self, how: str) -> None:
-        """Record in the data directory that this node was removed, and stop the node."""
+        """Record in the data directory that this node was removed, and stop the node.
+
+        ``how`` is the value of a ``NodeState``. It can also be ``OLD_COPY`` followed by the mark
+        that a peer expects, and ``disk_marks`` then decides whether this directory is outdated.
+        """
         if how.startswith(OLD_COPY):
             if mark := DirectoryMark.parse(how.removeprefix(OLD_COPY)):
                 self.disk_marks.on_own_mark(mark)

@@ -4,6 +4,10 @@ An error of the program's sampler or processor is logged. It never fails a reque
 
 The OpenTelemetry API cannot choose span ids, which the span of a run needs (``machine.traces``). So
 this module copies the SDK's tracer with another ``id_generator``. Other providers get a flat tree.
+
+A run's span is recorded only when the run ends, perhaps on another node, but its children need a
+parent before that. So a ``SpanPlan`` describes a span from which every process derives the same id.
+Its ``parent`` is another plan, or the ``TraceContext`` of the caller that started the run.
 """
 
 import logging
@@ -32,7 +36,7 @@ from flowactor.observability.spans import (
 
 @contextmanager
 def client_span(name: str, attributes: Attributes) -> Iterator[str]:
-    """See ``tracing.client_span``."""
+    """Wrap a client's request in a span, and yield the trace context to send with it."""
     span: trace.Span = trace.INVALID_SPAN
     with _logged_errors():
         span = _tracer().start_span(name, kind=trace.SpanKind.CLIENT, attributes=attributes)
@@ -46,7 +50,7 @@ def client_span(name: str, attributes: Attributes) -> Iterator[str]:
 def body_span(
     plan: SpanPlan, stopped_at: Sized, totals: Callable[[], Attributes]
 ) -> Iterator[None]:
-    """See ``tracing.body_span``."""
+    """Wrap a step's function in a span. It counts as cancelled if ``stopped_at`` has frames."""
     span: trace.Span = trace.INVALID_SPAN
     with _logged_errors():
         span = _tracer().start_span(plan.name, _context(plan.parent), attributes=plan.attributes)
@@ -61,7 +65,7 @@ def body_span(
 
 
 def below(plan: SpanPlan | TraceContext) -> AbstractContextManager[object]:
-    """See ``tracing.below``."""
+    """Make this span the parent of the spans that are created in the block."""
     return _current(trace.get_current_span(_context(plan)))
 
 

@@ -1,5 +1,24 @@
 """Plans a fork from the history of the original run, its origin.
 
+A *fork* is a new run that begins with a copy of part of that history. A history is a list of
+*activations*: each has the events that the workflow code received, and the commands that it then
+issued. A *position* is an index into that list. A call's *key* is
+``(task path, name, occurrence)``. For example::
+
+    position   events              commands
+    0          started             call reserve
+    1          reserve completed   call charge
+    2          charge failed       fail the run
+
+The default point here is ``ForkPoint(1, repeats=True)``. The fork keeps one activation, and
+``repeats`` means that it receives all events of the next one again. So its code gets the result of
+``reserve``, and calls ``charge`` anew. A point can also name steps to ``redo``: their calls are
+kept, but they are executed again.
+
+``RunWork`` lists the origin's steps and messages (``effects``), and the ``outcomes`` of the
+completed ones. ``joins`` maps the workflow id of an unfinished child to the run that continues its
+work.
+
 ``fork_point`` chooses where the fork leaves that history, and ``fork_request`` builds the request.
 The fork keeps the activations before that point. Anything the code is waiting for at that point
 keeps its later outcome if it succeeded, and is started again otherwise. A *retry* is a fork without
@@ -370,6 +389,7 @@ def _before_sagas(history: Sequence[Activated], ending: _Ending) -> ForkPoint:
     """Move the point back until the fork does not keep any step that was later compensated."""
     found = Compensations(history).restart(ending.point.position, ending.position)
     # A saga that began only after the failure must not make the fork keep that failure.
+    # ``found`` is the position of the first compensated call, and the steps to redo there.
     if found is None or (ending.point.redo and found[0] == ending.point.position):
         return ending.point
     position, redo = found
@@ -492,6 +512,7 @@ def _plan(
     joins: Mapping[str, RunId],
     matching: str,
 ) -> ForkPlan:
+    """Split the history into the activations that the fork keeps and the events in its inbox."""
     history = list(activations(origin.rows))
     work = RunWork(origin)
     if before:
@@ -514,6 +535,7 @@ def _plan(
         KeptActivation(one.now_ns, one.events, waits.copied(one.commands, joins), one.last_turn)
         for one in history[: point.position]
     ]
+    # Count the inherited events that the origin's code had already received.
     handled = {id(event) for one in history[point.position :] for event in one.events}
     if replayed := sum(id(event) in handled for event in inbox):
         forked = evolve(forked, replayed=replayed + 1)  # this event is among them
@@ -558,6 +580,7 @@ def later_calls(
     if not _records_compensations(history):
         matching = ""  # a saga may have undone any call, so none is reused
     checked_calls = partial(work.checked_calls, is_strict=matching == "strict")
+    # The unfinished steps that were called in the activation which the fork repeats.
     resumed = [
         each
         for each in work.effects
@@ -565,6 +588,7 @@ def later_calls(
         if each.key not in work.outcomes
     ]
     keys = {each.key for each in resumed}
+    # If the origin is itself a retry, it may have numbered these steps out of sequence.
     if work.has_moved(keys):  # their checkpoints and idempotency keys belong to these keys
         needed = (x for x in checked_calls(point, (), joins) if matching or x.key in keys)
         return tuple(evolve(call, number=at) for at, call in enumerate(needed))
@@ -674,7 +698,9 @@ class _Waits:
         self.update_ids: Final[dict[StepKey, str]] = {}
         self._steps: Final[set[StepKey]] = set()
         self._promises: Final[set[str]] = set()
+        # The starts of the children that the code has cancelled or terminated.
         self._abandoned: Final[set[StepKey]] = set()
+        # The messages that their targets refused after the fork point.
         self._refused: Final[set[StepKey]] = set()
         self._sender = run_id
 
@@ -761,6 +787,7 @@ class _Waits:
             for command in activated.commands
             if isinstance(command, commands.AnswerUpdate) and command.failure is None
         }
+        # This many leading events belong to the repeated activation, so even failures are kept.
         repeated = len(later[0].events) if point.repeats else 0
         refused = refusals_in(later[0].commands) if point.repeats else {}
         self._steps.difference_update(point.redo)

@@ -6,6 +6,9 @@ no effect, so the client sends it again until its own deadline.
 
 Each group has separate limits, so a group without a majority does not block the others. Small and
 large changes have separate limits too. Reads and requests about the cluster never wait here.
+
+A ``Window`` is a semaphore with weights. A small change weighs 1, and a large one its size in
+bytes.
 """
 
 import math

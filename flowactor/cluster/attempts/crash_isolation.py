@@ -10,6 +10,9 @@ block the others, the next suspect joins it after ``TRIAL_SECONDS``. If the proc
 run is parked. Instead there is a *retrial*: the suspect that joined last goes first, and the wait
 doubles. Once the wait is longer than the culprit needs, the culprit is the last to join, and then
 crashes alone.
+
+The *flight recorder* is a file with an entry for each step function (*body*) in progress, which the
+node reads after a crash. ``RunState.suspicion`` rises with the crashes that a run may have caused.
 """
 
 from collections.abc import AsyncIterator, Callable, Collection
@@ -75,6 +78,7 @@ class Trials:
         self._passed: Final = passed
         self._is_code_running: Final = is_code_running
         self._polling: Final = trio.Lock()
+        # The deadline of ``wait_for_replays``: inf before its first call, and -inf once it is over.
         self._wait_ends_at = inf
         self._one_needs_a_trial = False
         self._current: IsolationTrial | None = None

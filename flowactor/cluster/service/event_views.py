@@ -1,4 +1,10 @@
-"""Converts the stored rows of a history to the events that clients see."""
+"""Converts the stored rows of a history to the events that clients see.
+
+An event's position in its group is the index of its log entry and its *ordinal*, which counts the
+events of that entry. Clients continue reading from such positions, so an item that is not shown
+must still take up its ordinal. An ``Advance`` is the row of an *activation*, one turn of workflow
+code.
+"""
 
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -68,6 +74,7 @@ def event_views(
     if not row.data:
         return
     record = decode(row.data)
+    # ``HEAD`` begins each sealed value. Errors must be opened before they are turned into text.
     if HEAD in row.data:
         record = reveal.failures_in(record)
     entry_at: Callable[[int], _Entry]
@@ -184,6 +191,7 @@ def _arrival(event: events.RunEvent) -> _Entry:
 def _in_activation(advance: Advance, offset: int) -> _Entry:
     if offset > len(advance.consumed):
         return _command(advance.commands[offset - 1 - len(advance.consumed)])
+    # Offset 0 is the activation itself. An inbox item was already shown when it arrived.
     if not offset or isinstance(item := advance.consumed[offset - 1], InboxRef):
         return _NO_EVENT
     return _arrival(item)

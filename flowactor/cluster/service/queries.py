@@ -3,6 +3,14 @@
 Lists and events are SQL queries on the state file. A list flushes the file first, so it contains
 everything that was acknowledged before the request. Following events needs no polling: a request
 that finds no new events sleeps until the next flush.
+
+One history row can hold many events. A cursor within a run is ``(number, offset)``: the last row
+that was read completely, and how much of the next one was read. A cursor across runs, a *place*, is
+``(log index, ordinal)``, where the ordinal counts the events of one log entry.
+
+``Reveal`` decrypts the values that the caller may see. A group's *level* is the feature level that
+all its nodes support. Newer fields of a view stay empty below their level, because an older node
+may have to decode the view.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -369,6 +377,7 @@ class RunQueries:
 
     async def _exported(self, row: bytes, code: UserCode, *, is_opened: bool) -> bytes:
         """An export has no deltas, so older clients can read it."""
+        # ``HEAD`` begins every value that is compressed, encrypted or stored as a delta.
         if HEAD not in row:
             return row
         record = records.decode(row)
@@ -430,6 +439,10 @@ class RunQueries:
         return [self._whole(HistoryRow._make(row)) for row in rows]
 
     def _whole(self, row: HistoryRow) -> HistoryRow:
+        """Put back the bytes that a row shares with earlier rows. Its data is empty if they are
+        gone.
+        """
+
         def stored(number: int) -> bytes | None:
             found = self._states.current.select(_STORED_SQL, (row.run_id, number))
             return found[0][0] if found else None

@@ -67,7 +67,12 @@ async def open_session(context: RequestContext, request: Request, body: OpenSess
 
 
 async def start(context: RequestContext, request: Request, body: StartRun | StartJson) -> Answer:
-    """Validate the arguments against the workflow's code, and start the run."""
+    """Validate the arguments against the workflow's code, and start the run.
+
+    Starting an id again with the same input returns the existing run. The ``fingerprint`` and the
+    digest of the input serve that comparison. If the state machine finds a difference, this node
+    compares the inputs once more, with the help of the workflow's code.
+    """
     version = body.version or context.newest_version(body.workflow_type)
     definition = context.app.find(body.workflow_type, version)
     if definition is None:
@@ -75,6 +80,7 @@ async def start(context: RequestContext, request: Request, body: StartRun | Star
     check = partial(_checked_start, body, definition, context.node)
     checked = await context.validate(definition.run, check, body.arguments)
     await context.leases.announced()
+    # The group may have older nodes, which cannot decode a fingerprint.
     if checked.fingerprint and not checked.key and context.group.machine.level < FINGERPRINTS:
         checked = evolve(checked, fingerprint=b"")
     context.check_level(checked)
@@ -162,7 +168,10 @@ async def propose(
 
 
 async def query(context: RequestContext, request: Request, body: Query | QueryJson) -> Answer:
-    """Call a query handler. If the run has no interpreter, its history is replayed first."""
+    """Call a query handler. If the run has no interpreter, its history is replayed first.
+
+    A *dormant* run is open, but has been unloaded from memory. ``wake`` loads it again.
+    """
     await context.barrier(request)
     run = context.find(body.workflow_id, body.run_id)
     if run.position > CHEAP_REPLAY_ACTIVATIONS:  # further queries should not need a replay each
@@ -187,6 +196,7 @@ async def _query(
         try:
             return await context.relay(request, run.workflow_type, run.version, nodes)
         except (Unavailable, UnknownWorkflowType):
+            # Without ``hops``, the request came straight from the client, so this node decides.
             if mismatch and run.status is RunStatus.PARKED and not request.hops:
                 needs_key = context.run_actors.needs_key(run.run_id)
                 kind = UnsealError if needs_key else DeterminismViolation
@@ -197,6 +207,7 @@ async def _query(
     arguments = await context.validate(signature, check, body.arguments)
     context.find(run.workflow_id, run.run_id)  # it may have been deleted in the meantime
     has_interpreter = run.status.is_open and run.run_id not in context.group.machine.dormant
+    # With a cold standby, only the run's owner keeps its code in memory.
     if has_interpreter and definition.standby == "cold" and run.owner != context.node:
         if run.owner:
             return await context.relay(request, run.workflow_type, run.version, (run.owner,))

@@ -10,6 +10,18 @@ be parked, so 99,990 are waiting, and only ten runs were looked up.
 
 In SQLite, ``CROSS JOIN`` fixes the order of a join, and a ``+`` before a column keeps its index
 from being used. Both make a query start from the small set of runs.
+
+The queries read these tables. The imported constants stand for ``TABLE INDEXED BY ...``:
+
+- ``attributes`` has a row for each run and attribute. ``BY_VALUE`` is sorted by name, value,
+  workflow type, phase and start time. The *phase* is ``open``, or the run's final status.
+- ``runs`` is sorted by type, status and then the start (``BY_START``) or the end (``BY_END``).
+  ``ERRORS_BY_END`` has the error type of each failed run.
+- ``steps`` has the pending steps. A task's only step is named like its workflow type.
+- ``holds`` has an encoded ``Hold`` for each run that is paused, delayed or waiting in a queue.
+
+``LISTED`` is a condition on ``runs``. It hides the second copy of a run that is moving between
+groups.
 """
 
 import json
@@ -40,8 +52,11 @@ _OF_TASKS: Final = f"type = '{TASK_TYPE}'"
 _IN_PHASE: Final = (
     f"FROM {BY_VALUE} WHERE name = :name AND value = :value AND {_OF_TASKS} AND phase = :phase"
 )
+# A ``Hold`` is the CBOR array [tag, paused, note, until_ns, has_new_owner, queue]. The slice drops
+# the array's length and the last two fields, which take one byte each here.
 _NO_DELAY: Final = encode(Hold())[1:-2]
 """The tag and the first fields of every encoded ``Hold`` without a pause and without a delay."""
+# Paused tasks count as delayed on purpose. ``substr`` counts from 1, so this skips the length too.
 _IS_DELAYED: Final = f"substr(record, 2, {len(_NO_DELAY)}) != x'{_NO_DELAY.hex()}'"
 _PARKED: Final = f"SELECT run_id FROM {BY_START} WHERE {_OF_TASKS} AND status = 'parked'"
 _STEPS: Final = f"SELECT run_id FROM steps WHERE name = '{TASK_TYPE}' AND run_id NOT IN ({_PARKED})"
@@ -83,7 +98,10 @@ def count_ended_tasks(since_ns: int, select: Select) -> tuple[TaskStatistics, ..
 
 
 class _Reader:
-    """The queries about the period that begins at ``since_ns``."""
+    """The queries about the period that begins at ``since_ns``.
+
+    An argument named ``runs`` is the text of a ``SELECT`` with a column ``run_id``.
+    """
 
     def __init__(self, select: Select, since_ns: int = 0) -> None:
         self._select: Final = select
@@ -94,6 +112,7 @@ class _Reader:
         """The number of open runs of each task in each queue."""
         remaining = self._by_attribute("task", "open")
         queues = [queue for queue, _ in self._by_attribute("queue", "open").most_common()]
+        # Only the runs of the smaller queues are looked up. All others are in the largest queue.
         largest, *smaller = queues or [""]
         found = Counter[tuple[str, str]]()
         for queue in smaller:
@@ -166,6 +185,7 @@ class _Reader:
 
     def _with_task(self, runs: str) -> str:
         """A ``FROM`` clause that joins the rows of a query, ``found``, with their ``task``."""
+        # The first condition after WHERE expands to ``+task.type = '...'``.
         return f"""({runs}) AS found CROSS JOIN attributes AS task
             ON task.run_id = found.run_id AND task.name = 'task'
             WHERE +task.{_OF_TASKS} AND {self._is_listed("found")}"""

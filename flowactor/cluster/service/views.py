@@ -1,6 +1,7 @@
 """Converts the replicated state of a run to the view that clients see.
 
-The run may be dormant, so call these functions inside ``Machine.inspect``.
+The run may be dormant (unloaded from memory), so call these functions inside ``Machine.inspect``,
+which reads it. Every run has a ``RunSummary``. ``live`` is the full state of an open run.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -199,6 +200,7 @@ def family_view(machine: Machine, run: RunSummary) -> FamilyView:
         ChildView(child.workflow_id, child.run_id, child.policy, child in pending)
         for child in sorted([*pending, *relations.past_children(key)], key=attrgetter("number"))
     )
+    # Each row begins with the sender, and ends with the message and the time since it waits.
     waiting = sorted(row[1:] for row in outbox.undelivered() if row[0].run_id == run.run_id)
     messages = tuple(
         MessageView(send.target, describe_message(send.message), since_ns)
@@ -262,6 +264,7 @@ def with_hold(machine: Machine, view: RunView) -> RunView:
 def with_waits(machine: Machine, run: RunState, view: RunView) -> RunView:
     """Add an open run's places in queues, its recovering steps, and whether it must be resumed."""
     queued = machine.records.table(QUEUED_RUNS).get(run.run_id)
+    # Each item has the step (empty for the run itself), the queue's shard, and the queue key.
     in_line = [("", queued.actor, queued.place.key)] if queued and view.repair.queued_in else []
     for key, step in sorted(run.steps.items()):
         place = step.command.place if step.state is StepState.QUEUED else None
@@ -290,7 +293,13 @@ def with_lineage(machine: Machine, view: RunView) -> RunView:
 
 
 def with_successor(machine: Machine, view: RunView) -> RunView:
-    """Add what has become of a run that ended without completing. Other runs cost no reads."""
+    """Add what has become of a run that ended without completing. Other runs cost no reads.
+
+    A fork can continue the run in two ways. It may take over the workflow id, and be forked in
+    turn, so the loop follows that chain. Or it is known only from a note on this run (``noted``),
+    as for a fork with another id. A completed fork is shown in preference, and otherwise the chain
+    goes first.
+    """
     lineage = machine.lineage
     workflow_id = view.workflow_id
     if view.status.is_open or view.status is RunStatus.COMPLETED:
@@ -341,6 +350,7 @@ def details_of(machine: Machine, run: RunSummary) -> RunDetails | None:
 
 def actor_view(view: RunView, actors: KeyedActors) -> RunView:
     """Add an actor's attributes to the view as variables, and its reminders as timers."""
+    # An actor's rows sort by their prefixes: layout, attributes, reminders, collection entries.
     attributes = actors.rows.between(view.run_id, LAYOUT + b"\x00", REMINDER)
     shown, large = fitting_values({subject_of(key): value for key, value in attributes})
     rows = islice(actors.rows.between(view.run_id, REMINDER, ENTRY), ACTOR_PAGE_ROWS)

@@ -1,5 +1,10 @@
 """The interface between the engine and the workflow side.
 
+The *engine* is the node's event loop, which must never block. The *workflow side* runs users'
+workflow code for it. An *activation* gives that code new events, and runs it until it waits. The
+run's owner makes activations (``Activate``), and proposes each to the log as an ``Advance``. A node
+that did not make an activation repeats it once it is committed (``Follow`` or ``Replay``).
+
 The engine opens the code of a run, sends it requests, and gets answers. Requests to one run are
 handled in order, one at a time. Answers may be late. Each carries the ticket of its request, so
 that the engine recognizes those that it must discard.

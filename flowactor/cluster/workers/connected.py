@@ -1,5 +1,9 @@
 """The workers that are connected to a node, and the attempts that wait for them.
 
+Normally, ``ask`` queues an attempt, and a worker gets an offer. The worker answers ``Take`` when it
+has room, and is granted an attempt. A ``Taker`` is the worker as the offers see it: its ``Join``
+message, its load, and the last number that an offer or attempt had on its connection.
+
 ``workers.offers`` decides which worker gets an attempt, and ``workers.remote_attempts`` follows it
 from there. Nothing here is replicated: the log sees the outcome of an attempt, as for a local step.
 
@@ -200,6 +204,7 @@ class WorkerPool:
         self._logs: Final = logs
         self._offers: Final[Offers[RemoteAttempt]] = Offers()
         self._links: Final[list[_Link]] = []
+        # All attempts that wait or run, by the idempotency key of their step.
         self._remote_attempts: Final[dict[str, RemoteAttempt]] = {}
         self._repeated: Final[
             dict[str, RemoteAttempt]
@@ -211,6 +216,7 @@ class WorkerPool:
             OrderedDict()
         )  # see ``_on_begun``
         self._begun_at = -math.inf
+        # The time by which workers should have reconnected after this node's start.
         self._reconnected_at = math.inf
         self._timers_needed = trio.Event()
         self._is_draining = False

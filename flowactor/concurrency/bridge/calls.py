@@ -1,4 +1,15 @@
-"""Runs async functions in the event loop that owns their state, whichever loop awaits them."""
+"""Runs async functions in the event loop that owns their state, whichever loop awaits them.
+
+For example, an asyncio task calls a client that lives in a node's Trio thread:
+
+1. ``LoopPortal.ask`` creates a ``PortalCall``, and queues ``_OpenCalls.begin`` in the Trio loop.
+2. There, ``PortalCall.run`` starts a task for the function.
+3. ``PortalCall.answer`` queues the result in the caller's loop, which wakes the caller.
+
+A loop's ``inbox`` is a thread-safe queue of function calls: ``put`` adds one, and ``flush`` wakes
+the loop. No caller may be left waiting when the portal closes, so a caller checks ``is_closed``
+after it has queued its call. ``FORKS.depth`` changes in the child of an ``os.fork``.
+"""
 
 from _queue import SimpleQueue  # gevent replaces the class in ``queue``
 from collections.abc import Awaitable, Callable
@@ -177,6 +188,7 @@ class PortalCall:
         self, calls: _OpenCalls, caller: EventLoop | None, reply: "Reply[Any] | _BlockingReply[Any]"
     ) -> None:
         self._calls: Final = calls
+        # The loop that must settle the reply, or None if it can be settled directly.
         self._caller: Final = caller
         self._reply: Final[Reply[Any] | _BlockingReply[Any]] = reply
         self.on_cancel: Callable[[], None] | None = None

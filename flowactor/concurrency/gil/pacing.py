@@ -1,5 +1,10 @@
 """Starts plain steps at a pace that leaves the GIL to the engine, while any number wait for I/O.
 
+The *engine* is the event loop of a node or worker, and a *pass* is one iteration of it. A *body* is
+the function of a plain (not async) step, which runs in a thread. ``Pauses`` has the bodies in
+progress: ``awake`` ones may run, ``asleep`` ones are blocked in their own code, and ``paused`` ones
+wait for their turn.
+
 The engine releases the GIL for every system call, and then waits behind each thread that computes.
 So a body needs a *permit* to start. It holds one while it computes, and only for its first
 ``PERMIT_SECONDS`` of CPU time, so that long steps do not keep short ones from starting. The number
@@ -115,11 +120,15 @@ class _Pacer:
         self._alarm: TimedQueue[None] = TimedQueue()
         self._pauses = Pauses(self._on_pause)
         self._queue = deque[PacedBody]()
+        # The bodies that hold a permit. New bodies wait once there are ``_limit`` of them.
         self._holders: dict[PacedBody, None] = {}
+        # The start times of recent bodies. New bodies wait once there are ``_window`` of them.
         self._recent: dict[PacedBody, float] = {}
         self._limit = self._window = PERMITS_MAX
         self._is_engine_behind = self._has_stalled = False
+        # The last times at which no body waited, a body ended, and a permit's holder ended.
         self._caught_up_at = self._ended_at = self._passed_on_at = 0.0
+        # The recent CPU time of engines and bodies, and of the whole process.
         self._own_seconds = self._all_seconds = 0.0
         self._measured_at = monotonic()
 
@@ -160,6 +169,7 @@ class _Pacer:
     def end(self, body: PacedBody) -> None:
         """Pass on the permit of a body that has ended, or was never begun."""
         body.has_ended, self._ended_at = True, monotonic()
+        # The values are all None, so None means that the body held a permit.
         if self._holders.pop(body, False) is None:
             self._passed_on_at = self._ended_at
         self._forget_start(body)
@@ -169,6 +179,7 @@ class _Pacer:
         self._hand_out()
 
     def _forget_start(self, body: PacedBody) -> None:
+        """Take a body out of the window, and widen a well-used window if the permits suffice."""
         is_full = len(self._recent) >= self._window // 2
         if self._recent.pop(body, None) and is_full and len(self._holders) <= self._limit:
             self._window += 1
@@ -226,6 +237,11 @@ class _Pacer:
     # -- in the pacer's thread --------------------------------------------------------------------
 
     def _look(self) -> None:
+        """Sleep briefly, measure, adjust the limits, and start the bodies that fit.
+
+        This thread needs the GIL to wake up. So the time by which it oversleeps, ``now - due``,
+        estimates how long the engine waits for the GIL.
+        """
         began = monotonic()
         cpu_time = process_time()
         if not self.backlog()[0]:
@@ -266,11 +282,15 @@ class _Pacer:
         used = {body: own for body, own in used.items() if body.is_computing}
         if len(used) > 1 and wait > _GIL_WAIT_SECONDS:
             total = sum(used.values())
+            # The bodies wanted ``seconds`` each, but had to share that time.
             lost = max(0, len(used) * seconds - max(seconds, total))
             for body, own in used.items():
                 body.note_wait(lost * own / total)
 
     def _update_permits(self, now: float, *, is_bearable: bool) -> None:
+        """Find out which bodies hold permits now. Then raise the limit by about a quarter if the
+        wait for the GIL ``is_bearable``, and lower it otherwise.
+        """
         for body in list(self._pauses.awake):
             if body.is_computing and body.needs_permit:
                 self._holders[body] = None

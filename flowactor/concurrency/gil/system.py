@@ -1,6 +1,15 @@
 """The watchdog's access to the system: real time, CPU usage, and a hook on another thread.
 
 Python 3.12 has ``sys.monitoring`` for such hooks. Python 3.11 has only a function in its C API.
+
+A thread cannot be paused from outside. So a ``LineHook`` makes the thread itself call a function,
+which may block. There are two implementations:
+
+- From 3.12 on, ``attach`` turns on monitoring events for the code that the thread is running. They
+  fire in every thread that runs this code, so ``_on_event`` looks up the current thread's hook.
+- On 3.11, ``attach`` installs the C function ``PyObject_IsTrue`` as the thread's trace function,
+  with the hook as its argument. Each trace event therefore calls ``LineHook.__bool__``, which must
+  return False.
 """
 
 import ctypes
@@ -26,6 +35,7 @@ OnLine = Callable[[FrameType], None]
 # The watchdog measures real threads, so it never uses a simulated clock.
 monotonic: Final = system_clock.monotonic
 process_time: Final = time.process_time
+# Unlike ``CDLL``, ``PyDLL`` keeps the GIL during its calls.
 _LIBC: Final = ctypes.PyDLL(None)
 
 
@@ -77,6 +87,7 @@ if sys.version_info >= (3, 12):
     """Events belong to code, not to threads. Threads without a hook get one event in
     ``_EVENT_SECONDS`` on average, and bursts of a hundred. That costs them a few percent.
     """
+    # By thread id: the hook, and the code in which it needs events.
     _ATTACHED: Final[dict[int, tuple[OnLine, list[CodeType]]]] = {}
     _CODES: Final[dict[int, tuple[CodeType, int]]] = {}
     """Code and its events. It is keyed by id, because different code can be equal."""
@@ -84,6 +95,9 @@ if sys.version_info >= (3, 12):
     """The code in which some of them are disabled."""
     _CHANGING: Final = threading.RLock()
     _reset_after_fork(_CHANGING)
+    # Each event in a thread without a hook advances ``_spent_until``. Their budget is used up when
+    # it is ``_BURST_SECONDS`` ahead of the clock. ``_may_yield`` allows one sleep before events are
+    # disabled.
     _spent_until, _may_yield = 0.0, False
 
     def _on_event(code: CodeType, *_: object) -> object:

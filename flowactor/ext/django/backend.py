@@ -1,5 +1,8 @@
 """The backend for ``django.tasks``. The id of a task's result is the workflow id of its run.
 
+A task that is enqueued in a transaction first becomes a row in the *outbox*, a table in the
+project's database. The *relay*, which runs on a node, then starts its run.
+
 ``get_result`` searches the outbox before the cluster, because the relay deletes a row only after
 the run exists. This module and ``jobs`` need the tasks framework, so nothing imports them unless a
 project uses tasks.

@@ -1,4 +1,10 @@
-"""Starts and messages that commit together with the project's own rows."""
+"""Starts and messages that commit together with the project's own rows.
+
+They are inserted into the *outbox*, a set of tables in the project's database, from which the
+*relay* on a node delivers them. Outside a transaction, a start can go directly to the cluster. It
+must not overtake a waiting row with the same workflow id, or in the same ordered *line*. A line
+consists of the starts with one queue, queue key and priority.
+"""
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -104,6 +110,8 @@ async def asend(message: fa.Message, *, using: str | None = None) -> None:
 def start_row(row: outbox.Start, using: str | None = None, *, is_new_id: bool = True) -> None:
     """Start the run of a row, or insert the row. See ``start``."""
     config = conf.load()
+    # ``alias`` is set if the row must go to that database's outbox, as in an open transaction.
+    # ``in_line`` is the database that has earlier rows of the same line, if any.
     alias = routing.deciding_alias(using)
     in_line = None
     if not (alias or under_test.is_testing()):
@@ -170,6 +178,8 @@ def _keeps_order(client: fa.sync.Client, call: fa.Call) -> bool:
 
 def _start(client: fa.sync.Client, row: outbox.Start) -> fa.AlreadyExists | None:
     """Start the run as the relay does. Returns the reason if the row has to wait."""
+    # The policies are ``if_running`` and ``if_closed``. ``obstacle`` returns an error if the run
+    # that has the id keeps this row from starting.
     if row.policies:
         with suppress(fa.NotFound):
             if obstacle := row.obstacle(client.get_handle(row.id).describe()):

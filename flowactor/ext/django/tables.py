@@ -1,6 +1,12 @@
 """The statements on the bookkeeping tables of one database. They bypass the project's routers.
 
 They are plain SQL, because the ORM takes longer to build them than a server takes to execute them.
+
+The tables include the *outbox*: starts and messages that the *relay* delivers to the cluster. A
+condition is ``(column, comparison, value)``, such as ``("due", "lte", now)``. Two column names are
+computed: ``SIZE`` is the length of the payload, and ``LINE`` is a prefix of a start's primary key,
+which stands for its queue, queue key and priority. ``home_prefix`` names the tables' schema,
+whichever tenant is selected.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -186,6 +192,7 @@ class Tables:
         """See ``outbox.Tables``."""
         self._before_write()
         connection = connections[self.alias]
+        # With several keys, MySQL may scan the table and wait for other transactions' rows.
         for some in [[key] for key in keys] if connection.vendor == "mysql" else [keys]:
             sql = _Statement(connection)
             sql.write("DELETE FROM", sql.rows(table, [("key", "in", some), *where]))
@@ -222,6 +229,8 @@ class _Statement:
         return f"WHERE {' AND '.join([self._condition(*each) for each in where])}" if where else ""
 
     def _condition(self, name: str, how: str, given: Any) -> str:
+        # MySQL's collations can equate different ids, so ids are compared as bytes. That bypasses
+        # their index, so the plain comparison is added where it is safe.
         is_binary = name in ("id", "workflow_id") and self.connection.vendor == "mysql"
         exact = self._comparison(name, how, given, is_binary=is_binary)
         if is_binary and databases.can_use_id_index(how, given):

@@ -1,4 +1,10 @@
-"""Steps that commit together with the project's own rows."""
+"""Steps that commit together with the project's own rows.
+
+One transaction inserts a row with the step's key (``_claim``), calls the function, and writes the
+result to that row (``_store``). If the key exists, an earlier attempt has committed, and its result
+is returned instead. ``at_home`` directs queries to flowactor's schema, whichever tenant is
+selected.
+"""
 
 import functools
 import inspect
@@ -92,6 +98,7 @@ def _is_in_step() -> bool:
 
 def _transact(tables: Tables, call: OnceCall, function: Callable[[], Any]) -> Any:
     alias = tables.alias
+    # Filled by the first callback after the commit, so any later error comes from a callback.
     commits = list[bool]()
     is_in_test_case = connections[alias].in_atomic_block
     tables.check_server()
@@ -145,6 +152,7 @@ def _durably(connection: Any) -> Iterator[None]:
         yield
         return
     query = functools.partial(raw_query, connection)
+    # A pooler gives the driver a made-up process id, so equal ids mean a direct connection.
     if query("SELECT pg_backend_pid()")[0][0] == connection.connection.info.backend_pid:
         yield
         query(databases.COMMIT_DURABLY)
@@ -177,6 +185,7 @@ def _claim(tables: Tables, call: OnceCall) -> bool:
                 tables.steps.create(**_row_of(call))
         except IntegrityError:
             own = tables.steps.filter(key=call.key)
+            # A fork with another id takes over the row, so that pruning sees it is still needed.
             if call.workflow_id not in own.values_list("workflow_id", flat=True):
                 own.update(workflow_id=call.workflow_id, run_id=call.run_id)
             return False
@@ -194,6 +203,7 @@ def _store(tables: Tables, call: OnceCall, result: object) -> None:
     steps = tables.steps
     with at_home(tables.alias):
         if connections[tables.alias].vendor == "postgresql":
+            # An update would read the table, which makes concurrent steps conflict at SERIALIZABLE.
             row = steps.model(**_row_of(call), result=data)
             steps.bulk_create(
                 [row], update_conflicts=True, update_fields=["result"], unique_fields=["key"]

@@ -3,6 +3,13 @@
 Before it gives the graph any input, ``invoke`` records the state of the thread with ``fa.compute``.
 A later attempt compares that record with the current state, and passes only the input that has not
 arrived. This works with any checkpointer.
+
+A *thread* is LangGraph's name for one conversation. Each checkpoint that a call writes carries the
+call's *mark*, so an attempt finds one of three cases:
+
+1. The latest checkpoint has the mark. The input has arrived, and the graph continues without it.
+2. Only an older checkpoint has it. Somebody else has used the thread since, and the step fails.
+3. None has it. The input is passed, except for the parts of a ``Command`` that have taken effect.
 """
 
 import re
@@ -107,6 +114,7 @@ async def _continue(
             await _waiting(saver, state),
         )
 
+    # Recorded, so every attempt gets the state from before the input was first passed.
     first = await fa.compute("thread", progress)
     options = {
         key: value for key, value in config["configurable"].items() if key != "checkpoint_id"
@@ -147,6 +155,7 @@ def _rest_of(command: Command[Any], first: _Progress, now: _Progress) -> Command
     if answer is not None and not (is_by_id and answer) and len(first.interrupts) == 1:
         answer = dict.fromkeys(first.interrupts, answer)
         is_by_id = True
+    # An earlier attempt has stored the command's writes, so only answers can be left.
     if now.commanded > first.commanded and now.checkpoint_id == first.checkpoint_id:
         command = Command()
         answer = answer if is_by_id else None

@@ -1,4 +1,10 @@
-"""``Saver``: a LangGraph checkpointer that keeps each thread in a keyed actor."""
+"""``Saver``: a LangGraph checkpointer that keeps each thread in a keyed actor.
+
+A *thread* is one conversation, and a *channel* is one field of its state. A ``Blob`` is a
+serialized value, ``(format, data)``. The ``BlobKey`` of a channel's value is
+``(namespace, channel, version, "", 0)``. A large value can be sent as a *delta*, its difference
+from the channel's previous value (its *base*).
+"""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -41,7 +47,9 @@ class Saver(BaseCheckpointSaver[str]):
     ) -> None:
         super().__init__(serde=serde)
         self._client = client
+        # The bases: (version, data) by (thread, namespace, channel), oldest first.
         self._latest: dict[tuple[str, str, str], tuple[str, bytes]] = {}
+        # Set once the actor has stored a delta itself, which shows that the cluster supports them.
         self._sends_deltas = False
 
     async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
@@ -227,6 +235,7 @@ def _config_of(thread: str, namespace: str, checkpoint_id: str) -> RunnableConfi
 
 
 def _writer() -> Writer:
+    """The current step and its attempt number, by which the actor recognizes outdated attempts."""
     if not fa.in_step():
         return "", 1
     info = fa.step_info()

@@ -1,5 +1,10 @@
 """Makes a session of the application work inside the transaction of a ``once`` step.
 
+Such a step must commit its writes together with its result, or a retry would repeat them. So a
+``session.commit()`` in the step's function only releases a savepoint. After the function has
+returned, ``JoinedSession.commit`` commits the session once more, and ``_commit_if_due`` then
+commits the connection.
+
 A session can choose its connections in many ways. It is offered the step's connection wherever that
 is equivalent to its choice. Every other connection on which it then really begins a transaction is
 allowed only to read.

@@ -1,4 +1,9 @@
-"""The transactions of ``Database.once``."""
+"""The transactions of ``Database.once``.
+
+One transaction inserts a row with the step's key (``claim``), calls the function, and writes the
+result to that row. If the key exists, an earlier attempt has committed, and its result is returned
+instead. ``JoinedSession`` keeps the function's session inside this transaction.
+"""
 
 import functools
 import inspect
@@ -136,6 +141,7 @@ class _Transaction:
         except sql.exc.IntegrityError:
             connection.rollback()
             earlier = self._execute(sql.select(table).where(is_ours)).one()
+            # A fork with another id takes over the row, so that pruning sees it is still needed.
             if earlier.workflow_id != call.workflow_id:
                 self._execute(table.update().where(is_ours).values(self._ids))
                 connection.commit()
@@ -177,6 +183,8 @@ class _Transaction:
         if not self._is_postgres:
             update = table.update().where(table.c.key == self._call.key, is_claim)
             return self._execute(update.values(result=result)).rowcount == 1
+        # An update would read the table, which makes concurrent steps conflict at SERIALIZABLE. If
+        # the claim was rolled back, this inserts a row without a result, and returns False.
         upsert = postgresql.insert(table).values(self._row)
         upsert = upsert.on_conflict_do_update(
             index_elements=[table.c.key], set_={"result": result}, where=is_claim

@@ -1,4 +1,10 @@
-"""The bookkeeping tables, and the relay's statements on them."""
+"""The bookkeeping tables, and the relay's statements on them.
+
+The *relay* delivers the starts and messages in these tables to the cluster. A condition is
+``(column, comparison, value)``, such as ``("due", "lte", now)``. Two column names are computed:
+``SIZE`` is the length of the payload, and ``LINE`` is a prefix of a start's primary key, which
+stands for its queue, queue key and priority.
+"""
 
 import operator
 from collections.abc import Callable, Mapping, Sequence
@@ -81,6 +87,7 @@ class Tables:
         if self._connection.dialect.name not in databases.MYSQL:
             self._connection.execute(statement.where(own.c.key.in_(keys)))
         elif keys:
+            # With several keys, MySQL may scan the table and wait for other transactions' rows.
             one = statement.where(own.c.key == sql.bindparam("one"))
             self._connection.execute(one, [{"one": key} for key in keys])
 
@@ -90,6 +97,8 @@ class Tables:
             self._connection.exec_driver_sql(databases.COMMIT_DURABLY)
 
     def _where(self, table: outbox.Table, where: Sequence[outbox.Condition]) -> list[Any]:
+        # MySQL's collations can equate different ids, so ids are compared as bytes. That bypasses
+        # their index, so the plain comparison is added where it is safe.
         indexed = [
             _COMPARISONS[how](self._tables[table].c[name], value)
             for name, how, value in where

@@ -28,8 +28,9 @@ A move treats each kind of state differently:
   their tables, and are hidden while their slot is ``ARRIVING``. The cost of activation therefore
   depends only on the number of open runs.
 - **Sessions** are copied completely, after the rows. Without its reply, a request could be applied
-  twice. Without the floor, a late duplicate would look new. Merging takes the higher floor and the
-  union of the replies, so extra entries are harmless even if the move is aborted.
+  twice. A session's *floor* is the sequence number below which it refuses requests. Without it, a
+  late duplicate would look new. Merging takes the higher floor and the union of the replies, so
+  extra entries are harmless even if the move is aborted.
 - **Due times** stay the same, and fire by the log time of the serving group. The target's clock is
   not adjusted, because its own timers would then fire early. Instead, each run remembers the
   source's time at the freeze (``floor_ns``), and its history is never dated before that time.
@@ -241,6 +242,7 @@ class SlotMigrations:
         self._begin(operation, MigrationPhase.LEAVING, SlotState.LEAVING)
         for run in self._runs_in(self._live.open, operation.slots):
             self._live.freeze_run(run)
+        # These three cache due times for the served slots only, which have just changed.
         self._live.retention.expiries.load()
         self._live.signal_ids.load()
         self._live.dormant.load()
@@ -284,6 +286,11 @@ class SlotMigrations:
     def _contents(self, move: SlotMigration, after: bytes) -> Iterator[tuple[Place, RowWrite]]:
         """All rows that move. Sessions come last: they keep changing in the source, and the copy
         must not be older than the freeze.
+
+        Each row comes with its ``Place``, a cursor from which the copy can continue. It is the
+        tuple ``(slot, kind, name, part, number)``. For a session, the name is the session's id, and
+        the number is a sequence number. ``after`` is the encoded place of the last row that was
+        copied.
         """
         start: Place = records.decode_plain(after) if after else ()
         yield from copies(self._rows, move.slots, start)
@@ -317,6 +324,7 @@ class SlotMigrations:
             return f"page {then.pages} is damaged"
         for row in operation.rows:
             self._import_row(*records.decode_plain(row))
+        # The digest by which replicas are compared must cover the imported rows too.
         self._live.journal.fold(then.check)
         self._put(evolve(move, progress=then))
         if then.complete:
@@ -329,10 +337,13 @@ class SlotMigrations:
             self._sessions.import_row(SessionId(session), sequence, values, self._live.clock_ns)
             return
         if table == HISTORY.name:
+            # Replace the log index and the ordinal, which refer to the source's log.
             values = (ELSEWHERE, 0, *values[2:])
         elif table == RUNS.name:
+            # Delete any stale rows of this run, so that they do not mix with the arriving ones.
             self._imports.make_room(*key)
         elif table == LANES.name:
+            # A lane of messages stores when it was last used. Restamp it by this group's clock.
             values = self._live.lanes.used(values, self._live.clock_ns)
         self._live.import_row(table, key, values)
         self._rows.add((RowWrite(table, key, values),))
@@ -342,6 +353,7 @@ class SlotMigrations:
             return "this group does not expect its slots"
         if not move.progress.complete:
             return f"only {move.progress.pages} pages have arrived, not all"
+        # The imported rows may have outdated the cached versions of cluster variables.
         self._variables.forget_versions()
         self._serve(move)
         return ""
@@ -366,7 +378,11 @@ class SlotMigrations:
         return ""
 
     def _continue_steps(self, move: SlotMigration) -> None:
-        """Begin the attempts that have waited for a move. A released run needs a new epoch."""
+        """Begin the attempts that have waited for a move which is now aborted.
+
+        A step ``is_released`` if its attempt waits for the run's next owner. It can begin only
+        after an owner has been assigned again.
+        """
         steps = self._live.steps
         for run in self._runs_in(self._live.open, move.slots):
             if run.owner and any(steps.is_released(run, key) for key in run.steps):

@@ -2,6 +2,11 @@
 
 To add one, write a class here and add it to ``RunControl``. The protocol, the node and the command
 line use that list. ``docs/contributing.md`` has the other steps.
+
+Every replica calls ``apply`` when the request is committed, so it must be deterministic. A run has
+a *hold* while it is paused, delayed or waiting in a queue. It is *parked* if its code cannot
+continue. A retry of a failed run is parked at a *doubtful call*, which may or may not repeat
+finished work.
 """
 
 from abc import ABC, abstractmethod
@@ -82,6 +87,8 @@ class CancelRun(_Control):
         if run.cancel_requested:
             return False
         hold = state.live.hold_of(run.run_id)
+        # At position 0, none of the run's code has run. If such a run is delayed or queued, it ends
+        # at once, instead of waiting for its turn only to be cancelled.
         needs_no_cleanup = not run.position or run.is_task_in_backoff
         if hold and (hold.until_ns or hold.queue) and needs_no_cleanup:
             if run.position:  # the history of a run that has begun shows the request

@@ -2,6 +2,10 @@
 
 What users list and search by is stored in columns, so that it can be queried with SQL. Values that
 only the machine reads are blobs. Step and timer keys are stored in their canonical encoding.
+
+``declare_table`` takes the name, the key columns and the value columns. ``rare`` declares partial
+indexes, and ``tallies`` keeps row counts for each combination of values. Rows are plain tuples, so
+``RUN_COLUMNS``, ``run_values`` and the functions that index ``values`` must agree on the order.
 """
 
 from typing import Any, Final
@@ -38,6 +42,7 @@ def string_at(column: str, place: int) -> str:
     """
 
     def byte(offset: int) -> str:
+        # SQLite cannot convert a byte to a number, so find its position among all 256 bytes.
         return f"(instr(x'{bytes(range(256)).hex()}', substr({column}, {place + offset}, 1)) - 1)"
 
     return f"""CAST(CASE substr({column}, {place}, 1)
