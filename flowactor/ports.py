@@ -276,6 +276,8 @@ def merged_page(
     changed = {key: values for key, values in newer if key >= lowest and key[:width] == prefix}
     if not changed:
         return older(limit)
+    # ``cut`` is the number of key columns. Each deletion may hide one older row, so fetch that many
+    # more rows to fill the page.
     cut = len(next(iter(changed)))
     deleted = list(changed.values()).count(None)
     merged = {row[:cut]: row[cut:] for row in older(limit + deleted)} | changed

@@ -1,5 +1,10 @@
 """``run``: runs one workflow from a script, on a temporary node that needs no configuration.
 
+An outcome is *delivered* when ``run`` hands it to the script. From the start of a call until then,
+its workflow id is *awaited*. For example, a script is killed during ``fa.run(greet, "Ada")``. Its
+next execution computes the same id, finds it awaited, and continues the run. After the delivery,
+the same call starts a new run.
+
 Each main script has its own data directory under ``.flowactor/scripts/``. The workflow id is the
 workflow type and a digest of the arguments. A cluster variable records the last run whose outcome a
 call has delivered, and only that run is replaced by a new one. Another variable lists the ids that
@@ -319,6 +324,8 @@ class _ScriptCall:
                     name = self._claim(client, start, journal.command, own_id, foreign_ids)
                     journal.claimed(begun, name)
                     finished = self._finish(client, start, name)
+                    # Store the outcome before the delivery, or a crash in between would repeat the
+                    # run.
                     journal.finished(begun, finished)
                 journal.delivered(_deliver(client, finished).run_id)
         return finished.ended
@@ -333,6 +340,8 @@ class _ScriptCall:
     ) -> str:
         """Choose the workflow id, and warn if it belongs to another caller's interrupted run."""
         awaited = _awaited_ids(client)
+        # The journal knows interrupted runs: ``own_id`` is this call's, and ``foreign_ids`` are
+        # those that it must not continue. The loop rehashes the id until it avoids them.
         name = own_id if own_id in awaited else _default_id(client, self.request, self.config.keys)
         while name in foreign_ids and name != own_id:
             name = f"{name.rpartition('-')[0]}-{_digest(name.encode())}"

@@ -1,5 +1,10 @@
 """Decides which nodes belong to which groups. Pure and deterministic; ties go to the lowest id.
 
+A *group* is a Raft group that stores runs. Workflow ids are hashed to *slots*, and each slot
+belongs to one group. A *place* is a node's membership in a group, and a node's *load* is the number
+of its places in active groups. To *drain* a group is to move all its slots away, so that it can
+end. The minimum, target and maximum sizes of a group are settings.
+
 ``plan`` returns the first necessary change. Applied repeatedly, it terminates:
 
 =============  ===================================================================================
@@ -91,8 +96,8 @@ def _in_order(nodes: Iterable[NodeId]) -> tuple[NodeId, ...]:
 
 @frozen
 class GroupShape:
-    """A group as the planner sees it. ``slots`` includes those that are moving from or to it. For
-    ``kept`` and ``placed`` see ``state.GroupRecord``.
+    """A group as the planner sees it. ``slots`` includes those that are moving from or to it. An
+    operator has created it if it is ``kept``, and has chosen its members if it is ``placed``.
     """
 
     members: tuple[NodeId, ...] = field(converter=_in_order)
@@ -266,6 +271,7 @@ def consolidate(view: PlannerInput) -> tuple[Action, ...]:
     replicas = sum(len(group.members) for _, group in groups)
     if (
         sum(1 for _ in view.active()) <= settings.group_count_min
+        # The threshold is a number of groups per 1000 replicas.
         or len(groups) * 1000 <= settings.drain_threshold_thousandths * replicas
     ):
         return ()

@@ -1,6 +1,12 @@
 """The pure part of the reconciler. It decides the next steps of a node, or of the leader of a
 group.
 
+Workflow ids are hashed to *slots*, and each slot belongs to one *execution group*, a Raft group
+that stores runs. The *management group* (group 0) records the nodes, the desired members of each
+group, and the owner of each slot. The reconciler makes the real groups match that ``Topology``.
+Leaders *report* their actual members back to it. A group's *founders* are the voters with which it
+was created.
+
 Each function compares the management state, as applied on this node, with what the node itself
 knows, and returns the next steps. Nothing is remembered between calls, so after a crash, a lost
 leadership or a lost step the next call continues. A step may be carried out twice, or by two nodes
@@ -260,6 +266,7 @@ def _expect(move: SlotMove) -> MoveOperation:
 
 
 def _send(_: SlotMove) -> None:
+    # Sending a page needs no operation in the source's own log.
     return None
 
 
@@ -276,6 +283,11 @@ def _release(move: SlotMove) -> MoveOperation:
 
 
 _NextOperation = Callable[[SlotMove], MoveOperation | None]
+# These tables map (the phase that group 0 has ordered, this group's own progress) to the next
+# operation. In a successful move, the source freezes the slots, the target expects them, the source
+# sends their rows in pages, the target activates them, and the source forgets them. After an abort,
+# the source serves them again (THAW) and the target deletes its copy (DISCARD). With a pair that is
+# neither here nor in ``_COMPLETED``, the group waits.
 _SOURCE: Final[Mapping[tuple[MovePhase, MigrationPhase], _NextOperation]] = {
     (MovePhase.FREEZE, MigrationPhase.NONE): _freeze,
     (MovePhase.FREEZE, MigrationPhase.FINISHING): _freeze,
@@ -316,6 +328,7 @@ _COMPLETED: Final = {
 def _membership_steps(
     topology: Topology, desired: GroupMembers, local: LocalGroup
 ) -> list[GroupStep]:
+    """Return the next step towards the desired members, if one is possible now."""
     if local.changing:
         return []
     actual = local.configuration
@@ -326,7 +339,9 @@ def _membership_steps(
     )
     if step is None:
         return []
+    # ``MACHINES`` is the feature level from which groups are placed by machine.
     swaps = topology.feature_level >= MACHINES
+    # If the step would replace all voters, first let the old and the new ones vote together.
     if swaps and set(actual.voters).isdisjoint(step.voters):
         # The leader needs a successor. Disjoint sets of voters survive together what both survive.
         step = GroupMembers(

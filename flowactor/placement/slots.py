@@ -1,5 +1,14 @@
 """The slot table and its moves. A move is a fenced migration in fixed phases.
 
+Workflow ids are hashed to *slots*, and each slot belongs to one *execution group*, a Raft group
+that stores runs. The *management group* (group 0) records the nodes, the desired members of each
+group, and the owner of each slot.
+
+A move has four phases: the source stops serving the slots (``FREEZE``), their rows go to the target
+(``COPY``), the target begins to serve them (``ACTIVATE``), and the source deletes its rows
+(``FORGET``). Every node applies these functions to its own ``Topology``, so they must be
+deterministic. ``clock_ns`` is the time in the replicated log.
+
 A slot belongs to exactly one group at every version of the table. A move advances when a group
 reports that a phase is complete. The report states something that is committed in that group's log,
 so it is true whoever sends it. It counts only in its own phase, so a late or repeated one changes
@@ -137,6 +146,7 @@ def balance(topology: Topology, clock_ns: int) -> None:
         start_move(topology, *planned, clock_ns)
 
 
+# The slots, their source and their target.
 PlannedMove = tuple[tuple[Slot, ...], GroupId, GroupId]
 
 
@@ -193,6 +203,8 @@ def _next_rebalancing(topology: Topology, clock_ns: int) -> PlannedMove | None:
     source = min(ready, key=lambda key: (-counts[key], key))
     overdue = [topology.moves[move] for move in overdue_moves(topology, clock_ns)]
     blocked = {group for move in overdue for group in (move.source, move.target)}
+    # A group's share is the average over these groups. The source must be above it, and the target
+    # below it.
     participants = ((ready_groups(topology) | sending) - blocked | {source}) & set(active)
     total = sum(counts[group] for group in participants)
     if counts[source] * len(participants) <= total or counts[target] * len(participants) >= total:

@@ -1,8 +1,16 @@
 """The state of the management group: nodes, execution groups, the slot table and current moves.
 
-All records are frozen and replaced as a whole; ``Topology`` holds them. Only the machine changes
-it. The order of its mappings differs between a machine that applied the log and one that was
-restored from rows: sort before emitting.
+Workflow ids are hashed to *slots*, and each slot belongs to one *execution group*, a Raft group
+that stores runs. The *management group* (group 0) records the nodes, the desired members of each
+group, and the owner of each slot.
+
+A node is one process. A *machine* that runs ``flowactor node --cores`` has several nodes. A
+*feature level* is a version number of the replicated rules, and each node *announces* the highest
+level that it supports. *Log time* is the clock in the replicated log.
+
+All records are frozen and replaced as a whole; ``Topology`` holds them. Only the management
+group's state machine changes it. The order of its mappings differs between a replica that applied
+the log and one that was restored from rows, so sort them wherever the order affects a result.
 """
 
 import enum
@@ -95,6 +103,7 @@ class NodeRecord:
     announcements: int = 0
     incarnation: str = ""
     feature_level: int = 1
+    # The role in the management group that an operator has fixed, if any.
     pin: Pin = Pin.NONE
     voter: bool = False
     labels: tuple[tuple[str, str], ...] = ()
@@ -261,6 +270,7 @@ class Topology:
         others = (
             other.id
             for other in self.nodes.values()
+            # The processes of this machine. For a first process, also all other first processes.
             if other.machine == own.machine or not (other.core or own.core)
         )
         return frozenset(others).union(*(members for members in groups if node in members))

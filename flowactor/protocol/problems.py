@@ -1,6 +1,11 @@
 """The problems of a cluster, each with what to do about it.
 
 This is the list that ``flowactor status`` and ``client.status().problems`` show.
+
+These pure functions turn a ``ClusterView``, the status that the nodes have reported, into messages.
+A *group* is a Raft group, and a ``Finding`` is a problem that a group has found among its own runs.
+A *parked* run is suspended because it cannot continue, for example after an incompatible deploy.
+``Problem.kind`` is public, so its values must stay the same.
 """
 
 import shlex
@@ -127,6 +132,7 @@ def problems_of_keys(view: KeysView) -> Iterator[Problem]:
         if each.problem:
             advice = "Fix the file before the node restarts. It still uses the last good keys."
             yield Problem("key_file", "", 1, f"node {each.node}: {each.problem}", advice)
+    # ``family`` is a fingerprint that all copies of a key file share. It is empty without a file.
     with_file = [each for each in view.nodes if each.family]
     if with_file and (without := [each.node for each in view.nodes if not each.family]):
         summary = f"{named(without)} {'has' if len(without) == 1 else 'have'} no key file"
@@ -328,6 +334,7 @@ def _of_processes(view: ClusterView) -> Iterator[Problem]:
 
 
 def _machine(node: NodeView) -> NodeId:
+    """Identify a node's machine by its first process. With ``--cores``, each process is a node."""
     return node.machine or node.node
 
 
@@ -337,6 +344,7 @@ def _running_machines(view: ClusterView) -> set[NodeId]:
 
 
 def _repair(health: GroupHealth, view: ClusterView) -> str:
+    """Return the advice for a group that has lost its majority, or is close to losing it."""
     machines = {_machine(each) for each in view.nodes if each.node in health.silent}
     running = machines & _running_machines(view)
     steps = []
@@ -380,6 +388,7 @@ def _problem(found: Finding) -> Problem:
                 " Deploy code that matches the runs, or add the encryption key that they need."
                 " If they stay parked, use `flowactor resume`."
             )
+            # A retried run is waiting for a decision: reuse an earlier result, or repeat the call.
             if doubtful_call(detail.rpartition(": ")[2]):
                 advice = (
                     "See `flowactor show ID` for both calls, and choose `flowactor reuse` or"

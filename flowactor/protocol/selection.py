@@ -1,4 +1,12 @@
-"""The criteria that select runs for a list, a count or an action."""
+"""The criteria that select runs for a list, a count or an action.
+
+``@record(n)`` gives a class its permanent tag on the wire. Fields are encoded by position, so they
+may only be appended. ``since(level, ...)`` marks a field that was added at that *level*, a version
+number of the protocol.
+
+In a request, ``needs`` is the role that the caller must have, and ``level`` is the lowest protocol
+version that understands it. Neither is sent.
+"""
 
 from typing import Final, Protocol
 
@@ -106,6 +114,7 @@ class Criteria:
         """The same with the attribute ``queue`` in place of the queue, as below ``QUEUE_APART``."""
         if not self.queue:
             return self
+        # An encoded attribute begins with a letter for its type, which is "s" for a string.
         attributes = tuple(sorted((dict(self.attributes) | {"queue": f"s{self.queue}"}).items()))
         return evolve(self, attributes=attributes, queue="", or_attribute=False)
 

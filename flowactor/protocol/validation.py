@@ -1,6 +1,17 @@
 """Validation at the boundary. A client's request must respect the limits and match the workflow's
 code before it enters the log. Every request gets an answer that fits a message, even after an
 error.
+
+A *level* is a version number of the protocol and the replicated rules. ``LEVEL`` is the newest, and
+constants such as ``CONTEXTS`` and ``DESCRIBED_VALUES`` name the level that introduced a feature. A
+*payload* is an encoded value of the user, which may carry a *description* of its types. A
+``Filing`` holds a run's search attributes and retention.
+
+A request passes these functions in order. Its sender calls ``check_level``. The node calls
+``check_limits``, and then a ``checked_...`` function, which compares the arguments with the
+workflow's signature. ``readable_at`` or ``readable_by_peer`` removes from the answer whatever an
+older receiver could not decode, and ``respond`` encodes it. So when an answer gets a new field,
+``_readable_fields`` must cover its class.
 """
 
 import types
@@ -201,6 +212,7 @@ def _plain(hint: Any) -> type:
 
 
 def _check(name: str, value: Any, kind: type) -> None:
+    """Check the type and size of one field, including the records inside it."""
     if value is None:
         return
     is_exact = type(value) is kind
@@ -351,6 +363,8 @@ def checked_payload(
     """
     with caller_role(is_operator=is_operator):
         if isinstance(given, bytes):
+            # ``stored`` differs from ``given`` if the arguments had to get this node's names and
+            # types, for example because the caller has its own copy of the function.
             checked, stored = adopted_arguments(
                 given, signature.hints, signature.parameters, signature.where
             )
@@ -363,7 +377,9 @@ def checked_payload(
 
 
 def _with_defaults(data: bytes, signature: Signature, *, is_foreign: bool) -> bytes | None:
-    """Check a caller's arguments. For the result see ``Signature.with_defaults``."""
+    """Check a caller's arguments. If they lack a field with a default factory, return them with all
+    fields filled in: a factory such as ``uuid4`` would give each replay another value.
+    """
     with noting_differences() as found:
         signature.decode(data, strict=True)
         if is_foreign and description_of((*signature.hints.values(),)).tail:

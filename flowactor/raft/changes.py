@@ -1,5 +1,14 @@
 """Changes of a group's members, on its leader (thesis 4.1, 4.2.1, 4.3).
 
+A *configuration* lists the voters and the learners, which receive entries but do not vote. In a
+*joint* configuration, a decision needs a majority of both the new and the old (``outgoing``)
+voters. ``membership.current`` is the newest configuration in the log, at ``membership.index``.
+``role.first_index`` is the first entry of the leader's term.
+
+The leader numbers its heartbeats in *rounds*, and each reply names the latest round that the
+follower has received. Raising the round sends a message to every follower, and tells fresh answers
+from delayed ones.
+
 ``ChangeConfiguration`` names the complete target. The leader refuses it while another change or a
 transfer is in progress, and before an entry of its own term is committed. Without that entry, two
 leaders could have disjoint majorities; ``tests/raft/membership_search.py`` finds that bug when the
@@ -37,6 +46,7 @@ def change(state: RaftState, event: ChangeConfiguration) -> None:
     elif not _is_refused(state, event):
         assert isinstance(role, Leader)
         role.round += bool(_promoted(state, event.wanted))
+        # ``settle`` begins the change once the new voters have confirmed their logs in this round.
         role.change = event, role.round
 
 
@@ -101,6 +111,7 @@ def has_caught_up(state: RaftState, role: Leader, node: NodeId) -> bool:
     return (
         progress is not None
         and progress.mode is ReplicationMode.REPLICATE
+        # The older of two samples of the commit index, which are an election timeout apart.
         and progress.match_index >= role.commit_samples[0]
         and progress.ticks_unanswered < state.config.election_ticks_min
     )

@@ -1,6 +1,9 @@
 """The entry point of the Raft core: ``Raft.step`` takes a batch of events and returns their
 effects.
 
+The *driver* is the code that calls ``step`` and performs the effects: it writes the log, sends
+messages and applies entries. The rules that docstrings name are in ``docs/internals/rules.md``.
+
 A proposal passes through these stages:
 
 1. ``Propose`` appends an entry to the log in memory. It is refused if this node is not the leader,
@@ -114,6 +117,7 @@ class Raft:
         state = self._state
         state.effects = effects = Effects([], None, [], [], [], [], [], [])  # faster than factories
         self._status = None
+        # An idle group is "quiet" and ignores ticks. If it ignores all events, nothing has changed.
         slept = state.quiet
         for event in events:
             if not quiescence.ignores(state, event):
@@ -128,6 +132,7 @@ class Raft:
         return effects
 
     def _find_landmarks(self) -> tuple[object, ...]:
+        """Return the values whose change sets ``Effects.status_changed``."""
         state = self._state
         newest = state.membership.history[-1]
         return type(state.role), state.term, state.leader, state.quiet, newest
@@ -172,8 +177,8 @@ class Raft:
             assert_never(event)
 
     def _receiving(self, peer: NodeId) -> None:
-        """Restart the timeouts for a peer, for a limited time. That confirms no entry and no read
-        (rule *large_message_delays_timeouts*).
+        """A large message from the peer is still arriving, so restart its timeouts, for a limited
+        time. That confirms no entry and no read (rule *large_message_delays_timeouts*).
         """
         state = self._state
         role = self._state.role

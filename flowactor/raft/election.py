@@ -1,12 +1,23 @@
 """Elections and pre-votes, which spare a live leader (paper 5.2, 5.4.1; thesis 4.2.3, 9.6).
 
+An election has two stages. After a timeout in term 4, a node becomes a ``PreCandidate`` and asks
+whether the voters would elect it in term 5. Only if a majority agrees does it enter term 5 as a
+``Candidate`` and request real votes. If those are slow, it times out again and begins a pre-vote
+for term 6, but keeps its ``Candidate`` in ``PreCandidate.candidacy``. Two *ballots* are then open
+at once, and late votes can still make the node the leader of term 5.
+
+``state.send`` sends a message in this step. ``state.hold`` sends it once the node's term and vote
+are on disk. Real vote requests and their replies must use ``hold``, or a node could vote twice in a
+term after a crash. ``state.adopt`` enters a later term as a follower. ``state.in_lease`` means that
+the node leads, or has heard its leader within the shortest election timeout.
+
 A node may campaign if it is a voter in any configuration that could still prevail. It does not
 request votes from learners: if one of them has since become a voter, a majority has a longer log
 anyway.
 
-A voter whose vote was slow to sync waits twice that long before it campaigns. The first release
-does not wait, so with slow disks, elections are only guaranteed to finish once all members are
-upgraded.
+A voter whose vote was slow to sync waits twice that long before it campaigns:
+``RaftState.delay_next_campaign`` makes ``election_elapsed`` negative. The first release does not
+wait, so with slow disks, elections are only guaranteed to finish once all members are upgraded.
 
 **A deleted log still counts.** When a node leaves a group and deletes its log, it keeps its term,
 its vote, and the term and index of its last entry (``Restored.deleted``). If it returns, it votes
@@ -53,6 +64,7 @@ def _start_pre_vote(state: RaftState) -> None:
 
     Learners are not asked. If one has since become a voter, a majority has a longer log anyway.
     """
+    # Keep the candidacy of the current term, if there is one: its votes may still arrive.
     match state.role:
         case Candidate() as candidacy:
             pass
@@ -97,6 +109,7 @@ def count_own_vote(state: RaftState, role: Candidate) -> None:
 
 
 def _count(state: RaftState, ballot: PreCandidate | Candidate) -> None:
+    """Act on a ballot once a majority has decided it."""
     match verdict(state.membership.current, ballot.votes):
         case VoteResult.WON if isinstance(ballot, PreCandidate):
             _campaign(state)
@@ -109,13 +122,15 @@ def _count(state: RaftState, ballot: PreCandidate | Candidate) -> None:
 
 
 def _end_lost_vote(state: RaftState, ballot: PreCandidate | Candidate) -> None:
-    """End a vote as lost. A vote in the current term may still be pending, and can be won."""
+    """Close a lost ballot. The node becomes a follower unless its other ballot is still open."""
     role = state.role
     if not isinstance(role, PreCandidate) or role.candidacy is None:
         state.follow(NOBODY)
     elif ballot is role:
+        # The pre-vote is lost, but the real vote can still be won.
         state.role = role.candidacy
     else:
+        # The real vote is lost, but the pre-vote for the next term continues.
         role.candidacy = None
 
 
@@ -158,6 +173,7 @@ def _is_up_to_date(state: RaftState, vote: Vote) -> bool:
 def on_vote_reply(state: RaftState, sender: NodeId, reply: VoteReply) -> None:
     """Count a vote, if it answers the current request."""
     asked_term = state.term + 1 if reply.pre else state.term
+    # A granted pre-vote repeats the proposed term. Every other reply has its sender's own term.
     if reply.term > state.term and not (reply.pre and reply.granted):
         state.adopt(reply.term)
         return

@@ -1,5 +1,14 @@
 """The leader: appends, sends and commits entries (paper 5.3, 5.4; thesis 10.2).
 
+The leader numbers its heartbeats in *rounds*, and each reply names the latest round that the
+follower has received. Raising the round sends a message to every follower, and tells fresh answers
+from delayed ones.
+
+``role.first_index`` is the first entry of the leader's term. ``state.log`` has only the recent
+entries, which are in memory. Older ones are requested from the *driver*, the code that performs the
+core's effects, and if they are deleted, the follower gets a snapshot. ``reached`` returns the
+highest value that a majority of the voters has reached.
+
 No rule assumes that a write takes less than an election timeout: if all disks are slow, the group
 commits at their speed. But a leader steps down if a quorum has entries on disk that it lacks, and
 its oldest write has taken longer than both ``election_ticks_min`` and three times a recent commit.
@@ -302,6 +311,7 @@ def send_appends(state: RaftState, role: Leader) -> None:
     last = state.log.last_index
     for peer, progress in role.peers.items():
         sent = False
+        # ``told``: the follower has already been sent a message of the current round.
         told = progress.round_sent >= role.round
         while progress.next_index <= last and (room := progress.room_bytes(state.config)) > 0:
             if progress.next_index < state.log.first_index:
@@ -314,6 +324,7 @@ def send_appends(state: RaftState, role: Leader) -> None:
             if batch[1] > room and progress.inflight:
                 break
             _send(state, role, peer, batch)
+            # Entries replace the heartbeat only for a follower that has answered recently.
             sent = progress.ticks_unanswered <= state.config.heartbeat_ticks
         if not sent and (not told or progress.commit_wanted):
             heartbeat = _heartbeat(state, role, progress)

@@ -1,4 +1,21 @@
-"""What one execution of a script records about its calls, and what its end deletes."""
+"""What one execution of a script records about its calls, and what its end deletes.
+
+The *journal* is a file with the outcomes of a script's ``fa.run`` calls. An *execution* is one
+process of the script. A *job* is an interrupted execution together with those that continue it. For
+example, a script finishes calls A and B and is killed during C. Its next execution gets the
+outcomes of A and B from the journal, and continues C. When it ends normally, the job's outcomes are
+deleted, so a third execution starts over.
+
+A new call passes through ``begin``, ``claimed``, ``finished`` and ``delivered``, in that order.
+``JournaledCalls`` matches it with the calls of earlier executions. A ``Loop`` has the calls from
+one place in the code and detects polling, which needs new outcomes. A ``Sealer`` encrypts and
+compresses values.
+
+After a failed call, the script may take another path, and it can be unclear whether a call repeats
+finished work. Such a *doubt* stops the script with a *question*. The user answers with a *choice*,
+reuse or rerun, in ``FLOWACTOR_RETRY`` for the next execution. While a question is open, the journal
+must not be deleted.
+"""
 
 import atexit
 import hashlib
@@ -119,6 +136,7 @@ class ScriptJournal:
         self._process: Final = os.getpid()
         self._mutex: Final = Lock()
         self._file: JournalFile | None = None
+        # True if another execution has locked the file.
         self._is_foreign = False
         self._choice, self._is_strict = parse_variable(os.environ.get(VARIABLE, ""))
         self._question = ""
@@ -126,6 +144,7 @@ class ScriptJournal:
         self._earlier = JournaledCalls((), self._command)
         self._loops: Final[dict[tuple[object, ...], Loop]] = {}
         self._failed: Final[set[RunId]] = set()
+        # The runs of earlier executions whose stored outcomes were matched with calls.
         self._taken: Final[list[RunId]] = []
         self._warnings: Final[set[str]] = set()
         self._calls = self._reused = self._completed = 0
@@ -264,6 +283,7 @@ class ScriptJournal:
         error = getattr(sys, "last_exc", None) or getattr(sys, "last_value", None)
         if self.is_in_call or isinstance(error, KeyboardInterrupt) or _signals().is_stopping():
             return
+        # Keep the completed runs for the next execution, which repeats only the failed ones.
         if error and (self._earlier.has_unused_outcomes or self._calls > max(self._reused, 1)):
             self._append(CallsReusable(tuple(sorted(self._failed)), are_reusable=False))
             return
@@ -271,6 +291,7 @@ class ScriptJournal:
             self._check_end()
         if error and self._completed:
             self._warn(_GIVEN_UP)
+        # Other interrupted jobs share the file, and still need their outcomes.
         if self._earlier.has_other_jobs:
             self._file.drop_own_entries()
             taken = CallsReusable(tuple(self._taken), are_reusable=False)
@@ -279,6 +300,9 @@ class ScriptJournal:
             self._file.delete()
 
     def _check_end(self) -> None:
+        """Raise a question if the script has left out finished work, unless the user has accepted
+        it.
+        """
         question = self._earlier.question_about_end()
         if not question:
             return

@@ -155,6 +155,7 @@ class Credentials:
         if state == self._state:
             return False
         revoked, problem = read_revoked(self.directory)
+        # If the file has a bad line, keep the earlier revocations too: a typo must not undo one.
         self._revoked = revoked | self._revoked if problem else revoked
         try:
             self._load()

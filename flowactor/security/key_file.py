@@ -3,6 +3,10 @@
 It is JSON, with each key as 64 hexadecimal digits::
 
     {"format": 1, "hmac": "5f0c...", "use": "k2", "keys": {"k1": "9a41...", "k2": "07be..."}}
+
+A *key ring* has the keys that encrypt stored values, by id. ``use`` (``KeyRing.active``) names the
+key for new values, and the others only decrypt. The ``hmac`` key never changes, so it also shows
+whether two files have the same origin.
 """
 
 import fcntl
@@ -163,6 +167,7 @@ class KeyFile(Keys):
                 )
 
     def _check_successor(self, ring: KeyRing) -> None:
+        """Raise ``ConfigurationError`` if a running node must not switch to this ring."""
         before = self.ring
         active = self.ring.active
         if ring.hmac_key != before.hmac_key:

@@ -161,6 +161,7 @@ class TokenFile:
                 known.append(_parse_line(line, ""))
         self._read = (state, Tokens(tuple(known)))
         self._problem = ""
+        # The correct lines are in effect now. Parse again only to raise for the first wrong line.
         Tokens.parse(text, str(self.path))
 
     def find(self, token: str) -> Account | None:

@@ -4,6 +4,9 @@ groups are in ``orders``.
 Changes are records with a time, like faults. They work at node depth only. Core depth has no
 management group and a fixed set of nodes; there only the set of voters can change (``Reshape``).
 
+The simulator has two *depths*: core depth runs Raft, the state machine and the workflows from an
+event queue, and node depth runs whole nodes on simulated disks and networks.
+
 Machines are numbered: the founders from 1 to ``Scenario.nodes``, then those that join. A machine is
 not a node. The cluster numbers nodes as it admits them, and a machine that returns with an empty
 disk becomes a new node.
@@ -138,6 +141,8 @@ def check_changes(changes: Sequence[Change], faults: Iterable[Fault], nodes: int
         if wrong := _complaint(change, machines):
             raise ConfigurationError(f"{change}: {wrong}")
     end = float("inf")
+    # The periods in which a machine is down, as (machine, start, end, cause). They must not
+    # overlap.
     spells: list[tuple[int, float, float, Fault | Change]] = [
         (change.node, change.at, change_ends(change, end), change)
         for change in changes

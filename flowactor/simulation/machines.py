@@ -1,4 +1,13 @@
-"""The machines of a cluster and the effect of faults on them, common to both depths."""
+"""The machines of a cluster and the effect of faults on them, common to both depths.
+
+The simulator has two *depths*: core depth runs Raft, the state machine and the workflows from an
+event queue, and node depth runs whole nodes on simulated disks and networks.
+
+The simulator calls ``begin`` and ``end`` for each fault. Faults can overlap, so ending one must
+leave the others in effect: ``held`` counts the reasons why a process is down, and ``_broken`` lists
+the active faults of each disk. After the fault phase, ``heal`` names the machines that must work
+again. Those that are not permanently lost are *sound*.
+"""
 
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping

@@ -1,6 +1,16 @@
 """Liveness after the faults are over (I32 to I36), in bounded virtual time, and the final
 consistency checks. Common to both depths.
 
+``wait_until_idle`` is the entry point. It polls ``Recovery.is_over`` until ``missing`` finds no
+unfinished work, and then calls ``Recovery.check``. A ``CheckFailed`` that is returned only means
+"not yet", and is raised when the deadline has passed. The numbered invariants are listed in
+``docs/internals/packages/simulation.md``.
+
+A simulated computer is *sound* if it must work again. Progress is *promised* only if the sound
+computers can decide in every group. ``replica.machine`` is not a computer but a group's replicated
+state, and its ``elsewhere(name)`` is None if that group serves the name. A *book* is the checkers'
+own record of a run. A *level* is a version number of the replicated rules.
+
 Recovery does not wait for timers in real virtual time. When all other work is done, it skips to
 just before the next timer, as if all machines had been suspended. So a run that sleeps for a month
 still finishes.
@@ -286,11 +296,14 @@ class Recovery:
                     return CheckFailed("I80", f"run {run_id} outlasts its retention", [run_id])
             for run in open_runs(leading.machine):
                 run_id = run.run_id
+                # A run whose step kills its process is meant to stay parked.
                 if run.status is RunStatus.PARKED and run.run_id in self._checkers.killers:
                     continue
+                # A run may also be paused, wait in a queue, or have a delayed start.
                 hold = leading.machine.hold_of(run_id)
                 if hold and (hold.paused or hold.queue or hold.until_ns - due_ns > NEAR_NS):
                     continue
+                # Or it may wait for an upgrade, or for an operator's decision about a retried call.
                 awaits_level = level_awaited(run.reason) > leading.machine.level
                 if (awaits_level and not level_may_rise) or doubtful_call(run.reason):
                     continue
@@ -311,6 +324,7 @@ class Recovery:
 
     @property
     def _is_endless(self) -> bool:
+        """True if reminders or runs that continue as new have exceeded ``ROUNDS_MAX``."""
         return self._checkers.runs.books.rounds > self._rounds + ROUNDS_MAX
 
     def _skip(self) -> bool:
@@ -332,6 +346,7 @@ class Recovery:
         return True
 
     def _check_retries(self, runs: Sequence[RunState]) -> None:
+        """Fail if a step without any limit keeps failing. See ``ATTEMPTS_MAX``."""
         has_timer = any(run.timers or run.deadline_ns for run in runs if run.status.is_open)
         limit = ATTEMPTS_BEFORE_A_TIMER_MAX if has_timer else ATTEMPTS_MAX
         for run in runs:
@@ -621,6 +636,8 @@ class WindingDown:
             ):
                 self._paused.add(actor)
         for actor in sorted(self._paused):
+            # A schedule would start runs forever. Pause it with a declaration whose release number
+            # overrides the app's.
             arguments = payloads.encode_payload([None, LAST_RELEASE], Any, "a pause")
             pause = (Declaration(actor, LAST_RELEASE, arguments),)
             for group in leaders:

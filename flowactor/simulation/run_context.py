@@ -1,4 +1,12 @@
-"""The state of a run that both depths share: checkers, world, and scheduled faults."""
+"""The state of a run that both depths share: checkers, world, and scheduled faults.
+
+The simulator has two *depths*: core depth runs Raft, the state machine and the workflows from an
+event queue, and node depth runs whole nodes on simulated disks and networks.
+
+The simulator calls ``enter`` to schedule the faults, ``heal`` to end them, and ``leave`` after the
+cluster has recovered. A *point* is a numbered moment in a simulation, such as the start of a step,
+and a *strike* is a fault injected at one point.
+"""
 
 from collections.abc import Collection, Mapping
 from functools import partial

@@ -1,4 +1,9 @@
-"""The phases of a run, common to both depths: faults, recovery, final checks, outcome."""
+"""The phases of a run, common to both depths: faults, recovery, final checks, outcome.
+
+A *scenario* describes one simulation: its nodes, client requests (*acts*), faults and seed. The
+simulator has two *depths*: core depth runs Raft, the state machine and the workflows from an event
+queue, and node depth runs whole nodes on simulated disks and networks.
+"""
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
@@ -136,6 +141,7 @@ def _without_polling(app: App) -> Iterator[None]:
 
 
 def _perform(scenario: Scenario, make: Make, trace: Trace) -> Outcome:
+    # Carries the run out of ``main``, so that a failed simulation has an outcome too.
     begun: list[tuple[SimulationRun, Runtime]] = []
 
     async def main(runtime: Runtime) -> None:

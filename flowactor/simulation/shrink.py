@@ -1,5 +1,9 @@
 """Shrinking: reduce a failing scenario to the smallest one that fails in the same way.
 
+A *scenario* describes one simulation: its nodes, client requests (*acts*), faults and seed. Its
+``deviations`` are the batches of ready Trio tasks whose order is shuffled. A field that a pass
+changes must be part of ``_key``, or the candidate is skipped as already tried.
+
 Uses delta debugging (Zeller and Hildebrandt 2002) in rounds of passes. Each pass tries simpler
 scenarios and keeps those that still violate the same checker::
 

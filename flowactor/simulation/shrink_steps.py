@@ -3,6 +3,10 @@
 Each function yields candidates, the simplest first. All are lower in a well-founded order: fewer
 cut links before fewer nodes on the sides, no end before an end, fewer decimals before smaller
 numbers.
+
+The shrinker tries these steps to reduce a failing simulation to a small example. A candidate may be
+invalid, in which case the shrinker skips it. The *sides* of a partition are the sets of nodes that
+can still reach each other.
 """
 
 from collections.abc import Iterator

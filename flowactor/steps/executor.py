@@ -7,6 +7,9 @@
 - A step whose label is in ``App(executors=)`` runs on that executor.
 - In simulations and under mock clocks, all bodies run in the node's event loop (``inline``).
 
+A *body* is one execution of a step's function, and a *place* (``BodyRunner``) is something that
+runs bodies. *Slots* limit how many run at once.
+
 The body travels as a ``Job``, and its outcome comes back as bytes or as a ``Failure``, so users'
 objects stay in the body's thread. Threads share only queues, and each event loop flushes its queues
 after it has run all its tasks. With 32 concurrent runs, that multiplies the engine's CPU time by
@@ -104,6 +107,7 @@ class IsolatedSteps:
         return call.on in self._executors and not call.is_replaced
 
     def _place_for(self, job: Job) -> BodyRunner:
+        # ``stir`` wakes a watchdog thread, which rests while there is no work.
         GIL_WATCH.stir()
         limit_connections(job)
         call = job.call
@@ -145,6 +149,7 @@ def open_steps(
     if has_mock_clock():
         yield InlineSteps(tasks.start_soon, own_slots.total, default_loop)
         return
+    # The queue through which other threads send calls back to the node's event loop.
     back = current_loop().inbox
     watch = BlockWatch(clock, own_slots, back, observer)
     with ExitStack() as closing:

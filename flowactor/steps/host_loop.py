@@ -1,4 +1,14 @@
-"""The event loop of the program that the node is embedded in, for async bodies."""
+"""The event loop of the program that the node is embedded in, for async bodies.
+
+A ``Job`` is one attempt of a step, and its *body* is the step's function. Only the caller for which
+``job.take`` returns True may run the body, since the node may give the job up at any time.
+``job.settle`` delivers the outcome, and must be called in the node's event loop.
+
+The node has its own loop (``_here``), beside the program's (``_host``). ``a.call(b, function)`` is
+called in loop ``a``, and runs the function in loop ``b``. So a job goes from ``begin`` to
+``_begin`` in the program's loop, and its outcome returns through ``_end`` to ``_settle``.
+``BlockWatch`` detects bodies that block a loop.
+"""
 
 import asyncio
 from abc import ABC, abstractmethod
@@ -173,6 +183,7 @@ class _AsyncioHost(HostLoop):
         return watched
 
     def _note_cancel(self, job: Job, cancel: Callable[..., bool], msg: object = None) -> bool:
+        """Replaces ``task.cancel``, to note cancellations that do not come from the body itself."""
         if current_step() is not job.info:
             self._cancelled_from_outside.add(job)
         return cancel(msg)
@@ -211,6 +222,8 @@ class _AsyncioHost(HostLoop):
                 return await job.call.invoke()
         except BaseException as error:  # noqa: BLE001  # any error of the user's body is its outcome
             task = job.running
+            # If the node has cancelled the task, it expects no outcome. If the program has, it is
+            # taken to be shutting down. A body that cancels its own task has failed.
             by_node = job in self._cancelled
             by_program = job in self._cancelled_from_outside and task.cancelling() and not by_node
             if isinstance(error, asyncio.CancelledError) and task.cancelling():
@@ -232,6 +245,7 @@ def _cut_off(job: Job, error: Failure | None = None) -> Failure:
     """The program cancelled the body or closed its event loop, as it does when it shuts down. The
     attempt does not count. ``error`` is what the body raised in response.
     """
+    # Groups and runs under older replicated rules count every attempt.
     if min(job.info.level, job.call.run_level) < ONLY_FAILURES_COUNT:
         return error or _lost_its_task(job)
     return evolve(_lost_its_task(job), cause=error, was_cut_off=True)

@@ -1,6 +1,11 @@
 """Worker processes for plain functions that compute for a long time. They run in parallel, and are
 killed with everything that they have started when they are cancelled.
 
+The node starts a small *guard* process, which forks the worker. There are three channels. ``_jobs``
+carries pickled attempts to the worker, and ``_reports`` brings back logs, heartbeats and outcomes.
+``_lifeline`` leads to the guard: when the node shuts it or dies, the guard kills the worker, and
+answers with its exit code. Programs that finished attempts have left running are *spared*.
+
 A worker imports the function by name, and exchanges only bytes and log records with the node. The
 timeout starts after the import. A worker exits after 10 idle minutes. Each worker has a parent that
 cleans up after it (``worker_guard``).
@@ -136,6 +141,8 @@ class _Worker:
             self._ours = ours.pop_all()
             self._theirs = theirs.pop_all()
         self._descriptors: Final = lifeline.fileno(), jobs.fileno(), reports.fileno()
+        # Cancelling this scope ends ``live``, and so the worker. Its deadline is the idle timeout,
+        # or the grace period after a kill.
         self._reading: Final = trio.CancelScope()
         self._unsent = b""  # the preparation goes before the first job
         self._started: Final = trio.Event()
@@ -242,6 +249,8 @@ class _Worker:
                     await self._end(guard)
             trio.lowlevel.notify_closing(self._jobs)
             self._ours.close()
+            # Wake ``perform`` wherever it waits. None means that the worker ended without an
+            # outcome.
             self._answer.set(None)
             for event in (self._started, self._ready, self._ended):
                 event.set()

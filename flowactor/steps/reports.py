@@ -1,4 +1,15 @@
-"""Collects what one attempt of a step reports, until the node's event loop takes it."""
+"""Collects what one attempt of a step reports, until the node's event loop takes it.
+
+The step's function (its *body*) produces three kinds of data: *values* for streams, the *details*
+of its last heartbeat, and *checkpoints*, which are the results of ``fa.compute``. A later attempt
+continues from the details and checkpoints, so neither may be recorded before the values that were
+sent earlier.
+
+A *report* is one batch of this data for the replicated log. The body buffers data, which triggers
+``on_news``. The node calls ``take`` and then ``take_checkpoints`` to build a report, and
+``confirm`` once it is applied. Only then does ``save_checkpoint`` return. ``_lock`` guards the
+values and details. The list of checkpoints belongs to the node's event loop.
+"""
 
 import math
 import threading
@@ -103,6 +114,7 @@ class AttemptReports:
         self._is_signalled = False
         # Each checkpoint has the number of stream values that were sent before it.
         self._checkpoints: list[tuple[int, str, bytes, _Answer]] = []
+        # The checkpoints loaded so far, and the cursor of the next page.
         self._loading: CheckpointPage | None = None
         self._unconfirmed = 0  # how many of them are in the report in progress
 
@@ -196,6 +208,9 @@ class AttemptReports:
         return await ask_in_loop(self._token, self._thread, request, *args)
 
     def _counts(self) -> bool:
+        """Return True if the attempt still accepts reports. Otherwise a body that is not async gets
+        ``Cancelled``, which is the only way to stop it.
+        """
         if FORKS.depth != self._fork_depth:
             raise WorkflowMisuse(
                 "heartbeats and stream values cannot reach the node from a process that a step has"
@@ -206,6 +221,9 @@ class AttemptReports:
         return not self.is_over
 
     def _signal(self) -> None:
+        """Call ``on_news`` in the node's event loop, unless that was done since the last
+        ``take``.
+        """
         if self._is_signalled:
             return
         self._is_signalled = True
@@ -339,6 +357,7 @@ class AttemptReports:
                 details = self._details
                 self._details = b""
         if details and not values:
+            # A token bucket: each report uses one interval, and unused ones add up to a burst.
             earliest = now - _DETAILS_BURST * _DETAILS_SECONDS
             self._details_at = max(self._details_at, earliest) + _DETAILS_SECONDS
         return details, tuple(values)

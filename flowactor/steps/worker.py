@@ -1,4 +1,11 @@
-"""The code of a worker process: it takes jobs from the node and runs one at a time."""
+"""The code of a worker process: it takes jobs from the node and runs one at a time.
+
+A *job* is one attempt of a step with ``process=True``, and its *body* is the step's function. The
+node sends ``preparation()`` and then one pickled ``WorkerJob`` at a time. The worker reports
+``READY`` after the imports, which starts the timeout, and ends with its memory ``SIZE`` and the
+``OUTCOME``. The *guard* is the worker's parent process, which kills whatever an interrupted attempt
+has started.
+"""
 
 import asyncio
 import decimal

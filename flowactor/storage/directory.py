@@ -78,6 +78,8 @@ class DirectoryDisk:
             flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE
         path = str(self._path / name)
         vfs = self._vfs
+        # SQLite's POSIX locks are lost when any code in this process closes the same file. So use
+        # our own locks where the system supports them on byte ranges, as SQLite's are.
         if vfs is None and self._lock.is_by_range:
             if name == LOG_FILE:
                 vfs = _UNLOCKED_VFS

@@ -1,5 +1,8 @@
 """Records of client calls, and checks that must hold whatever fails inside the cluster.
 
+Simulated clients read and write *variables*, which are replicated values with a version. The
+numbered invariants are listed in ``docs/internals/packages/simulation.md``.
+
 Each check costs no more than sorting the record. Versions show which value is newer, but start
 again after a delete, so I14 and I20 make no claims across a delete. The linearizability checker
 (I18) does, and implies both. These checks are faster, and describe a problem in one line.
@@ -157,6 +160,8 @@ def _stretches(history: Iterable[ObservedCall]) -> list[list[ObservedCall]]:
     stretches: list[list[ObservedCall]] = [[] for _ in range(len(deletes) + 1)]
     for one in history:
         if one.returned_ns is not None and isinstance(one.answer, Held | Wrote):
+            # ``before`` deletes were sent before this answer. Use the call only if all of them had
+            # ended before it was sent.
             before = bisect_right(begins, one.returned_ns)
             if not before or ends[before - 1] < one.invoked_ns:
                 stretches[before].append(one)

@@ -1,5 +1,9 @@
 """The delivery checker (I43): every acknowledged signal reaches the code of its run.
 
+A run's *history* is its stored list of records. An *activation* gives the run's code some events
+and lets it run until it waits again. It is recorded as an ``Advance``. A *level* is a version
+number of the replicated rules.
+
 A signal or cancellation request is *accepted* once a client has its acknowledgement. It has
 *arrived* when the run's history lists it. It is *consumed* when an ``Advance`` names it, and
 *handled* when the run's code receives it. The last ``Advance`` of a run may consume signals that
@@ -89,6 +93,8 @@ def check_deliveries(
         if definition is not None and run.version != ACTOR_VERSION:  # for actors see I72
             rows = kept_rows(group.state, run.run_id)
             history = [keys.opened(records.decode(row[-1])) for row in rows]
+            # The second column is the record's position, so this tests that the history is
+            # complete.
             if rows[-1][1] == len(rows):  # otherwise it has continued as new
                 check_run(definition, run, acts, history, level_of(run.run_id))
 
@@ -140,6 +146,7 @@ def check_run(
 def _read(
     definition: WorkflowDefinition, history: Sequence[HistoryRecord], left_over: int
 ) -> _Inbox:
+    """Count the signals at each stage. The last ``left_over`` consumed events were not handled."""
     arrived = {fact.number: fact.event for fact in history if isinstance(fact, Arrived)}
     items = [item for fact in history if isinstance(fact, Advance) for item in fact.consumed]
     consumed, handled = (

@@ -1,5 +1,9 @@
 """Linearizability checker: searches for an order of the calls that explains all answers.
 
+For example, a read that overlaps a write may return the old value or the new one, because either
+call may take effect first. A read that is sent after the write was answered must not return the old
+value. A call without an answer may take effect at any later time, or never.
+
 Uses the algorithm of Wing and Gong in the form of Lowe ("Testing for linearizability", 2017, *just
 in time*). It goes through the answers in order of arrival, and lets a call take effect only when an
 answer requires it. It remembers visited configurations: the next answer, the open calls that took
@@ -217,6 +221,7 @@ class Register:
                     return int(needed == 0 < state.version)
                 if version < needed:
                     return needed - version
+                # The version must start over: a delete if the variable exists, then the writes.
                 return needed + (state.version > 0)
             case Wrote(version=made):
                 up = made - 1 - version
@@ -373,8 +378,11 @@ class _Search(Generic[S]):
         moments = self._moments
         waiting = [(0, 0, 0, self._model.initial())]
         while waiting:
+            # ``number`` is the next answer to explain. ``done`` and ``spent`` are bit sets of the
+            # answered and the unanswered calls that have taken effect.
             number, done, spent, state = waiting.pop()
             while number < len(moments) and done & moments[number].now.bit:
+                # This answer is explained. Clear its bit, which a later call reuses.
                 done ^= moments[number].now.bit
                 number += 1
             if number == len(moments):
@@ -391,6 +399,7 @@ class _Search(Generic[S]):
     def _is_new(self, number: int, done: int, spent: int, state: S) -> bool:
         """False if the search was here before with at least as many calls left."""
         before = self._seen.setdefault((number, done, state), [])
+        # An earlier visit that had spent a subset of these calls had all the options of this one.
         if any(less & ~spent == 0 for less in before):
             return False
         self.visited += 1 + len(before) // COMPARISONS
@@ -417,6 +426,7 @@ class _Search(Generic[S]):
                     return [(number, done | one.bit, spent, state)]
                 nexts += [(number, done | one.bit, spent, new) for new in after]
         for one in moment.open:
+            # Of equal unanswered calls, the earlier one (``twin``) must take effect first.
             if not one.bit & spent and not one.twin & ~spent:
                 after = step(state, one.operation)
                 nexts += [(number, done, spent | one.bit, new) for new in after if new != state]

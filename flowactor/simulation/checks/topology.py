@@ -2,6 +2,10 @@
 
 The management state is small and changes rarely, so the whole state is compared at every entry. The
 rules are described in ``docs/internals/packages/placement.md``.
+
+Workflow ids are hashed to *slots*, and each slot belongs to one *execution group*, a Raft group
+that stores runs. The *management group* (group 0) records the nodes, the desired members of each
+group, and the owner of each slot. *Marks* count the rare states that a simulation has reached.
 """
 
 from collections.abc import Callable, Iterator
@@ -43,6 +47,7 @@ class TopologyChecker:
         self._gone: Final[dict[NodeId, NodeState]] = {}
         self._ended: Final[set[GroupId]] = set()
         self._known: Final[set[GroupId]] = set()
+        # The highest ids of a node, a group and a move so far.
         self._last = (0, 0, 0)
         self._tables: Final[dict[int, tuple[GroupId, ...]]] = {}
         self._phases: Final[dict[MoveId, MovePhase]] = {}

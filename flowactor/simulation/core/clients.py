@@ -1,4 +1,16 @@
-"""Clients at core depth: sessions, requests and retries, recorded for the checkers."""
+"""Clients at core depth: sessions, requests and retries, recorded for the checkers.
+
+*Core depth* is the simulator's fast mode, with one Raft group and no sockets or SQLite. Its
+``heap`` is the queue of callbacks in virtual time. An *act* is a request that the scenario
+prescribes, and a *life* is one process of a node.
+
+A change carries the client's *session* and a *sequence* number, by which the cluster recognizes a
+repeated request and applies it only once. So a retry after an unknown outcome must keep both.
+
+A request passes through ``perform``, ``_send``, ``_arrive`` at the node, ``_answer``, ``_received``
+and ``_settle``. Scheduled callbacks are never cancelled. They carry the number of their attempt,
+and are ignored once ``request.attempt`` has moved on.
+"""
 
 from collections import deque
 from collections.abc import Callable, Collection
@@ -143,6 +155,7 @@ class CoreClient:
         self._is_open = False
         self._queued: Final[deque[_Request]] = deque()
         self._outstanding: Final[dict[int, _Request]] = {}
+        # The sequence numbers of unfinished changes, as an ordered set with the lowest first.
         self._unsettled: Final[dict[int, None]] = {}
         self._versions: Final[dict[str, int]] = {}
         self._requests = self._sequences = 0
@@ -265,6 +278,7 @@ class CoreClient:
             self._ask(life, request, answer)
         except FlowactorError as error:
             answer(Rejected(type(error).__name__, str(error)))
+        # Make the simulator process the node's mailbox.
         life.touched = True
 
     def _ask(self, life: NodeProcess, request: _Request, answer: Callable[[Any], None]) -> None:
@@ -275,6 +289,7 @@ class CoreClient:
                 session = OpenSession(self._session, life.group.clock.now_ns())
                 self._propose(life, session, answer)
             case scenario.Read(name=name):
+                # The barrier settles when this replica is recent enough for a linearizable read.
                 barrier = life.group.ask_barrier()
                 life.watch(barrier, lambda _: answer(_read(life, name)))
             case scenario.AskQuery():
@@ -292,6 +307,7 @@ class CoreClient:
                 if isinstance(body, UpdateRun):
                     answer = partial(calls.await_answer, self._heap, life, body, answer)
                 request.reached += 1
+                # The lowest sequence number whose reply this client still needs.
                 floor = next(iter(self._unsettled), request.sequence)
                 operation = ClientOperation(request.session, request.sequence, floor, body)
                 self._propose(life, operation, answer)

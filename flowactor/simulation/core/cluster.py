@@ -1,4 +1,12 @@
-"""A cluster at core depth: machines with clocks and disks, and the node processes on them."""
+"""A cluster at core depth: machines with clocks and disks, and the node processes on them.
+
+*Core depth* is the simulator's fast mode, with one Raft group and no sockets or SQLite. Its
+``heap`` is the queue of callbacks in virtual time.
+
+A machine's ``life`` is its current process, and ``held`` counts the reasons that keep it from
+starting. Setting ``life.touched`` makes the next ``settle`` process its messages. A ``Reshape`` is
+a scheduled change of the group's voters.
+"""
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
@@ -91,7 +99,9 @@ class CoreCluster(Machines[CoreHost]):
         self._heap: Final = heap
         self._handled = 0
         self._shapes: Final[list[Reshape]] = []
+        # True once a change has asked to remove nodes from the group. Healing adds them again.
         self._left_alone = False
+        # Everything that the processes of all nodes share.
         self._habitat: Final = ClusterContext(
             app=app,
             voters=tuple(map(NodeId, numbers)),

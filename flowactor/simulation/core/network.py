@@ -1,5 +1,9 @@
 """The network at core depth: messages are objects, which may be delayed, duplicated, reordered or
 lost.
+
+*Core depth* is the simulator's fast mode, with one Raft group and no sockets or SQLite. Its
+``heap`` is the queue of callbacks in virtual time. Faults can overlap, so each one adds to the
+fields of a ``_Path`` when it begins, and subtracts the same amount when it ends.
 """
 
 from collections.abc import Callable
@@ -110,6 +114,7 @@ class CoreNetwork:
         if path.reorders:
             due_ns += int(self._random() ** 4 * REORDER_NS)
         elif due_ns < path.arrival_ns:
+            # Do not overtake the previous message.
             due_ns = path.arrival_ns
         else:
             path.arrival_ns = due_ns

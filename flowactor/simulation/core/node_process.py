@@ -1,4 +1,21 @@
-"""One node process at core depth: its actors, and their turns."""
+"""One node process at core depth: its actors, and their turns.
+
+*Core depth* is the simulator's fast mode, with one Raft group and no sockets or SQLite. Its
+``heap`` is the queue of callbacks in virtual time.
+
+An *actor* here is an object with a mailbox: one for the Raft group, and one for each run in memory.
+In a *turn*, an actor handles its waiting messages. Actors have no tasks at this depth. Instead,
+whoever gives them work must set ``touched``, so that the cluster calls ``settle``. Work for a run's
+actor must also set ``look_at_runs``. Only the functions of steps (*bodies*) run as Trio tasks.
+
+For example, when the disk finishes a write, ``_brought`` tells the group and sets ``touched``. In
+``settle``, the group applies the committed entries, ``_notified`` passes their results to the runs'
+actors, and these take their turns.
+
+A *point* is a numbered moment in a simulation, such as the start of a step, and a *strike* is a
+fault injected at one point. So the process can die in the middle of a turn, and every write or send
+must check ``alive``.
+"""
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -123,7 +140,9 @@ class NodeProcess:
         self._actors: Final[list[RunActor]] = []
         self._watched: Final[list[tuple[Promise[Any], Callable[[Promise[Any]], None]]]] = []
         self._alarm_ns = -1
+        # Peer -> the number of its process that was last heard.
         self._met: Final[dict[int, int]] = {}
+        # Peer -> (process number, wall clock), for calls of ``meet`` during a pause.
         self._unread: Final[dict[int, tuple[int, int]]] = {}
         self.vigil: Final = FailureDetector(
             clock, lambda: monitored_nodes(self.group.status), self._stir
@@ -142,6 +161,7 @@ class NodeProcess:
         self.steps: Final = self._step_runner()
         self.variables: Final = VariableActors(self.step_tasks, self.group)
         self.instances: Final = self._run_actors()
+        # Delivers the messages that runs send to each other.
         self._courier: Final = Courier(self.group, self._incarnation, self.watch)
         self.instances.open_all()
         self.group.begin()
@@ -282,6 +302,7 @@ class NodeProcess:
         self.look_at_runs |= any(actor.mailbox.waiting for actor in self._actors)
 
     def _set_alarm(self) -> None:
+        """Schedule the group's next wake-up, unless an earlier one is already scheduled."""
         wake_ns = self.group.ticking.wake_ns
         if wake_ns is None:
             return
@@ -323,6 +344,7 @@ class NodeProcess:
             self.clocks.on_reading(sender, sign.wall_ns)
 
     def _stir(self, node: NodeId, silent_ticks: int) -> None:
+        """Pass news from the failure detector (``vigil``) to the group."""
         self.group.on_node_change(node, silent_ticks)
         self.touched = True
 
@@ -352,6 +374,7 @@ class NodeProcess:
     def poke(self) -> None:
         """Schedule a turn for the run actors."""
         self.look_at_runs = self.touched = True
+        # An empty event makes the simulator call ``settle``.
         self._heap.post(self._heap.now_ns, _nothing)
 
     def query(self, run_id: RunId, name: str, arguments: bytes) -> Promise[bytes]:
@@ -502,6 +525,7 @@ class NodeProcess:
         return self._log.size()
 
     def _brought(self, done: Callable[[], None]) -> None:
+        """Report a finished disk operation, and ask for a turn."""
         done()
         self._touch()
 

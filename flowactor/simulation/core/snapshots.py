@@ -1,5 +1,13 @@
 """Group state and snapshots at core depth.
 
+*Core depth* is the simulator's fast mode, with one Raft group and no sockets or SQLite. Its
+``heap`` is the queue of callbacks in virtual time.
+
+A leader sends a *snapshot*, a copy of its rows, to a follower that is too far behind for the log.
+An ``Image`` describes it by index, size and digest. The sender calls ``copy`` and ``read_chunk``.
+The receiver calls ``begin`` and ``write_chunk``, which answer with the offset that it needs next,
+then ``finish``, and finally ``replace`` to install the rows.
+
 Rows are never serialised. A snapshot is identified by a number in place of its digest. Its chunks
 are empty, and a receiver that has all of them looks up the rows by that number. Otherwise transfers
 work as in ``storage``: chunks take time, and may be lost, duplicated or resumed.
@@ -145,8 +153,11 @@ class CoreStates:
         self._rng: Final = rng
         self._log: Final = log
         self._vault: Final = vault
+        # Counts crashes. Callbacks carry this number, so those of a dead process are dropped.
         self._life = 0
+        # The number of the latest request for a copy. Raising it cancels a pending request.
         self._copies = 0
+        # The number of snapshots installed here. ``replace`` catches up with the log's number.
         self._generation = 0
         self._expect()
 

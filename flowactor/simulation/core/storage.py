@@ -1,4 +1,12 @@
-"""Storage at core depth: a log whose writes take time and may be lost, and rows in memory."""
+"""Storage at core depth: a log whose writes take time and may be lost, and rows in memory.
+
+*Core depth* is the simulator's fast mode, with one Raft group and no sockets or SQLite. Its
+``heap`` is the queue of callbacks in virtual time.
+
+A write waits in ``_waiting`` until ``_begin`` moves it to ``_syncing``. After a random delay,
+``_move`` waits out any stall of the disk, and ``_finish`` makes the write durable and calls its
+``done``.
+"""
 
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -63,6 +71,7 @@ class CoreLog:
         self._failed: Final = failed
         self._waiting: deque[_Waiting] = deque()
         self._syncing: list[_Waiting] = []
+        # Counts crashes. Callbacks carry this number, so those of a dead process are dropped.
         self._life = 0
         self._measured = (0, 0, 0)  # first index, last index, and the bytes between them
 

@@ -1,4 +1,9 @@
-"""The block device of a machine: named files, and everything that can go wrong with them."""
+"""The block device of a machine: named files, and everything that can go wrong with them.
+
+To crash in the middle of a transaction, ``after_crash`` lets the dying process finish its work, but
+copies the device after a random number of operations. That moment is the *strike*, and the next
+process gets the copy (``_struck``).
+"""
 
 from collections.abc import Callable
 from hashlib import blake2b
@@ -229,6 +234,7 @@ class Device:
         if target is None or file is not self.files.get(WAL_FILE):
             file.write(data, offset)
             return
+        # The first whole sector of this write is the one that goes astray.
         start = -(-offset // SECTOR_BYTES) * SECTOR_BYTES
         before = bytes(file.content[start : start + SECTOR_BYTES]).ljust(SECTOR_BYTES, b"\0")
         sector = data[start - offset :][:SECTOR_BYTES]

@@ -5,6 +5,10 @@ Independent random faults rarely cause this: followers had to truncate their log
 runs. There are two schedules. With *churn*, each fault strikes the next node before the last has
 recovered. In *handovers*, two nodes with fast clocks lead in turn, and each leader is cut off while
 it has many entries to write.
+
+A *strike* here is one way to disturb a node, and may need several faults. For example, ``deaf``
+blocks all links to the node, and ``mute`` all links from it. Adding or reordering random draws
+changes the scenarios of existing seeds.
 """
 
 from collections.abc import Iterator
@@ -56,6 +60,7 @@ _STRIKES: Final = {
 }
 """Strike -> its kind of fault."""
 _WEIGHTS: Final = {"alone": 3}
+# The strikes from "slow disk" on are not used on a single node, so the order above matters.
 _NEED_OTHERS: Final = tuple(_STRIKES)[4:]
 
 
@@ -191,6 +196,7 @@ def draw_handovers(
     faults: list[Fault] = [ClockDrift(first, 2.0, 0.0), ClockDrift(second, 1.4, 0.0)]
     begins = _rounds(seconds)
     is_late = {"disk-stall", "disk-slow"} <= set(kinds) and rng.random() < 1 / 4
+    # ``away`` is the presumed leader, which is cut off. ``gone`` is its presumed successor.
     for place, begin in enumerate(begins):
         if is_late:
             away, gone = ((first, second), (second, first))[place % 2]

@@ -1,4 +1,11 @@
-"""Endpoints: the kernel's state of a connection, and the tasks that wait for it."""
+"""Endpoints: the kernel's state of a connection, and the tasks that wait for it.
+
+This simulates TCP. A connection has two endpoints, and each sends through a ``Flow``, which delays
+and retransmits items and then calls the peer's ``arrive``. The client sends ``Sign.OPEN``, a
+listening server answers ``Sign.ACCEPT``, bytes follow, and each side closes with a ``Farewell``,
+like TCP's FIN. Sending uses up ``room``, and the peer gives it back when it reads. At most one task
+may wait to read from an endpoint, and one to write.
+"""
 
 import errno
 import os
@@ -151,6 +158,7 @@ class Endpoint:
             self.abort()
 
     def _knock(self) -> None:
+        """Accept an incoming connection, or refuse it if nothing listens on the port."""
         listener = self.machine.listeners.get(self.port)
         if listener is None:
             self.send_error(errno.ECONNREFUSED)
@@ -354,6 +362,7 @@ class Endpoint:
             self._writer = None
 
     def _oversleeps(self) -> bool:
+        """Return True if the process is paused, and note the wake-up for when it resumes."""
         if self.machine.frozen:
             self.machine.missed.append(self)
         return self.machine.frozen

@@ -1,4 +1,9 @@
-"""A transport of whole frames over the same paths and faults, without WebSockets, for speed."""
+"""A transport of whole frames over the same paths and faults, without WebSockets, for speed.
+
+An ``Endpoint`` (``end``) is one side of a simulated TCP connection. Its ``room`` is the free part
+of the send window, ``chunks`` is the unread data, and ``farewell`` is set once the peer has closed.
+While a fault pauses the process, its machine is ``frozen``, and tasks wait on ``thawed``.
+"""
 
 import errno
 from collections.abc import Awaitable, Callable
@@ -36,6 +41,7 @@ class FrameConnection:
         self.frame_bytes_max = FRAME_BYTES_MAX
         self._end: Final = end
         self._remote: Final = remote
+        # Only one task may wait for room on an endpoint. Further senders wait here.
         self._turns: Final = trio.lowlevel.ParkingLot()
 
     @property

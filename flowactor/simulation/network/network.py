@@ -1,4 +1,10 @@
-"""The whole network: machines, the paths between them, and faults."""
+"""The whole network: machines, the paths between them, and faults.
+
+A ``Path`` is one direction between two simulated machines, with its latency and active faults. An
+``Endpoint`` is one side of a TCP connection. Its ``doubt`` schedules a keep-alive probe, so that it
+notices a vanished peer. ``break_off`` and ``die`` both break it, but after ``die`` the data in
+flight still arrives.
+"""
 
 import errno
 from functools import partial

@@ -1,6 +1,17 @@
 """A cluster at node depth: machines with clocks, disks and a network, and the node processes on
 them.
 
+At *node depth*, the simulator runs whole nodes as in production. A machine's ``life`` is its
+current process, and ``held`` counts the reasons that keep it from starting. Methods take machine
+numbers, even where the parameter is named ``node``. A machine that joins with an empty disk gets a
+new node id, which ``Checkers.node_of`` returns.
+
+The queries decide what must recover after the faults. A machine is *sound* if it must work again,
+and a group is *able* if its sound members can make progress. Excluding too much hides bugs, and
+excluding too little fails correct code. The hard cases concern the *founders*, the initial nodes,
+which learn the ids of each other's disks before they first vote. If a founder loses its disk early,
+another may know only the replacement, and can then never take part.
+
 A crash is not a cancellation. First the process loses access to everything in one instant: its disk
 becomes a detached copy, its connections break, and its probe ignores it. Only then are its tasks
 cancelled, so nothing they do during clean-up has any effect.
@@ -174,6 +185,8 @@ class NodeCluster(Machines[NodeHost]):
         self._raft: Final = partial(RaftConfig, **asdict(windows))
         self._founders: Final = tuple(map(address_of, range(1, nodes + 1)))
         self.addresses: Final = tuple(map(address_of, self.machines))
+        # True if a founder lost its disk before the cluster was founded. No group must recover
+        # then.
         self._founded_in_vain = False
         self._late: Final[set[int]] = set()  # founders that may meet a disk the others never met
         self._known_founders: Final = set(range(1, nodes + 1))  # those with their original disks
@@ -310,6 +323,7 @@ class NodeCluster(Machines[NodeHost]):
         sound = {other for other in super().sound if not self._is_out(other)} - {number}
         others = len(self._founders) - 1
         there = self._known_founders & sound
+        # A majority of the other founders has voted, and can tell this one the original disks.
         is_told = 2 * sum(map(self._has_taken_part, there)) > others
         if number in self._late:
             return not is_told or self._has_met_others(number)
@@ -397,6 +411,7 @@ class NodeCluster(Machines[NodeHost]):
         device.watcher = None if secrecy is None else search
 
     async def _live(self, machine: NodeHost, life: SimulatedProcess, name: str) -> None:
+        """Run one process of a node, and handle the way in which it ends."""
         number = life.number
         if not life.alive:  # killed before it began
             life.ended.set()
@@ -405,6 +420,7 @@ class NodeCluster(Machines[NodeHost]):
             life, machine.clock, self._checkers, self._messages, self._runtime.fail
         )
         if machine.core is not None and machine.retires and machine.lives > 1:
+            # Restart as if ``--cores`` had been lowered so far that this process must leave.
             machine.core = evolve(machine.core, count=machine.core.index)
         config = NodeConfig(
             zone=self._zones.get(number, ""),

@@ -1,6 +1,12 @@
 """Runs a scenario with real steps, and compares the outside state and the outcomes of the workflows
 with those of a run without faults.
 
+*Real steps* execute the user's code against test systems, such as a database. The user's *setup
+function* resets these systems, and the *state function* reads them. ``Outside`` records which steps
+ran, crashed or were repeated. The *reference* is the same scenario without faults. For example, if
+a step inserts a row again after a crash, the state has one more row than the reference, and the
+check fails.
+
 If the requests only start runs, the reference starts them one after another on one node. It is made
 twice with different seeds, which shows which columns hold generated values. Invariants and the
 state function run after the simulation has ended, in the caller's thread. The trace digest leaves
@@ -131,6 +137,7 @@ def simulate_real(
     outside = played.outside
     if outcome.failure is not None or world is None:
         return outcome
+    # Without a state function, compare only if a step was disturbed and a run failed or hangs.
     has_suffered = bool(outside.crashed or outside.repeated) and any(played.mishaps())
     if scenario.state is None and not has_suffered:
         return outcome
@@ -143,6 +150,8 @@ def simulate_real(
         return _failed(outcome, evolve(failure, message=f"without faults, {failure.message}"))
     may_race = bool(scenario.faults) and _may_race(scenario)
     has_raced = may_race and played.path != reference.played.path
+    # Correct code may leave another state if a request arrived at another moment, or if an
+    # at-most-once step was interrupted.
     if reference.ignored is None or has_raced or outcome.marks.get(OUTCOME_UNKNOWN):
         return evolve(outcome, marks={**outcome.marks, NOT_COMPARED: 1})
     cause = _cause(outside)
@@ -177,6 +186,7 @@ def _play(scenario: Scenario, run: Simulate) -> _Played:
     worlds: list[World] = []
     apps = scenario.app, scenario.worker_app
     with outside_world(*apps, scenario.setup, scenario.seconds) as outside:
+        # Invariants receive the final world, so ``worlds.append`` captures it.
         outcome = run(evolve(scenario, invariants=(outside.finish, worlds.append)))
         outcome = evolve(outcome, steps=outside.attempts.total(), held_seconds=outside.held_seconds)
         if outcome.failure is not None:
@@ -239,6 +249,7 @@ def _without_faults(scenario: Scenario) -> Scenario:
     """
     acts = tuple(act for act in scenario.acts if not isinstance(act, _Unrelated))
     calm = evolve(scenario, acts=acts, faults=(), changes=(), core=(), old=(), invariants=())
+    # Keep the timing unless every request starts a different workflow id.
     if len({act.id for act in acts if isinstance(act, Start)}) < len(acts):
         return calm
     ordered = enumerate(sorted(acts, key=lambda act: act.at))

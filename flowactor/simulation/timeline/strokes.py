@@ -1,4 +1,14 @@
-"""Draws the content of lanes as SVG. ``drawing.js`` does the same for the page."""
+"""Draws the content of lanes as SVG. ``drawing.js`` does the same for the page.
+
+A *timeline* shows a simulation with time running to the right, and a horizontal *lane* for each
+node, workflow run and client. A *span* has a duration, such as a step, and a *point* is a single
+event. An *arrow* is a message, a *band* is a fault, and a *break* is an idle period that is cut out
+of the time axis.
+
+``Ink`` collects SVG elements: ``bar`` takes x, y, width, height and corner radius, ``write`` takes
+x, y and text, and ``path`` takes SVG path data. The first argument of each is a CSS class.
+``Scale`` maps nanoseconds to x. Positions and sizes are in pixels.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
@@ -36,7 +46,10 @@ class Strokes:
     def __init__(self, ink: Ink, scale: Scale, places: Sequence[LanePlace]) -> None:
         self._ink: Final = ink
         self._scale: Final = scale
+        # (lane, row, kind) -> the x at which its last label ends. Lookups default to -9, which is
+        # left of the picture.
         self._written: Final[dict[tuple[LaneKey, int, str], float]] = {}
+        # The periods in which a node is down or paused. The labels of its roles avoid them.
         self._absences: Final[defaultdict[LaneKey, list[Span]]] = defaultdict(list)
         self._places: Final[dict[LaneKey, LanePlace]] = {place.lane.key: place for place in places}
 
@@ -161,6 +174,7 @@ class Strokes:
         for span in drawn:
             if span.kind == "absence":
                 self._absences[span.lane].append(span)
+        # Walk backwards to find when the next span of each row begins, which limits a label.
         following: dict[tuple[LaneKey, int, str], int] = {}
         nexts: list[int | None] = []
         for span in reversed(drawn):
@@ -263,6 +277,7 @@ class Strokes:
                 self._marks(group, self._places[lane], 4 if kind == "advanced" else 6)
 
     def _comb(self, points: Sequence[Point], kind: str, place: LanePlace) -> None:
+        """Draw frequent events as a row of ticks. Close ones merge into a taller tick."""
         look, shortest, longest = COMBS[kind]
         ticks: list[tuple[float, int]] = []
         for point in points:
@@ -339,6 +354,7 @@ def _name_of(band: Band, room: float) -> str:
 
 
 def _ink_on(kind: str, style: str) -> str:
+    """Return the CSS class for text on a bar."""
     if kind == "role":
         return f"on-{style}"
     return f"on-{kind}" if kind in {"absence", "owner"} else "on-bar"
@@ -353,6 +369,7 @@ def _torn(x: float, top: int, bottom: int) -> list[str]:
 
 
 def _head(x0: float, y0: float, x1: float, y1: float) -> str:
+    """Return the SVG path of an arrowhead at (x1, y1)."""
     length = hypot(x1 - x0, y1 - y0) or 1
     ux = (x1 - x0) / length
     uy = (y1 - y0) / length

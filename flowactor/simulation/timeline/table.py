@@ -2,6 +2,10 @@
 
 Each node has a column of one character that shows whether it leads, follows, is down or is paused.
 Messages and applied entries between two rows are summarised in one line.
+
+A *timeline* is the record of a simulated run. Its *arrows* are the messages between nodes, and a
+``Moment`` is a notable event. Consecutive moments with the same ``shape`` are similar enough to
+share a row.
 """
 
 import textwrap
@@ -103,6 +107,8 @@ class _Usual:
     """Routine events between two rows: messages and applied entries."""
 
     timeline: Timeline
+    # The time of each message, and (time, node, log index) of each applied entry. Both lists must
+    # be in order of time.
     sent: list[int]
     applied: list[tuple[int, int, int]]
 

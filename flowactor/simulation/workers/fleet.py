@@ -1,4 +1,10 @@
-"""Runs the workers of a simulation, and applies their faults."""
+"""Runs the workers of a simulation, and applies their faults.
+
+A *worker* is a separate program that executes the steps with a certain label. The simulation runs
+the real ``Worker`` class, each on its own simulated machine, whose ``life`` is its current process.
+A *pool* is a node's record of its connected workers and waiting steps. ``WatchedWorker`` is the
+checker's record of one process.
+"""
 
 import copy
 from collections.abc import Callable, Mapping
@@ -289,6 +295,7 @@ class Fleet:
     # -- checks -----------------------------------------------------------------------------------
 
     def _point(self, run_id: RunId, _: int) -> None:
+        """Count a moment at which an exhaustive search may inject a fault on the run's owner."""
         if owner := self._checkers.owner_of(run_id):
             self._checkers.point(run_id, owner)
 
@@ -299,6 +306,9 @@ class Fleet:
             self._checkers.write(life.number, Kind.STEP, *step, what)
 
     def _look(self) -> None:
+        """Show the checker each running worker and the nodes it can reach, every
+        ``LOOK_SECONDS``.
+        """
         if not self._is_open:
             return
         time = self._runtime.time

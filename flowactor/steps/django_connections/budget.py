@@ -3,6 +3,15 @@
 Django opens a connection for each thread, and has no limit unless its pool is enabled. So a step
 that is about to connect waits here until there is room. Steps that never connect never wait.
 
+Each database has a ``_Budget``. A step's thread puts a ``_Claim`` into a *line*, the queue for
+steps of that name. ``_admit`` moves claims to ``holders`` while there is room, and closing the
+connection releases the claim. The room follows from the last *reading*, a query for the server's
+limit and usage. A ``Job`` is one attempt of a step, and its ``set_waiting`` stops the clock of its
+timeout.
+
+``_admit`` and ``_grant`` need the budget's lock. Other budgets and the garbage collector access
+``holders`` without that lock, so copy it with ``list`` before iterating.
+
 The steps of a process take at most half of the connections that are still available, and leave a
 fifth of the server's limit alone. Both numbers come from the server, so the rule holds for any
 number of nodes, workers and web servers. With Django's pool, steps leave one connection to the rest
@@ -86,6 +95,8 @@ def allowed_connections(usage: Usage, long_held: int) -> int:
     distance, and by at most half of itself.
     """
     free = usage.limit * (1 - CONNECTIONS_RESERVED_SHARE) - max(usage.used, usage.own)
+    # The goal is to hold as many connections as remain free. With a limit of 100 and 20 in use, 10
+    # of them here, 60 are free. The distance is 25, and the result is 10 + 5.
     distance = (free - max(0, usage.own - long_held)) / 2
     change = math.ceil(min(usage.own / 2, distance / 4)) if distance >= 1 else math.floor(distance)
     return max(CONNECTIONS_MIN, usage.own + change)
@@ -159,9 +170,11 @@ class _Budget:
             self._read_if_due(connection, claim)
             if not claim.is_probe or len(self.holders) <= self._allowed():
                 return
+            # The probe has found no room. It returns to the front of its line.
             connection.close()
 
     def _wait(self, claim: _Claim, job: Job) -> None:
+        """Queue the claim, and block until it is admitted or cancelled."""
         line = _FURTHER if job in [each.job() for each in _all_holders()] else claim.step
         if self.waiters:
             job.set_waiting(True)
@@ -179,6 +192,7 @@ class _Budget:
             else:
                 claim.news.get()
         job.set_waiting(False)
+        # Wake another waiter to take over the polling.
         if self.waiters and not self._polling.locked():
             with self._lock:
                 for queue in islice(self.waiters.values(), 1):
@@ -260,6 +274,7 @@ class _Budget:
         return allowed_connections(self._usage, long_held)
 
     def _admit(self) -> None:
+        """Admit waiting claims, beginning with steps that already hold a connection."""
         for claim in list(self.waiters.get(_FURTHER, ())):
             has_room = len(self.holders) < self._allowed()
             extras = [each.job() for each in _all_holders() if each.is_extra]
@@ -276,6 +291,7 @@ class _Budget:
     def _grant(
         self, line: str, claim: _Claim, *, is_probe: bool = False, is_extra: bool = False
     ) -> None:
+        # Reinserting the line moves it to the end, so that the lines take turns.
         queue = self.waiters.pop(line)
         queue.remove(claim)
         if queue:

@@ -1,6 +1,10 @@
 """Passes a connection to PostgreSQL from one step to the next, since opening one costs more than a
 small step does.
 
+Here ``connection`` is always Django's ``DatabaseWrapper``, and ``driver`` is the psycopg connection
+inside it. Only psycopg 3 has ``pgconn``. A *spare* is an idle ``Session`` that has been reset. A
+*pooler* is a proxy such as PgBouncer.
+
 Only the driver's connection is passed on. Each attempt gets a new object of Django, which sets the
 time zone and the role and sends ``connection_created`` as usual. So nothing that is stored on that
 object, such as a tenant, can leak. The session is reset when its step ends, which releases its
@@ -69,6 +73,7 @@ class Session:
         if is_in_use or driver is not connection.connection or monotonic() >= self.expires:
             return False
         with suppress(connection.Database.Error):
+            # A session that has been idle before has already passed the check for a pooler.
             if _end_transaction(driver) and (self.idle_since is not None or is_direct(driver)):
                 self._restore()
                 initial = {"TimeZone": connection.timezone_name, "DateStyle": self._date_style}
@@ -95,6 +100,8 @@ class Session:
         with suppress(self.driver.Error):
             if now > (self.idle_since or 0) + CONNECTIONS_IDLE_SECONDS:
                 return now < self.expires and _execute(self.driver, "SELECT")
+            # Save a round trip after recent use: the socket is readable if the server has closed
+            # it.
             poll = select.poll()
             poll.register(self.driver.fileno(), select.POLLIN)
             return now < self.expires and not poll.poll(0)

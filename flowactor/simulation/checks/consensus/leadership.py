@@ -1,5 +1,14 @@
 """The leadership checker: who may keep leading, who may disturb a leader, and whose silence counts.
 
+A *core* is one node's Raft state machine. In each *step*, it takes events (messages, clock ticks,
+finished writes) and returns effects (messages and a write). ``stepped`` first updates the node's
+``_NodeView`` from the events, and then checks the effects against that view. For example, if no
+majority has answered a leader for ``ELECTION_TICKS_MAX`` ticks and it still leads, the check fails.
+
+A *pre-vote* asks whether a node would win an election, without changing any term. A node *owns* the
+runs that it executes, and the leader may reassign them after ``LEASE_TICKS`` of silence. The
+numbered invariants are listed in ``docs/internals/packages/simulation.md``.
+
 It counts ticks and messages independently of the cores. It checks the rules
 *check_quorum_steps_down*, *stalled_disk_loses_leadership*, *disruptive_server_ignored*,
 *prevote_carries_term* and *leader_waits_a_lease_before_reassigning*. Violations rarely corrupt
@@ -163,6 +172,7 @@ class LeadershipChecker:
     def __init__(self, marks: Coverage) -> None:
         self._marks: Final = marks
         self._sights: Final[dict[int, _NodeView]] = {}
+        # (term, peer) for each peer that the leader of that term has not heard for a whole lease.
         self._silent: Final[set[tuple[int, int]]] = set()
 
     def recovered(self, node: int, restored: Restored, clock: Clock) -> None:
@@ -184,6 +194,7 @@ class LeadershipChecker:
         ticked = self._take(node, view, events)
         if view.owed > view.term and not effects.status_changed:
             raise CheckFailed("I40", f"node {node} ignores term {view.owed}, of which it was told")
+        # ``led``: it led before this step. ``led_on``: it did, and its term is still the same.
         led_on = led = view.role is LEADER
         first_term = view.term
         if effects.status_changed:
@@ -200,6 +211,7 @@ class LeadershipChecker:
                 self._check_removed_candidates(node, view)
         if effects.write is not None:  # a change of members comes after all that ticks do
             view.written(node, effects.write)
+        # A node may hold back its answers while a write is pending.
         could_speak = not view.writing
         for peer, message in effects.messages:
             view.outdated_leaders.pop(peer, None)
@@ -269,6 +281,9 @@ class LeadershipChecker:
 
     @staticmethod
     def _receiving(view: _NodeView, peer: int, leader: int) -> None:
+        """A large message is still arriving, which excuses the peer's silence for a limited
+        time.
+        """
         view.excused[peer] = view.excused.get(peer, 0) + 1
         if view.excused[peer] > RECEIVING_TICKS_MAX:
             return

@@ -1,5 +1,16 @@
 """The consensus checker: observes every step of every Raft core, for all nodes of a group together.
 
+A *core* is one node's Raft state machine. In each *step*, it takes events and returns effects. From
+these, the checker keeps two records for each node. The ``_View`` mirrors the memory of its process,
+and the ``SyncedLog`` in ``disks`` has what would survive a power cut. For example, a write extends
+``view.log`` at once, waits in ``view.writing`` as (write, tick), and reaches ``disks`` with
+``WritePersisted``. A follower that acknowledges it before then violates I10.
+
+Log indexes begin at 1, so entry ``i`` is ``view.log[i - 1]``. ``view.emitted`` is the last index
+handed over to be applied, and ``view.counted`` is the configuration whose majority counts in this
+step. ``Members.at`` and ``Members.latest`` give (index, configuration). *Marks* count the rare
+states that a simulation has reached.
+
 I1 to I14 refer to the list of invariants in ``docs/internals/packages/simulation.md``. Leaders,
 committed entries and logs are this checker's own records; no node ever reads them. The cost of a
 check is proportional to what the step changed.
@@ -162,6 +173,9 @@ class ConsensusChecker:
         self._members.found(configuration)
 
     def _find(self, node: int, restored: Restored) -> None:
+        """I10: replay the writes that were in progress until the record matches the restarted
+        disk.
+        """
         durable = self.disks[node]
         writing = self._views[node].writing
         durable.check_kept(restored.hard_state)
@@ -248,6 +262,7 @@ class ConsensusChecker:
                 view.lost_before_change = frozenset(self._lost)
         if effects.write is not None:
             self._written(node, view, effects.write, appends)
+        # The term in which the node led before this step, or 0.
         led_in = view.term if view.role is LEADER else 0
         if effects.status_changed:
             self._status(node, view, core.status())
@@ -295,6 +310,7 @@ class ConsensusChecker:
         states = [self.disks[node].hard_state, *(write.hard_state for write, _ in view.writing)]
         promised = any(s is not None and (s.term, s.vote) == (vote.term, sender) for s in states)
         mine = (self._term_at(view, len(view.log)), len(view.log))
+        # ``_message`` fails if this node then grants the vote.
         if (vote.last_term, vote.last_index) < mine and not promised:
             view.behind[sender] = vote.term
 
@@ -309,6 +325,7 @@ class ConsensusChecker:
             if write.truncate_from <= view.commit:
                 cut = f"truncates from {write.truncate_from}, but {view.commit} is committed"
                 raise CheckFailed("I12", f"node {node} {cut}")
+            # With appends of several terms in one step, an entry may be replaced and then restored.
             contested = len({append.term for append in appends}) > 1
             same = view.log[write.truncate_from - 1 : write.truncate_from] == [*write.entries[:1]]
             if same and not contested:
@@ -431,6 +448,9 @@ class ConsensusChecker:
             self._marks["leader changed inside a joint configuration"] += 1
 
     def _verify(self, node: int, view: _View, last: int, name: str) -> None:
+        """Compare the node's log with the committed entries up to ``last``, for the invariant
+        ``name``.
+        """
         for index in range(view.verified, last):
             entry = view.log[index]
             committed = self.committed[index]
@@ -516,6 +536,7 @@ class ConsensusChecker:
             raise CheckFailed("I14", f"node {node} stepped down and leaves reads unanswered")
 
     def _message(self, node: int, view: _View, peer: int, message: object) -> None:
+        """Check that an outgoing message promises only what is durable on its sender."""
         durable = self.disks[node]
         state = durable.hard_state
         match message:
