@@ -8,6 +8,10 @@ loses can be restored from the log, and a row that changes often is written once
 The file is written with ``synchronous=NORMAL``, so a request waits for one sync, that of the log,
 instead of two. In return, the log can be compacted only up to ``durable_index``, and pending rows
 must be flushed before an SQL query.
+
+A row moves from ``_waiting`` to ``_flushing`` to the file, and reads look in that order. The worker
+thread reads ``_flushing``, so the event loop must not change it during a flush. The log indexes of
+the stages are ``_written_index >= _flushing_index >= _applied_index >= _durable_index``.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -125,6 +129,7 @@ class StateStore:
         self._flushing: _Overlay = {name: UnflushedRows() for name in self._sql}
         self._is_used: Final[dict[str, bool]] = {}  # False if the table in the file is empty
         self._busy = False
+        # The callbacks of the flush in progress, and of the next one.
         self._done_now: list[_Flushed] = []
         self._done_next: list[_Flushed] = []
         self._full = False

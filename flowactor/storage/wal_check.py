@@ -73,7 +73,9 @@ def lost_commit(read: Reader, size_bytes: int, frames_replayed: int) -> int | No
         this = frame(number)
         stored: _Sums = struct.unpack_from(">II", this, 16)
         following = frame(number + 1)
+        # ``-start % SECTOR_BYTES`` is the distance from the frame to the next sector boundary.
         may_be_old = _SPLIT_BYTES_MIN <= -start(number) % SECTOR_BYTES <= _SPLIT_BYTES_MAX
+        # A frame with other salts is left over from an earlier use of the file.
         if following[8:16] == salts and _is_commit(this, sums, stored, order, may_be_old):
             # The checksum itself may be damaged, so also try the one that it should be.
             proofs = (stored, _checksum(this[:8] + this[FRAME_HEADER_BYTES:], sums, order))

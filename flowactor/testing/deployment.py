@@ -171,6 +171,8 @@ async def check_deployment(
     variables = VariableFindings() if types else await check_variables(client)
     unreadable = _unreadable_schedules(app, schedules, notes)
     unreadable |= {f"variable {name}": text for name, text in variables.unreadable.items()}
+    # A doubt is a stored value that decodes, but may have changed its meaning. Those whose message
+    # has one of these two remedies make the deployment unsafe. The others are warnings.
     suspected = [f"{where}: {text}" for text, where in (variables.doubts | notes.doubts).items()]
     losses = tuple(text for text in suspected if ADVICE in text or KEEP_OLD_CODE in text)
     unstable, warnings = notes.judged()
@@ -267,6 +269,7 @@ async def _check(
         return Replayed("", Verdict.UNREADABLE, history.info, problem=str(error))
     with notes.reading(run.workflow_id) as found:
         result = replay_histories(app, [history], strict=strict).results[0]
+    # The history has fields that the new classes lack, which continue-as-new might lose.
     if found.kept.by_class and result.verdict is Verdict.OK:
         if problem := loss_at_continuation(app.get(run.workflow_type, run.version), found):
             return evolve(result, verdict=Verdict.MISMATCH, problem=problem)
@@ -366,6 +369,8 @@ async def _inbox_of(client: Client, run: RunView) -> list[EventView]:
     except NotFound:
         return []
     waiting = [event for event in events if event.kind in _MESSAGES][-count:]
+    # ``only_value`` strips the context and the class descriptions. A payload without descriptions
+    # is treated as hidden from this client.
     return [each for each in waiting if only_value(each.payload) != without_context(each.payload)]
 
 

@@ -190,6 +190,8 @@ def next_attempt() -> AbstractContextManager[None]:
         finally:
             reports.last_details = usual
             for items, start, end in zip(lists, starts, ends, strict=True):
+                # Drop each report of the retry that the crashed attempt has made too. ``remove``
+                # returns None, so one earlier report cancels exactly one repeat.
                 dead = items[start:end]
                 items[end:] = [x for x in items[end:] if x not in dead or dead.remove(x)]
 

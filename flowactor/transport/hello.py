@@ -214,6 +214,7 @@ async def _exchange(
     if verdict.gone or not verdict.refusal:
         verdict = attrs.evolve(verdict, proof=_proof(secret, my_bytes, their_bytes))
     await _send(connection, records.encode(verdict))
+    # After refusing a node of this cluster, still read its reply: it may report our own removal.
     if theirs is None or (verdict.refusal and not _are_same_cluster(mine, theirs)):
         raise _refused(connection, verdict, mine, theirs)
     try:

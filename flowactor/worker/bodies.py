@@ -1,5 +1,10 @@
 """The bodies that a worker runs, and the results that it still holds.
 
+A *body* is one execution of a step's function, and its *key* is the step's idempotency key. The
+*owner* is the node that drives the step's run. The worker sends each node regular heartbeats, or
+*beats*, and the *lease* is how long either side tolerates silence. In a node's ``Begin`` message,
+``attempt`` counts the tries of the step, and ``number`` identifies the request on its connection.
+
 A body belongs to a step, not to a connection. Each owner that waits for it has a *claim* on it, and
 gets its outcome. Usually there is one claim. There is none while the run changes
 its owner, and there are two while the old owner has not noticed the change. A body without a claim
@@ -54,7 +59,7 @@ class Claimant(Protocol):
     """The connection to a node.
 
     Attributes:
-        claims: the bodies for which the node waits, by the number of their attempt.
+        claims: the bodies for which the node waits, by ``Begin.number``.
         confirmed_at: when the worker sent the last beat that the node has answered.
     """
 
@@ -76,6 +81,7 @@ class WorkerBody:
         claims: for each connection and number, the attempt that the owner is at.
         scope: cancels the body. Its deadline is the end of the lease while there is no claim.
         outcome: None while the body runs.
+        claimed_until: the latest end of a lease among the claims that have ended.
         is_delivered: an owner was sent the outcome.
         is_awaited: owners want the outcome even after they have cancelled the body.
     """
@@ -231,12 +237,14 @@ class Bodies:
         if body is None:
             return
         attempt = body.claims[claimant, number]
+        # An owner that waits for a cancelled body keeps its claim, so that it gets ``Ended``.
         if not (cancel and body.is_awaited):
             del claimant.claims[number], body.claims[claimant, number]
         body.claimed_until = max(body.claimed_until, lease_end(claimant, self._lease))
         if cancel and all(other <= attempt for other in body.claims.values()):
             body.scope.cancel()
         elif not body.claims and may_hold(body):
+            # Keep it running until the lease ends, so that another owner can adopt it.
             body.scope.deadline = body.claimed_until
             self.on_unclaimed()
         elif not body.claims:
@@ -249,6 +257,7 @@ class Bodies:
             return
         body.claims[claimant, begin.number] = begin.attempt
         claimant.claims[begin.number] = body
+        # ``cleanup_ms`` is how long a cancelled body gets to end, with ``on_cancel="wait"``.
         body.is_awaited |= begin.cleanup_ms > 0
         body.scope.deadline = math.inf
         body.reports.repeat()
@@ -289,11 +298,14 @@ class Bodies:
             with body.scope:
                 seconds = begin.timeout_ms / 1000 or None
                 outcome = await self._executor.run(call, info, seconds, ended)
+                # The executor returns None for a timeout. So ``outcome`` stays None only if the
+                # scope is cancelled.
                 outcome = OutOfTime(tuple(info.stopped_at)) if outcome is None else outcome
         finally:
             reports.close()
             self._observer(StepFinished(run_id, info.name, begin.attempt, _NAMES[type(outcome)]))
             if not taken.is_returned:
+                # The function is still running, as in a thread. It keeps its slots until it ends.
                 taken.abandon()
                 if not begin.cleanup_ms:
                     self._observer(StepAbandoned(run_id, info.name, begin.attempt, begin.task))

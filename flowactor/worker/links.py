@@ -3,6 +3,15 @@
 The worker's own thread sends a ``Beat`` to each node every second, or four times in a short lease.
 An idle worker sends only every third one, which keeps large fleets cheap for the nodes.
 ``cluster.workers.connected`` explains the leases.
+
+A *body* is one execution of a step, and takes some of the worker's *slots*. A node sends ``Offer``,
+the worker reserves slots and answers ``Take``, and the node sends ``Begin``, or ``Nothing`` to
+withdraw the offer. These messages share a ``number``. Reserved slots must always be released or
+passed on to ``Bodies``.
+
+A node answers each beat with ``Nodes``. The link ends one *lease* after the last answered beat was
+sent. Its *claims*, the bodies for which the node waits, then end too, but another node may adopt
+those bodies.
 """
 
 import logging
@@ -89,6 +98,7 @@ class Link:
         self._beats: Final[deque[tuple[int, float]]] = deque()  # not answered yet
         self._count = 0
         self._was_idle = True  # at the last beat
+        # By number: the offers that wait for slots, and those that wait for ``Begin``.
         self._acquiring: Final[dict[int, trio.CancelScope]] = {}
         self._taken: Final[dict[int, TakenSlots]] = {}
 
@@ -320,6 +330,7 @@ class Links:
         backoff = Backoff(self._random, seconds_max=WORKER_BEAT_SECONDS)
         node = 0
         while address in self._seeds or address in self._known:
+            # Do not dial while the node behind this address is connected through another one.
             if self._known.get(address, node) in self._links:
                 await self._changed.wait()
                 continue

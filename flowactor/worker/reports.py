@@ -1,4 +1,13 @@
-"""Collects the heartbeats, stream values, checkpoints and log lines of a body on a worker."""
+"""Collects the heartbeats, stream values, checkpoints and log lines of a body on a worker.
+
+A *body* is one execution of a step, and its *owner* is the node that waits for it. The body adds a
+report to a buffer from any thread, and ``_signal`` wakes the worker's event loop. That calls
+``on_news``, whose receiver drains the buffer with ``take``. A checkpoint is a request, which is
+kept until it is answered, so that ``repeat`` can send it to a new owner.
+
+A body is *preparing* while the worker holds it back, for example until its process has started. The
+node suspends the body's time limits during that time.
+"""
 
 import math
 import threading
@@ -59,6 +68,7 @@ class BodyReports:
         self._tasks: Final = tasks
         self._on_news: Final = on_news
         self._unsent_bytes: Final = unsent_bytes
+        # In seconds, and at most a quarter of the heartbeat timeout.
         self._pause: Final = min(_PAUSE_SECONDS, (begin.heartbeat_ms or math.inf) / 4000)
         self._token: Final = trio.lowlevel.current_trio_token()
         self._thread: Final = threading.get_ident()
@@ -69,6 +79,7 @@ class BodyReports:
         self._size = 0
         self._details: bytes | None = None  # the newest, which an adopting owner gets again
         self._has_details = self._has_heartbeat = self._must_report = False
+        # The last two flags mean that a call of ``_wake`` is queued, or waits for the pause.
         self._is_plain = self._is_preparing = self._is_signalled = self._has_timer = False
         self._has_limits: Final = bool(begin.timeout_ms or begin.heartbeat_ms)
         self._has_waited = False
@@ -77,6 +88,7 @@ class BodyReports:
         self._alive_at = math.inf  # the time of the last heartbeat, plus the waits since then
         self._waiting_since: float | None = None
         self._quiet_until = -math.inf
+        # Unanswered checkpoint requests by number: the message, and what wakes its caller.
         self._requests: Final[dict[int, tuple[Message, Callable[[object], object]]]] = {}
         self._last_request = self._last_sent = 0
 
@@ -170,6 +182,9 @@ class BodyReports:
             self._signal()
 
     def _counts(self) -> bool:
+        """True if a report still counts. A plain (not async) body cannot be interrupted, so it
+        gets ``Cancelled`` here instead.
+        """
         if FORKS.depth != self._fork_depth:
             raise WorkflowMisuse(
                 "heartbeats and stream values cannot reach the node from a process that a step has"

@@ -1,5 +1,12 @@
 """Cancel scopes with durable deadlines. Names and semantics are Trio's. A deadline is a timer of
 the run, so it survives restarts and failovers.
+
+An entered scope has a ``CancelStatus``, its node in the run's tree of scopes. ``current(...)``
+returns the run's scheduler, and its argument names the caller in errors.
+
+A run keeps the *level* (the version of the rules) at which it started, and its history must replay
+unchanged. So the branches for older levels must stay, and a change that workflow code can observe
+needs a new level.
 """
 
 import datetime as dt
@@ -245,6 +252,7 @@ class CancelScope:
                 "cancel scopes must be left in the task that entered them, innermost first"
             )
         self._disarm()
+        # If an outer cancellation reaches this block too, ``Cancelled`` must travel on.
         absorbs = status.cancelled and not status.parent_is_visible()
         assert status.parent is not None
         task.enter(status.parent)

@@ -7,6 +7,10 @@ because A's history does not contain the charge. The user is told to retry B ins
 A run records only one fork with a different workflow id, so a family of forks must remain a single
 chain, in which only the newest run can be retried. A fork that ended without finishing anything
 does not count.
+
+A child that the origin left unfinished has one of four outcomes. The retry *joins* a run that has
+completed the child's work or is still doing it. Or the child is retried first, or starts from the
+beginning if it had finished nothing. In any other case the retry is refused.
 """
 
 from collections.abc import Collection
@@ -114,6 +118,8 @@ class Relatives:
             assert isinstance(send.message, StartChild), "only a start has a child"
             child = await self.find(send.target)
             if child and child.workflow_type == send.message.workflow_type:
+                # The end of the origin cancels or terminates its original children, unless they are
+                # abandoned. Such a child may still be open, but must not be joined.
                 is_ending = not child.repair.forked_from and (
                     child.family.parent == origin.info.workflow_id
                     and send.message.on_parent_close is not ParentClose.ABANDON
@@ -122,6 +128,7 @@ class Relatives:
                     joins[send.target] = child.run_id
                     continue
             if finished := await self._finished_in(send, work, {origin.run_id}):
+                # An unrelated run may have taken the child's workflow id since.
                 is_own = child is not None and child.run_id in work.runs_of(send)
                 if child and is_own and not child.status.is_open and send.key in resumable:
                     failed[send.target] = child
@@ -161,6 +168,8 @@ class Relatives:
         work = RunWork(history)
         if finished := work.finished(only_own=only_own):
             return f"{names_of(finished)} in {run.workflow_id!r}"
+        # A nonzero era means that the run has continued as new, so its history no longer shows the
+        # earlier work. If there is a fork point, that work was inherited.
         if era_of(history) and not (only_own and work.fork_position):
             return f"the work of {run.workflow_id!r} before it continued as new"
         for start in work.unfinished_children():
@@ -188,7 +197,12 @@ async def check_retry(
 
 
 def _fork_of(run: RunView) -> tuple[str, str] | None:
-    """The workflow id and run id of the run's fork, or None if it was never forked."""
+    """The workflow id and run id of the run's fork, or None if it was never forked.
+
+    ``fork_status`` is set if there is a fork. Usually the fork has taken over the workflow id,
+    and ``replaced_by`` is its run id. If it has another workflow id or has been deleted,
+    ``fork_id`` and ``fork_run_id`` name it.
+    """
     if run.fork_id:
         return run.fork_id, run.fork_run_id
     return (run.workflow_id, run.repair.replaced_by) if run.fork_status else None
@@ -196,6 +210,7 @@ def _fork_of(run: RunView) -> tuple[str, str] | None:
 
 def _continued(run: RunView, forks: list[RunView], why: str) -> InvalidInput:
     last = forks[-1]
+    # An open or completed run cannot be retried, so the message must not suggest that.
     is_over = last.status.is_open or last.status is RunStatus.COMPLETED
     return InvalidInput(
         f"a retry of {run.workflow_id!r} could repeat finished work, because {why}. Its newest fork"

@@ -1,4 +1,10 @@
-"""The functions that answer requests. Some docstrings are part of the OpenAPI document."""
+"""The functions that answer requests. Some docstrings are part of the OpenAPI document.
+
+An ``Exchange`` is a request whose caller and parameters have been checked. ``exchange[parameter]``
+is a parameter's value, and ``arguments`` and ``named`` validate and convert the JSON body. The
+body's *fingerprint* reveals an idempotency key that is reused with other arguments. A *control* is
+an operator's request, such as cancel or pause.
+"""
 
 from collections.abc import Mapping, Sequence
 from hashlib import blake2b

@@ -1,4 +1,10 @@
-"""The pages that start a run, call a signal, an update or a query, and answer a promise."""
+"""The pages that start a run, call a signal, an update or a query, and answer a promise.
+
+``visit.asked`` reads a URL parameter. ``open_form`` builds a form and submits it on a POST. It
+returns the form to show, or the response after a successful call. The dashboard asks a node for the
+handlers of a type. If no node can tell, ``unknown`` has the reason, and the user types the
+handler's name.
+"""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -61,6 +67,7 @@ async def _types(visit: Visit) -> dict[str, list[int]]:
     """The versions of each type that the visitor may act on, newest first."""
     found: dict[str, set[int]] = {}
     for node in (await visit.client.cluster.view()).nodes:
+        # A node lists its types as "Order v2" or "Cart actor".
         for name, _, version in (each.rpartition(" ") for each in node.workflows):
             is_own = name not in BUILT_IN_TYPES and name != BACKUP_TYPE
             if is_own and visit.user.may(Role.OPERATOR, name):

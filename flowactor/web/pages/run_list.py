@@ -1,4 +1,10 @@
-"""The list of runs. Keyed actors have their own page."""
+"""The list of runs. Keyed actors have their own page.
+
+``wanted`` is the filter in the URL, and ``kinds`` has the workflow and actor types that the visitor
+may see. A search returns a page of runs and the ``counts`` of all matches as (type, status,
+number), which are lower bounds unless ``is_exact``. ``page(0)`` only counts. ``FAILING`` is a
+filter, not a stored status, so it needs a search of its own.
+"""
 
 import re
 from collections import Counter
@@ -82,6 +88,7 @@ async def _find(
         return found, found
     every = await wanted.with_status("").select(visit, kinds).page(0)
     statuses = {status for _, status, _ in every.counts}
+    # Skip the second search if the counts already show that no run has this status.
     if every.is_exact and wanted.status not in {FAILING, *statuses} and "status=" not in wanted.q:
         return SelectedRuns((), (), is_exact=True), every
     return await wanted.select(visit, kinds).page(ROWS + 1, after=after), every

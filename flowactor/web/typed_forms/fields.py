@@ -5,6 +5,11 @@ its state in its own inputs, so adding a row to a list is a request like any oth
 
 An input is named by its path, such as ``arg.order.items.0.sku``. Inputs that belong to it have a
 suffix: ``:blank`` (what it means if it is empty), ``:zone``, ``:rows`` and ``:key``.
+
+For example, a parameter ``tags: list[str]`` may arrive as ``arg.tags:rows=0,2``, ``arg.tags.0=a``
+and ``arg.tags.2=b``. That gives a ``list`` field with two children and the value ``["a", "b"]``. A
+``ValueShape`` is a resolved schema: its alternatives (``members``), its default, and whether it
+allows None. A value of ``MISSING`` is left out of the JSON, so the default applies.
 """
 
 import json
@@ -101,6 +106,7 @@ class FormField:
                 field.errors.append(f"{rest.lstrip('.')}: {message}" if is_inside else message)
 
     def _find(self, path: str) -> "tuple[FormField, str]":
+        """The innermost visible field on a path like ``.items[0].sku``, and the remaining path."""
         if self.control == "union" and self.children:
             # Pydantic puts the name of the union's member into the path.
             rests = (path, re.sub(r"^\.[^.\[]*", "", path))
@@ -227,6 +233,7 @@ class _Builder:
         """Give a field the value that it has if its control is empty. ``empty`` is the value of its
         type that looks like an empty control.
         """
+        # The label and value of each meaning. The first one applies unless the user has chosen.
         meanings: dict[str, tuple[str, Any]] = {}
         if not field.is_required:
             is_empty = empty is not MISSING and shape.default == empty

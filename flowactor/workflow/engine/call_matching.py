@@ -36,6 +36,21 @@ retry with later work would refuse the usual batch job. Checking before the retr
 impossible, because its calls depend on results that do not exist yet. Always rerunning closing
 calls would rewind cursors. Accounting for every finished call would stop each job that has an
 ``if errors: alert()``.
+
+**The fields of a call.** ``EarlierCall`` describes both earlier and new calls:
+
+- ``key`` is (task path, name, occurrence). The path of a branch extends that of its parent.
+- ``kind`` is equal for all calls of one step, or all messages with one name.
+- ``outcome`` is set only if the call has completed.
+- ``is_reused``: it has completed, or has a child run that the retry can wait for.
+- ``has_work``: it is reused or has checkpoints, so a fresh execution would repeat an effect.
+- ``is_handling``: the code made it while handling an error, as cleanup.
+- ``is_unique``: the failed run made no equal call.
+- ``role``: after an error, it was another item's work, or a *closing call* such as a final report.
+
+For each new call, the caller uses ``judge``, then ``resolve`` if there is a doubt, and finally
+``note_call`` and ``take``. A change must err towards a doubt: a needless question costs time, but a
+wrong match skips or repeats a payment.
 """
 
 from collections import Counter, defaultdict
@@ -145,6 +160,7 @@ class Matching:
         self._reruns: Final = Counter[tuple[str, bool]]()
         self._displaced: Final = defaultdict[tuple[str, bool], set[str]](set)
         self._counts: Final = Counter(map(_sort_of, calls))
+        # Three indexes of ``left``: by kind, by task, and by task including its branches.
         self._of_kind: Final = defaultdict[tuple[str, bool], dict[int, EarlierCall]](dict)
         self._of_task: Final = defaultdict[Path, dict[int, EarlierCall]](dict)
         self._below: Final = defaultdict[Path, dict[int, EarlierCall]](dict)
@@ -253,6 +269,7 @@ class Matching:
         return next(self._ahead(place), None)
 
     def _ahead(self, place: TaskCursor) -> Iterator[EarlierCall]:
+        """The remaining calls after the cursor in its task and branches, without cleanup."""
         calls = self._below[place.path].values()
         return (x for x in calls if x.number > place.number and not x.is_handling)
 
@@ -290,6 +307,7 @@ class Matching:
         return None
 
     def _batch_doubt(self, place: TaskCursor, new: EarlierCall, known: Evidence) -> Doubt | None:
+        """Rule 4: a doubt if the call lists items that a finished call has handled."""
         why = "it lists items that a finished call has already handled"
         displaced = self._displaced[new.kind]
         if displaced and not displaced.isdisjoint(elements_of(new)):
@@ -313,6 +331,8 @@ class Matching:
         step, or the step's declaration. Returns the earlier call that it then matches, or None if
         the doubt remains.
         """
+        # In the result, ``EQUAL`` takes over the earlier call's work, ``CHOSEN`` does so despite
+        # other values, and ``CHANGED`` runs in its place. Without a call, the new one simply runs.
         following = self.next_call(place)
         decision = given
         if given and given.is_for_remaining:
@@ -339,6 +359,7 @@ class Matching:
         return following if is_changed else None, Likeness.CHANGED
 
     def _equal_call(self, place: TaskCursor, known: Evidence) -> EarlierCall | None:
+        """Rule 1: the equal earlier call, if it certainly belongs to the same item."""
         if not known.equal:
             return None
         first = known.equal[0]
@@ -486,6 +507,7 @@ class Matching:
 
 
 def _has_hidden_data(call: EarlierCall) -> bool:
+    """True for a ``compute`` whose function has captured an object that cannot be compared."""
     return bool(call.context) and cbor2.loads(call.context).get("", "").endswith(HIDDEN_DATA)
 
 

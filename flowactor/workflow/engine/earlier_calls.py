@@ -1,7 +1,9 @@
 """Applies the rule of ``call_matching`` to the calls of a retry, and the operator's decisions.
 
-Read ``call_matching`` first: it introduces earlier calls, repairs and doubts. This module connects
-that rule to the tasks of a running workflow. For example, when a retry awaits ``pay("cid")``:
+A retry is a new run that gets a list of the failed run's steps and messages, the *earlier calls*.
+After repeating a failed call, a task is in a *repair*: it makes the calls that the error had
+skipped. A *doubt* arises if a new call may or may not repeat finished work. This module connects
+the rule to the tasks of a running workflow. For example, when a retry awaits ``pay("cid")``:
 
 1. ``claim`` looks for the equal calls of the failed run, which is the retry's *origin*.
 2. ``Matching.judge`` picks the finished one, and the step's command gets a note with its number.
@@ -15,6 +17,15 @@ random values, although the code draws them before the call.
 
 A call that resumes a failed step takes the key of that step, because the checkpoints and the
 original idempotency key belong to it. Other calls skip those keys.
+
+A key is (task path, name, occurrence). An earlier call has an ``outcome`` only if it completed. It
+``is_kept`` if it was made before the point where the retry begins, and is executed again. A match
+is ``EQUAL``, ``CHOSEN`` (an operator reuses it despite other values), or ``CHANGED`` (the new call
+runs in its place).
+
+A retry has the random seed of its origin. A repair that draws a random id may therefore get the id
+that a later item has already used. ``_has_drawn`` detects that risk, and ``_draw_afresh`` and
+``_reseed`` avoid it.
 """
 
 from collections import deque
@@ -102,6 +113,7 @@ class EarlierCalls:
         self._branches: Final[dict[tuple[int, ...], _Branch]] = {}
         self._decisions: dict[tuple[str, str], CallDecided] = {}
         self._reruns: Final[list[CallDecided]] = []
+        # Generators that are reseeded for this activation, with the states to restore after it.
         self._states: Final[list[tuple[Random, Any]]] = []
         self._notes: dict[tuple[object, ...], deque[CallNote | None]] | None = None
         self._warned: Final[set[tuple[str, bool]]] = set()
@@ -244,6 +256,7 @@ class EarlierCalls:
         return None
 
     def _key_for(self, task: Task, key: StepKey, call: EarlierCall | None) -> StepKey:
+        """The key of the resumed step if it is in this task, or else the next unreserved key."""
         path, name, count = key
         if call and call.key in self._reserved and call.key[0] == path:
             key = call.key
@@ -261,6 +274,7 @@ class EarlierCalls:
         decision: CallDecided | None,
         declared: AfterRepair | None,
     ) -> tuple[EarlierCall | None, Likeness]:
+        """Match a call that has no recorded note. An unresolved doubt is left in ``doubt``."""
         place = branch.place
         matching = self._matching
         known = Evidence(
@@ -307,6 +321,7 @@ class EarlierCalls:
         )
 
     def _equal_to(self, new: EarlierCall, signature: Signature | None) -> list[EarlierCall]:
+        """The unmatched calls with the same name, arguments, context and target."""
         level = self._scheduler.level
         if (by_meaning := self._by_meaning.get(new.kind)) is None:
             by_meaning = self._by_meaning[new.kind] = {}

@@ -10,6 +10,22 @@ open.
 
 **Why.** A workflow must be able to catch a step's error by type, perhaps in another process.
 Pickles execute code when they are loaded, and error codes would not work with ``except``.
+
+**The stored form.** ``Failure.details`` is an encoded dict of the exception's attributes. It may
+also have ``args``, the members of a group, and a dict ``__restore__`` with these optional parts:
+
+- ``lost``: descriptions of the attributes that could not be stored.
+- ``shown``: how such values appeared in the message, so that the rebuilt error prints the same.
+- ``http``, ``validation``: HTTP requests and responses, and the entries of a Pydantic error.
+- ``built-in``: attributes that a built-in constructor sets, such as ``errno``.
+- ``nested``: fields that contain exceptions, each replaced by a *marker*: [type, message, details].
+
+A run keeps the *level* (the version of the rules) at which it started, and its history must replay
+unchanged. So the branches for older levels must stay, and a change that workflow code can observe
+needs a new level.
+
+``CALL.source`` is set while a node decodes a failure from an untrusted caller. ``payload_guard``
+must then approve any code of the class before it runs.
 """
 
 import re
@@ -536,6 +552,7 @@ def _fields(error: BaseException, level: int) -> dict[str, Any]:
 
 
 def _rebuilt(failure: Failure, file_of: Callable[[Frame], str], nesting: int = 0) -> Exception:
+    """Try ``_instance``, then ``_bare_instance``, and fall back to ``StepFailed``."""
     cls = payload_types.find_imported(failure.error_type)
     if isinstance(cls, type) and issubclass(cls, Exception):
         is_faithful = has_level(FAITHFUL_VALUES)

@@ -12,6 +12,12 @@ replay compares everything that determines the course of a run: the kinds, keys,
 times and outcomes of its commands. Retry policies, step timeouts and line numbers may change while
 runs are open.
 
+**Terms.** An *activation* is one call of ``activate``, and is recorded as a unit. The *owner* is
+the node that drives the run, and a *standby* replays it on another node. A *fork* is a new run that
+begins with a part of the history of its *origin*. A *parked* run waits for an operator or for other
+code. A run keeps the *level* (the version of the rules) at which it started, so any change that
+workflow code can observe needs a check of the level.
+
 **Rejected alternatives.**
 
 - *Trio tasks.* Trio deliberately shuffles ready tasks, so branches would interleave differently in
@@ -309,6 +315,7 @@ class Interpreter:
             scheduler.earlier.begin(() if is_forking else decisions)
 
     def _conclude(self, work: "_Work") -> Activation:
+        """Collect the commands, or raise if this activation must not be recorded."""
         scheduler = self._scheduler
         scheduler.repeated_handlers = None
         if scheduler.unreadable:
@@ -532,6 +539,8 @@ class Interpreter:
                 return False
             events = [event]
         else:
+            # The last turn takes all remaining events. Code that resumes after a full activation
+            # takes one event, or none in older runs.
             waits_first = resumes and self._scheduler.level < EVENTS_REACH_BUSY_CODE
             count = None if work.turns == work.last_turn else int(not waits_first)
             events = list(islice(work.events, count))
@@ -597,9 +606,11 @@ class Interpreter:
             return True
         if isinstance(event, MessageAnswered | ReplyReceived):
             return self._scheduler.outbox.is_reused(event.key)
+        # A reused step completes without an attempt.
         return isinstance(event, StepCompleted) and not event.attempt
 
     def _expect(self, calls: tuple[EarlierCall, ...]) -> None:
+        """Give a fork the calls of its origin whose results it may reuse."""
         scheduler = self._scheduler
         warn = partial(_warn_about_retry, scheduler)
         if calls and calls[0].is_checked:
@@ -693,6 +704,8 @@ class Interpreter:
                 f" cannot handle the accepted signal {event.name!r}: {problem}. Deploy a handler"
                 " that takes the same arguments as in the previous version; it may do nothing"
             )
+        # Record the drop, so that a replay also drops the signal if it has a handler by then. A
+        # replay that gets here has found no such mark. ``doubt`` reports to ``flowactor check``.
         if work.recorded is None:
             mark(scheduler, MarkReading(ReadingKind.DROPPED_SIGNAL, str(self._signals)))
             if CALL.doubts is not None:  # ``flowactor check`` delivers the waiting signals

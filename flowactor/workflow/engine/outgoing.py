@@ -5,6 +5,18 @@ messages also get a *reply* later, such as the result of a child workflow or of 
 
 At most ``MESSAGES_UNANSWERED_MAX`` messages of a run wait for an answer at once. Further senders
 block, and continue in order as the answers arrive.
+
+For example, a task awaits an update of another run. ``key`` names the message, and ``send`` issues
+a ``Send`` command and keeps a ``SentMessage``. The task waits in its ``waiting``, until the
+interpreter passes the answer and the reply to ``receive``.
+
+An *activation* delivers some events to the workflow code and records the commands that it issues. A
+*replay* executes the code again, and must get the same commands in the same activations. So the
+keys, the moments at which senders block, and the sizes in ``emit`` may change only for runs of a
+new *level*, which is the version of the rules that a run keeps from its start.
+
+A *fork* is a new run that reuses the finished work of another run, its *origin*. Call ``claim``
+before ``send``, so that a fork does not deliver a finished message again.
 """
 
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -43,6 +55,9 @@ class SentMessage:
         signature: the signature of its arguments, if known.
         waiting: the tasks to wake when its answer or its reply arrives.
         earlier: in a fork, the same message of its origin.
+        note: what a later fork must know to recognize the message, besides its arguments.
+        has_reply: a reply is expected after the answer.
+        answer, reply: None until they arrive.
     """
 
     __slots__ = ("answer", "earlier", "has_reply", "note", "reply", "signature", "waiting")
@@ -97,7 +112,11 @@ class RunOutbox:
     def claim(
         self, task: Task, key: StepKey, target: str, message: Message, sent: SentMessage
     ) -> None:
-        """See ``Scheduler.claim``. Waiting for the end of a run has no effect to reuse."""
+        """Set ``sent.note``, and in a fork set ``sent.earlier`` to the origin's matching
+        message.
+
+        ``AwaitEnd`` only waits for the end of a run, so it has no effect to reuse.
+        """
         if not isinstance(message, AwaitEnd):
             arguments = payload_of(message)
             scheduler = self._scheduler
@@ -119,10 +138,15 @@ class RunOutbox:
         sent: SentMessage,
         wanted: Wanted,
     ) -> None:
-        """Send a message to (workflow id, run id), waiting if too many are unanswered."""
+        """Send a message to (workflow id, run id), waiting if too many are unanswered.
+
+        ``wanted`` selects the answers that the run receives: ``NONE``, only a ``REFUSAL``, or
+        ``ANY``. Each costs an activation, so a caller that awaits a reply can ask for fewer.
+        """
         if self._unanswered < MESSAGES_UNANSWERED_MAX:
             self._unanswered += 1
         else:
+            # The task inherits the place of an answered message, so the count stays the same.
             await suspend(Queued(self._blocked_senders, task))
         if self._unanswered > MESSAGES_UNANSWERED_MAX // 2:
             wanted = Wanted.ANY  # frees its place without a reply, which may never come
@@ -133,15 +157,23 @@ class RunOutbox:
         self, task: Task, key: StepKey, to: tuple[str, str], message: Message, wanted: Wanted
     ) -> None:
         """Issue the ``Send`` command, without waiting or counting the message as unanswered."""
+        # The identity lets the receiver's steps keep their idempotency keys after a restore.
         calls_code = isinstance(message, StartChild | SendSignal | SendUpdate)
         identity = self._scheduler.identity_of(task, key) if calls_code else b""
+        # In a fork, this tells the state machine which earlier outcome to reuse. ``as_recorded``
+        # strips the arguments, which the message already has.
         earlier = as_recorded(sent.earlier) if (sent := self._sent.get(key)) else None
+        # The node may later fill in defaults for a call by name. ``given`` keeps the arguments as
+        # the code passed them, so that a replay can compare those.
         is_untyped = sent and sent.signature is None and self._scheduler.level >= COMPLETED_CALLS
         given = payload_of(message) if is_untyped else b""
         site = call_sites.here(task.site)
         note = sent.note if sent else None
+        # A replay does not compare ``site`` (the source line), ``identity``, ``earlier`` or
+        # ``note``.
         command = Send(key, *to, message, wanted, site, identity, earlier, given, note=note)
         if sent:
+            # If the task is handling an error, remember that this message is part of the cleanup.
             self._scheduler.note_call(key)
         # The size decides where an activation ends, which must not depend on the context.
         size = len(without_context(payload_of(message))) + len(getattr(message, "reason", ""))
@@ -180,7 +212,9 @@ class RunOutbox:
             self._scheduler.wake(first)
 
     def reread(self, command: Send) -> Send:
-        """See ``Interpreter.reread``."""
+        """Decode the arguments of a recorded command with the current types, and encode them
+        again. A replay can then match the command although a class has gained a field.
+        """
         sent = self._sent.get(command.key)
         if sent is None or sent.signature is None:
             return command

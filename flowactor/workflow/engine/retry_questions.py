@@ -2,6 +2,11 @@
 
 A question shows both calls, where they differ, and which item each belongs to. If the calls are
 overlapping batches, neither answer is right, and it says what to do instead.
+
+The retry of a failed run reuses that run's finished calls. A call is *doubtful* if it may or may
+not repeat one of them, its *rival*. The person answers "reuse" or "rerun". A *closing* call, such
+as a final report, certainly repeats its rival, but first ran without the repaired work. The
+*elements* of a batch are the items that its arguments list.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -104,6 +109,7 @@ def _differences(new: EarlierCall, old: EarlierCall, parameters: Sequence[str]) 
         yield from _differences_at(name, now, before)
     new_context = dict(context_in(new))
     old_context = dict(context_in(old))
+    # The empty name holds a digest of the data that the function of a ``compute`` has captured.
     if new_context.pop("", "") != old_context.pop("", ""):
         yield "the data that its function has captured"
     yield from _differences_at("context", new_context, old_context)

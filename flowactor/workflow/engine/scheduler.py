@@ -4,6 +4,17 @@ A task is a user coroutine. It runs until it awaits one of flowactor's functions
 ``Wait`` to the scheduler. Anything else it yields is rejected (``guards.awaits``). The order
 depends only on the code and the events, never on a clock or a hash. ``commands`` collects the
 commands that the code issues.
+
+An *activation* handles a batch of events, and its commands are recorded together. The interpreter
+calls ``begin``, and then for each event wakes a task and calls ``settle``. For example,
+``fa.sleep`` emits ``ArmTimer`` and yields a ``_TimerWait``. In a later activation, ``fire_timer``
+makes the task ready, and ``settle`` resumes it. Each resumption is a *turn*, and turns are counted
+to detect endless loops. A task's *path* is its place in the tree of tasks, such as ``(0, 2)``.
+
+A run keeps the *level* (the version of the rules) at which it started, and its history must replay
+unchanged. So the branches for older levels must stay, and a change that workflow code can observe
+needs a new level. That includes the order of tasks, the random seeds, and the point at which an
+activation is full.
 """
 
 import contextvars
@@ -148,6 +159,11 @@ class Scheduler:
         is_job, is_task: as in the definition of the workflow.
         values: the ``fa.context`` of code without a task. New top-level tasks start with it.
         forgotten: the calls without ``await``.
+        earlier: in a fork, which retries another run, the calls of that run that it may reuse.
+        handling: the calls that were made while handling an error, each with that error.
+        kept: stored fields that their classes now lack, and that must not be lost.
+        root: the outermost cancel scope.
+        task: the task that is running, if any.
     """
 
     # Every voter keeps idle runs in memory, so slots save memory for each of them.
@@ -251,6 +267,8 @@ class Scheduler:
         self.forgotten = ForgottenAwaits()
         self._read_only = ""
         self._command_bytes = 0
+        # An iterator in this queue is a pass over the conditions. It stays first until it is
+        # exhausted, so each task whose condition is true runs before the next one is evaluated.
         self._ready: deque[Task | Iterator[_ConditionWait]] = deque()
         self._tasks: dict[Task, None] = {}
         self._timers: dict[TimerKey, Callable[[], None]] = {}
@@ -788,6 +806,7 @@ def _captured_by(function: object) -> str:
         return ""
     # Only the beginning of a captured value counts, so each is passed in a closure.
     digests = [data_digest(lambda value=value: value, ()) for value in values]
+    # A value with the digest of a bare object has no data that could be compared.
     is_hidden = data_digest(lambda value=object(): value, ()) in digests  # noqa: B008
     return digest_of(*digests).hex()[:16] + HIDDEN_DATA * is_hidden
 

@@ -1,4 +1,18 @@
-"""The parameters and return type of a function, as the codec needs them."""
+"""The parameters and return type of a function, as the codec needs them.
+
+For ``def ship(order, fast=False, note="")``, the call ``ship(o)`` is stored as ``[o]``, and
+``ship(o, note="x")`` as ``[o, False, "x"]``. Defaults need care, because a replay must see the same
+values even if the code has changed:
+
+- A skipped parameter whose default cannot be stored gets the marker ``LEFT_OUT``. Decoding replaces
+  the marker with the current default.
+- With ``keeps_defaults``, a run records the defaults that its parameters have taken. A replay
+  passes them back through ``decode_with``.
+- ``with_defaults`` concerns the fields inside an argument. It fixes the values of default
+  factories by encoding the arguments again.
+
+Replays compare error messages too, so ``worded`` gives older runs the earlier form of a phrase.
+"""
 
 import copy
 import inspect
@@ -42,7 +56,7 @@ class Signature:
 
     Attributes:
         parameters: set if the arguments are stored with their names; see ``keeping_names``.
-        keeps_defaults: a run records the defaults that a call has taken; see ``readings``.
+        keeps_defaults: a run records the defaults that a call has taken.
 
     Raises:
         ConfigurationError: the function takes ``*args`` or ``**kwargs``, which have no stable
@@ -68,6 +82,7 @@ class Signature:
         self.required = positions[-1] + 1 if positions else 0
         self._hints: dict[str, Any] | None = None
         self._returns: Any = Any
+        # By position, the converters of the parameters whose hints contain exceptions.
         self._errors: dict[int, ErrorArgument] = {}
         self.parameters: Parameters | None = None
         self.keeps_defaults = False
@@ -125,6 +140,8 @@ class Signature:
     def wrote_result(self) -> bool:
         """True if results were written with this declaration, or an earlier version of it. They
         then keep their type if the return hint is removed.
+
+        The subclass for queries returns False if the query was called by name.
         """
         return True
 

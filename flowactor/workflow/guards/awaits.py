@@ -20,6 +20,15 @@ After a missing await, the next call that acts on the run raises ``WorkflowMisus
 compensations and cleanup code still run. Catching that error does not prevent the failure. The hook
 in ``warnings`` ignores libraries, finalizers and log handlers, which a replay does not run at the
 same moments.
+
+For example, ``charge(order)`` on a line of its own calls ``watched``. ``use_at`` inspects the
+caller's bytecode, and returns None if it cannot tell how the value is used. The caller then gets a
+``NotAwaited``, whose ``__del__`` reports to the run's ``ForgottenAwaits``. The scheduler asks its
+``error`` before the next action, and its ``at_end`` when the task ends.
+
+A run keeps the *level* (the version of the rules) at which it started, and its history must replay
+unchanged. So the branches for older levels must stay, and a change that workflow code can observe
+needs a new level. That includes the wording of these errors.
 """
 
 import contextvars
@@ -78,6 +87,7 @@ class ForgottenAwaits:
     def __init__(self) -> None:
         self._suspects: tuple[_Suspect, ...] = ()
         self._found: tuple[str | NotAwaited, ...] = ()
+        # The path of each task that was given an error, with its message.
         self._failed: tuple[tuple[tuple[int, ...], str], ...] = ()
         self._stored: dict[str, bool] | None = None  # whether a call of each line was awaited
         _watch_coroutines()
@@ -145,6 +155,7 @@ class ForgottenAwaits:
         if error := self.error(result):
             return error
         for failed, text in self._failed:
+            # A branch extends its parent's path. A negative number marks a handler instead.
             is_handler = len(failed) > len(path) and failed[len(path)] < 0
             if failed[: len(path)] == path and not is_handler:
                 return WorkflowMisuse(text)
@@ -315,6 +326,7 @@ def _current() -> ForgottenAwaits | None:
 
 
 def _guarded(body: Body, owner: ForgottenAwaits, text: str, use: Use | None) -> Body:
+    """Watch a call whose use is unknown. Any other ``use`` here means that it is never read."""
     if use is None:
         return cast("Body", NotAwaited(body, owner, text))
     owner.add(text)

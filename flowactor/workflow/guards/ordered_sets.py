@@ -5,6 +5,14 @@ for a set only ever goes to Python's own functions. ``level`` is the level from 
 function orders its sets.
 
 Runs below ``ONLY_SET_ORDER`` get a sorted copy in more places, as their histories expect.
+
+Python's order of a set differs between processes, which would break replays. So workflow code is
+recompiled: ``for x in team`` becomes ``for x in ordered(team)``, ``f"{team}"`` uses
+``shown(team)``, and ``team.pop()`` becomes ``pop_of(team)()``.
+
+A run keeps the *level* (the version of the rules) at which it started, and its history must replay
+unchanged. So the branches for older levels must stay, and a change that workflow code can observe
+needs a new level.
 """
 
 import array
@@ -232,6 +240,7 @@ def _pop_next(value: set[Any]) -> Any:
         scheduler.popping = {}
     popping = scheduler.popping
     if key not in popping:
+        # The list has the next elements, last first. The entry is removed when the set is freed.
         popping[key] = (weakref.ref(value, lambda _: popping.pop(key, None)), [])
     waiting = popping[key][1]
     while waiting and not set.__contains__(value, waiting[-1]):

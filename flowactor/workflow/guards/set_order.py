@@ -109,6 +109,8 @@ def _compile_again(function: types.FunctionType, level: int) -> bool:
     before = _ORDERED_FROM.get(function)
     if before is not None and before <= level:
         return before > 0
+    # Each helper has two global names, one for each level (the version of the rules that a run
+    # keeps). So renaming is enough to move a compiled function to the earlier level.
     code = function.__code__ if before else _with_ordered_sets(function)
     if code is not None:
         function.__globals__.update(HELPERS)

@@ -2,6 +2,18 @@
 
 Every expression of the user is still evaluated once, and in the same order. Only a plain name may
 be read twice, and a path such as ``itertools.chain`` in a call with several starred arguments.
+
+Those helpers give sets a fixed order in workflow code, and pass other values through::
+
+    for x in team:        for x in ordered(team):
+    list(team)            list(ordered(team, list))
+    names.extend(team)    method(names.extend, (0,), True)(team)
+    names += team         names += added(team, names)
+    team.pop()            pop_of(team)()
+    f"{team}"             f"{shown(team)}"
+
+A helper is also given the called function, because only at run time can it tell Python's ``list``
+from a user's function of that name.
 """
 
 import ast
@@ -155,6 +167,7 @@ class _Orderer(ast.NodeTransformer):
         if isinstance(target, ast.Name):
             node.value = _call(added, node.value, _load(target.id))
             return node
+        # For ``a.b += x`` and ``a[i] += x``, temporary variables keep each part evaluated once.
         values = {_OWNER: target.value}
         target.value = _load(_OWNER)
         if isinstance(target, ast.Subscript):
@@ -181,6 +194,7 @@ class _Orderer(ast.NodeTransformer):
 
 
 def _order_arguments(node: ast.Call, name: str) -> None:
+    """Wrap the arguments that a call may iterate over, or for a method, the method itself."""
     function = node.func
     args = node.args
     stars = [at for at, each in enumerate(args) if isinstance(each, ast.Starred)]
@@ -193,6 +207,8 @@ def _order_arguments(node: ast.Call, name: str) -> None:
         for at in iterated:
             args[at] = _ordered(args[at], function)
     elif iterated := [at for at in iterated if not isinstance(args[at], _NEVER_SETS)]:
+        # Positions before the first ``*args`` count from the start, and those after the last one
+        # from the end.
         first, last = (stars[0], stars[-1]) if stars else (len(args), len(args))
         known = [at if at < first else at - len(args) for at in iterated if not first < at < last]
         for at in iterated:

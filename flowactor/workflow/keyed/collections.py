@@ -1,4 +1,27 @@
-"""``Map`` and ``Log``: collections of an actor with a row for each entry."""
+"""``Map`` and ``Log``: collections of an actor with a row for each entry.
+
+An actor's state is stored as *rows*: pairs of bytes, sorted by key, where an empty value means no
+row. A collection has a *head* with its length, and a row for each entry under the *packed* key,
+which is the key encoded as sortable bytes. Heads and packed keys are a stored format.
+
+For each message, ``CollectionRows.load`` makes a new ``Map`` from the head alone. ``self.stock["a"]
++= 1`` then reads one row into ``Map._used``. After the handler, ``store`` encodes everything in
+``_used``, since values may be changed in place, and writes the rows that differ.
+
+Packing loses the class of a key: a ``StrEnum`` member becomes a string. Iteration restores the
+class from the first of these sources that applies, and otherwise yields the plain key:
+
+1. ``_key_type``, the type that the attribute's annotation declares.
+2. ``_given``, the original objects of the keys that were added since loading.
+3. ``_type_of_shapes``, a type that is rebuilt from the head. An annotation inside ``__init__``
+   exists only in source code, which a node may lack. So the head of such a map lists the *shapes*
+   of its keys: a class name, or a list of shapes for a tuple.
+
+A message runs under the rules of the *level* (the cluster's feature version) at which it began,
+also in a replay. The three checks of the level are independent, and must stay: ``TYPED_MAP_KEYS``
+restores the classes of keys, ``DESCRIBED_VALUES`` adds ``_classes`` to the head, and
+``NAMED_VALUES`` adds ``_shapes``.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
 from functools import partial
@@ -20,7 +43,7 @@ from flowactor.workflow.keyed.key_types import KeyType, key_type_from, with_shap
 from flowactor.workflow.keyed.map_keys import key_mismatch, pack_key, unpack_key
 from flowactor.workflow.keyed.rows import StateRows
 
-# ruff: noqa: SLF001  # Entries stores the collections of this module
+# ruff: noqa: SLF001  # CollectionRows stores the collections of this module
 
 K = TypeVar("K")
 T = TypeVar("T")
@@ -46,6 +69,7 @@ def read_value(rows: StateRows, key: bytes, hint: Any, where: str) -> Any:
 
 def write_value(rows: StateRows, key: bytes, value: Any, hint: Any, where: str) -> bytes:
     """Encode the value that replaces a row. Raises like ``payloads.replacement_of``."""
+    # ``kept`` has the stored fields that their classes now lack. A write must not lose them.
     if (scheduler := ACTIVE.scheduler) is None or scheduler.kept is None:
         return payloads.encode_exact(value, hint, where)
     encode = partial(payloads.encode_exact, value, hint, where)
@@ -77,13 +101,18 @@ class Map(MutableMapping[K, V], Generic[K, V]):
     @overload
     def __init__(self, entries: Mapping[K, V] | Iterable[tuple[K, V]], /) -> None: ...
     def __init__(self, entries: Mapping[K, V] | Iterable[tuple[K, V]] = (), /) -> None:
+        # None if all entries are in memory. Storing such a map replaces all stored entries.
         self._stored: CollectionRows | None = None
+        # The entries that were read, set or deleted, by packed key. They override stored rows.
         self._used: dict[bytes, Any] = {}
         self._length = 0
         self._key_type: KeyType | None = None
         self._given: dict[bytes, K] = {}  # the keys as they were added, if no type is declared
-        self._classes: Mapping[str, bytes] = {}  # of such keys that are stored
-        self._shapes = ""  # see ``key_types``
+        # From the loaded head: descriptions of the classes of undeclared keys, by class name. They
+        # only serve to detect a changed class. ``_about_keys`` must carry them and the shapes over
+        # to the next head, because it does not read the stored keys.
+        self._classes: Mapping[str, bytes] = {}
+        self._shapes = ""  # the shapes in the loaded head, as JSON
         self._type_of_shapes: KeyType | None = None
         if entries:
             self.update(entries)
@@ -137,6 +166,7 @@ class Map(MutableMapping[K, V], Generic[K, V]):
         stored = () if self._stored is None else self._stored.keys(first)
         used = [key for key, value in self._used.items() if key >= first and value is not _DELETED]
         key_of = self._typed_key if _keeps_key_types() else unpack_key
+        # ``groupby`` drops the duplicate of a key that is both used and stored.
         for packed, _ in groupby(merge(sorted(used), stored)):
             if self._has(packed):
                 yield key_of(packed)
@@ -161,6 +191,7 @@ class Map(MutableMapping[K, V], Generic[K, V]):
 
     def clear(self) -> None:
         """Remove all entries, without reading them."""
+        # The key type and the shapes stay, since they stand for the attribute's annotation.
         self._stored = None
         self._used = {}
         self._given = {}
@@ -239,7 +270,8 @@ class CollectionRows:
         key_hint, hint: the types of the keys and of the values.
         where: the attribute, for error messages.
         key_type: what the keys are converted to, if a type is declared.
-        needs_source: only source code declares that type, or may declare it but is missing.
+        needs_source: the head must keep the shapes. Either only ``__init__`` declares a class for
+            the keys, or its source is missing, so that it is unknown whether it does.
     """
 
     rows: StateRows
@@ -306,6 +338,7 @@ class CollectionRows:
             head["first"], collection = collection._first, collection._map
         else:
             head |= self._about_keys(collection)
+        # A new or cleared collection, or one from another attribute, is written in full.
         replaces = collection._stored != self
         for packed, value in (Map(collection) if replaces else collection)._used.items():
             data = b""

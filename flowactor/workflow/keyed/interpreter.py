@@ -11,6 +11,11 @@ rules of level 4.
 
 If the object cannot be constructed or a row cannot be decoded, the message is not consumed. The
 owner records the earlier messages of the activation and then parks the actor.
+
+An *activation* consumes some events and returns commands, which are recorded together. It may
+handle many messages. A message that ends at once records its ``EndMessage`` without a
+``BeginMessage``. One that waits, for example for a step, records a ``BeginMessage`` and blocks the
+later messages. Only this unfinished message is ever replayed.
 """
 
 from collections.abc import Generator, Iterable, Sequence
@@ -96,6 +101,8 @@ class ActorInterpreter:
         level = level if level >= ACTOR_MESSAGE_LEVELS else KEYED_ACTORS
         is_queue = self._definition.name == QUEUE_TYPE
         self._rows.shrink(QUEUE_CACHE_BYTES_MAX if is_queue else ACTOR_CACHE_BYTES_MAX)
+        # ``offered`` has each event as the history records it: itself, or its number in the inbox.
+        # Events other than messages, such as step results, belong to the current message.
         pairs = list(zip(offered, events, strict=True))
         others = [pair for pair in pairs if not is_actor_message(pair[1])]
         consumed = [item for item, _ in others]

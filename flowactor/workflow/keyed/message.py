@@ -1,4 +1,14 @@
-"""One message or query of an actor. To the scheduler, a message is a short run of its own."""
+"""One message or query of an actor. To the scheduler, a message is a short run of its own.
+
+An actor's state is stored as *rows* of bytes. ``_run`` builds a new object from them, calls the
+handler, and collects the changed rows. ``_last_command`` puts those changes into one ``EndMessage``
+command, or drops them if the handler has failed. So a message changes the state atomically.
+
+A message is a signal, an update, a reminder (an actor's timer), or the end of a child
+(``ReplyReceived``). ``rows.lost`` is set if this code cannot read the state. The message is then
+not consumed, and the actor is parked. From the base class come ``_scheduler``, which runs the
+tasks, and ``_root``, which starts the main task and keeps its error.
+"""
 
 from collections.abc import Mapping
 from typing import Any, get_args
@@ -92,7 +102,9 @@ class MessageInterpreter(Interpreter):
         self._is_accepted = False
         self._result = b""
         self._used: dict[bytes, bytes] = {}  # the row of its reminder goes, whatever the outcome
+        # New values by row key. An empty value deletes the row.
         self._writes: dict[bytes, bytes] = {}
+        # Prefixes of the rows to delete first. The empty prefix deletes the whole state.
         self._cleared: list[bytes] = []
         self._events.append(RunStarted(b"", message.level))
 
@@ -105,6 +117,7 @@ class MessageInterpreter(Interpreter):
         self._root.start(self._run(), "")
 
     def _cause(self) -> HandlerCause:
+        """Identify the message, for the idempotency keys and the random values of its handler."""
         event = self._event
         assert isinstance(event, Message), "an actor handles nothing else"
         is_known = bool(event.cause) or bool(
@@ -124,6 +137,7 @@ class MessageInterpreter(Interpreter):
             self._result = payloads.encode_exact(rows.has_any(), bool, DELETE)
             self._cleared = [b""]
             return
+        # Workflow code sends its queries to an actor as updates.
         if self.name in self._actor.queries and isinstance(event, UpdateReceived):
             query = (self._scheduler.now_ns, self.name, event.arguments)
             self._result = query_actor(self._actor, self.info, rows, *query, level=self._level)
@@ -140,6 +154,7 @@ class MessageInterpreter(Interpreter):
 
     def _arguments(self, handler: HandlerDefinition) -> tuple[tuple[Any, ...], dict[str, Any]]:
         if isinstance(end := self._event, ReplyReceived):
+            # An ``on_end`` handler takes a ``RunHandle[T]`` whose result has already arrived.
             sent = SentMessage(None, has_reply=True)
             sent.answer = Done()
             sent.reply = end
@@ -275,6 +290,7 @@ def object_at_rest(definition: ActorDefinition, info: RunInfo, rows: StateRows) 
 
 
 def _attributes(actor: ActorObject) -> dict[bytes, bytes] | None:
+    """The changed rows, without the entries of collections. None if they cannot be encoded."""
     try:
         return {key: value for key, value in actor.changes()[0].items() if key < ENTRY}
     except InvalidInput:

@@ -2,6 +2,15 @@
 
 Cancelling ``execute_child`` spares a child that is to be abandoned. Otherwise cancelling the parent
 would defeat that policy.
+
+A start is a message in the parent's outbox. Its *answer* says whether the child was created, and
+its *reply* brings the child's outcome. ``start_child`` waits for the answer, and ``execute_child``
+for the reply. The child's ids are derived from the message's key, so every replay gets the same
+ids.
+
+A run keeps the *level* (the version of the rules) at which it started, and its history must replay
+unchanged. So the branches for older levels must stay, and a change that workflow code can observe
+needs a new level.
 """
 
 from collections.abc import Callable
@@ -138,6 +147,8 @@ async def _child(
     else:
         name = checked_name(given, "child (its id)")
     sent = SentMessage(call.signature, has_reply=not start.on_end)
+    # In the retry of a failed run, look for the same start in that run, and reuse its child. A
+    # generated id differs between the two runs, so it matches any target.
     outbox.claim(task, key, ANY_TARGET if given is None else name, start, sent)
     if sent.earlier is not None and sent.earlier.is_reused:
         name = sent.earlier.target

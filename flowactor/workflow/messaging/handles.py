@@ -1,4 +1,10 @@
-"""``RunHandle``: another run, as workflow code sees it."""
+"""``RunHandle``: another run, as workflow code sees it.
+
+A call sends a message through the run's outbox. ``sender`` checks that the caller may send, and
+returns its scheduler and task. ``answer_to`` waits until the message is accepted, and ``reply_to``
+until its result arrives. ``error_sources`` reads the seemingly unused variable ``_failed_call``
+from tracebacks, to find the call behind an error.
+"""
 
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Generic, TypeVar, TypeVarTuple, overload

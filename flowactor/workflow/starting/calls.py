@@ -1,4 +1,10 @@
-"""``Call``: a start that is described, not made. And the options that every start takes."""
+"""``Call``: a start that is described, not made. And the options that every start takes.
+
+A ``Call`` has a ``filing`` (search attributes and retention) and a ``place`` (queue, key and
+priority). Its encoded arguments may be wrapped in the caller's ``fa.context``, and may have a
+*description* of their classes, with which newer code can read them after those classes have
+changed. A described value consists of ``HEAD``, the value and the description.
+"""
 
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, Protocol, TypedDict

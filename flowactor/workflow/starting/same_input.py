@@ -11,6 +11,10 @@ equal except for:
 A Pydantic model knows which fields were sent. An object of another class does not, so all its
 fields count, except those with a default factory and ``compare=False`` or ``init=False``. The state
 machine recognizes two cases without the classes: equal digests and equal fingerprints.
+
+For example, a client repeats a start after ``Order`` has gained the field ``gift=False``. The bytes
+differ, but both inputs decode to equal objects. Each input is decoded twice (``_Part``): a value
+that differs between the two decodings came from a default factory, and is ignored.
 """
 
 import dataclasses
@@ -112,6 +116,7 @@ def _is_same(a: _Part, b: _Part, *, is_default: bool = False) -> bool:
     if a.value is b.value:
         return True
     if _is_immutable(a.value) and _is_immutable(b.value):
+        # ``_is_equal(*a)`` compares the two decodings of one input.
         is_filled_in = not (_is_equal(*a) and _is_equal(*b))
         return is_default or is_filled_in or _is_equal(a.value, b.value)
     if kind is not type(b.value):

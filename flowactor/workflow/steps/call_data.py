@@ -9,6 +9,9 @@ client may be anywhere inside them.
 
 **Costs.** The time grows with the size of the arguments. A lambda in a loop often captures the
 whole list of items, so only the beginning of a captured value counts.
+
+Digests are stored with recorded results, so that a retry can notice a call with other data.
+Changing how a value is hashed therefore makes stored digests mismatch (see ``has_old_digest``).
 """
 
 import dataclasses

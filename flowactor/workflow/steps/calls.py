@@ -366,12 +366,17 @@ class SagaMarks:
     def __init__(self) -> None:
         task = current("saga").task
         assert task is not None, "the block has just passed a checkpoint"
+        # A fork must not reuse compensated work, so a ``MarkUndo`` tells it which calls that is.
+        # Positions count the run's commands: ``_entered`` at the start of the block, ``_first`` at
+        # the first call that may be compensated, and ``_unexplained`` at a compensation that may
+        # belong to a step before the block.
         self._scope: Final = task.path
         self._spawned: Final = task.spawned
         self._entered: Final = _commands_so_far()
         self._first: int | None = None
         self._unexplained: int | None = None
         self._mark: MarkUndo | None = None
+        # For each ``covering``: task path, branches started so far, start and end position.
         self._covered: Final[list[tuple[tuple[int, ...], int, int, int]]] = []
         self._covers_block = False
 

@@ -12,6 +12,12 @@ the result all the same, with a warning.
 like a fresh request id. Calling the function again would pay twice for the latter, and failing
 would stop steps that work. Looking for another checkpoint with equal data would silently skip the
 second of two equal items.
+
+**Resuming.** A step fetches pages 0 to 2, sends a heartbeat after each, and crashes. The next
+attempt reads the heartbeat and begins at page 3, so its first call must get the key ``fetch#3``.
+For that, a heartbeat carries a *position*: its own number (the *beat*) and the counts by name. A
+checkpoint carries its *origin*: the beat before it, and digests of its arguments. Both are *notes*
+attached to the payload. Keys are stored, so their format must not change.
 """
 
 import inspect
@@ -185,6 +191,9 @@ class _Attempt:
         return details if self._position is None else positions.with_note(details, self._position)
 
     def _next_position(self) -> positions.Position:
+        """Begin the next beat. Its position has the names that are running, have returned since
+        the last beat, or were used in several beats. If they do not all fit, the newest win.
+        """
         counts = dict(self.saved.counts) if self.saved else {}
         for name, calls in list(self.recent.items()):  # heartbeats may come from another thread
             if (
@@ -265,6 +274,7 @@ class Checkpoints:
         full_name = self.prefix + name.translate(_ESCAPES)
         try:
             results = attempt.results or await attempt.load(cast("CheckpointStore", info.reporter))
+            # ``digest`` finds the place at which to resume. ``data`` only serves the warning.
             digest = (
                 positions.digest_of(_inputs(function, args)) if attempt.uses_heartbeats else b""
             )

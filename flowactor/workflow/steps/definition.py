@@ -174,6 +174,7 @@ class _Plan:
     retry: RetryRule
     start_to_close_ns: int = 0
     schedule_to_close_ns: int = 0
+    # True for ``fa.compute``.
     local: bool = False
     is_plain: bool = False
     in_process: bool = False
@@ -182,6 +183,7 @@ class _Plan:
     heartbeat: float = 0.0
     on: str = ""
     place: QueuePlace | None = None
+    # How long to wait for a cancelled body; 0 abandons it.
     cleanup_ns: int = 0
     after_repair: AfterRepair | None = None
     is_replaced: bool = False
@@ -856,6 +858,8 @@ class AwaitedStep(Wait):
         self._waits_after = scheduler.issued if plan.cleanup_ns else math.inf
 
     def abort(self) -> bool:
+        # True ends the wait at once. ``issued`` counts the commands of earlier activations, so it
+        # exceeds ``_waits_after`` once a step with ``on_cancel="wait"`` has been recorded.
         if self._scheduler.issued <= self._waits_after:
             del self._scheduler.steps[self.key]
             self._scheduler.emit(CancelStep(self.key, self.site))
@@ -903,6 +907,9 @@ class AwaitedStep(Wait):
         )
 
 
+# In the retry of a failed run, ``scheduler.claim`` finds the ``earlier`` call whose work this call
+# takes over. It also makes the ``note`` by which a later retry recognizes this call. A plain call
+# in an ordinary run needs neither.
 async def _perform(
     plan: _Plan, signature: Signature | None, args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> Any:
