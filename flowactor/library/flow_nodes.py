@@ -110,6 +110,10 @@ def batch(
     results in order.
     """
     inner = _checked(function)
+    if limit is not None and limit < 0:
+        raise ConfigurationError(
+            f"batch({name_of(function)}): limit is {limit!r}, but it must be positive or None"
+        )
     call = call_each(function, limit)
 
     async def body(values: list[A]) -> Transition[list[B]]:

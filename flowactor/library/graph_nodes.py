@@ -176,23 +176,37 @@ def check_hidden(argument: Any, where: str) -> None:
     kind = type(argument)
     if kind is NodeValue:
         return
-    hidden: Iterable[Any] = ()
     if kind in (list, tuple, dict):
         for item in argument.values() if kind is dict else argument:
             check_hidden(item, where)
-    if kind in (dict, set, frozenset):
-        hidden = argument
-    elif has(kind):
-        hidden = [getattr(argument, each.name, None) for each in fields(kind)]
-    elif dataclasses.is_dataclass(kind):
-        hidden = [getattr(argument, each.name, None) for each in dataclasses.fields(kind)]
-    for item in hidden:
+        hidden = list(argument) if kind is dict else []
+    else:
+        hidden = _contents(argument)
+    seen = set[int]()  # objects may refer to each other
+    for item in hidden:  # the list grows during the loop
         if type(item) is NodeValue:
             name = node_of(item).name
             raise ConfigurationError(
                 f"{where}: the node {name} is inside {kind.__name__}(...), which is made before "
                 f"there is a value: make it in a function that gets {name}"
             )
+        if id(item) not in seen:
+            seen.add(id(item))
+            hidden.extend(_contents(item))
+
+
+def _contents(value: Any) -> list[Any]:
+    """The items of a container, or the fields of an object."""
+    kind = type(value)
+    if isinstance(value, dict):
+        return [*value, *value.values()]
+    if isinstance(value, list | tuple | set | frozenset):
+        return list(value)
+    if has(kind):
+        return [getattr(value, each.name, None) for each in fields(kind)]
+    if dataclasses.is_dataclass(kind):
+        return [getattr(value, each.name, None) for each in dataclasses.fields(kind)]
+    return []
 
 
 def fill(argument: Any, values: Sequence[Any]) -> Any:

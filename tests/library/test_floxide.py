@@ -29,6 +29,7 @@ from flowactor.flows import (
     timer,
     weekly,
 )
+from flowactor.library import flow_nodes
 from flowactor.testing import check, current_world, scenarios, simulate_test
 from tests.library import floxide
 from tests.library.floxide import Order
@@ -583,3 +584,9 @@ def test_unusual_ends(nodes):
     assert execute(floxide.Holding, 1, nodes).outputs == []
     assert execute(floxide.Ending, 1, nodes).outputs == [1, 2]
     assert execute(floxide.Composite, 1, nodes).outputs == [2, 4]
+
+
+def test_a_batch_refuses_a_negative_limit():
+    """It would call nothing, and pass on a list of None."""
+    with pytest.raises(fa.ConfigurationError, match="limit is -1"):
+        flow_nodes.batch(fa.sleep, limit=-1)

@@ -397,6 +397,7 @@ def refusals():
         ),
         "g: pass the function double, not a call of it": lambda g: g.step(double(1)),
         "g: the node input is inside Order(...)": lambda g: g.step(reserve, Order(g.input, [])),
+        "the node input is inside Order(...)": lambda g: g.step(reserve, Order("", [g.input])),
         "g: the node input is inside set(...)": lambda g: g.step(total, [{g.input}]),
         "g: fail_late wants error: KeyError, but the error is Exception": lambda g: g.step(
             double, g.input, fallback=fail_late
