@@ -204,11 +204,6 @@ class _Worker:
         if self._trouble is not None:
             return _not_started(info, self._trouble)
         text = f"the process of step {info.name} ended with code {self._exit_code}"
-        if not self._has_imported and self._exit_code >= 0:
-            text += (
-                " before the step began; see its stderr. Workers import the main script, so a"
-                ' script must start its node under if __name__ == "__main__"'
-            )
         return encode_failure(Unavailable(text if self._has_imported else text + _AT_START))
 
     async def _send(self, call: StepCall, info: StepInfo) -> None:
