@@ -6,7 +6,9 @@ from flowactor.cli.dev.parked import ParkedRuns
 
 
 def run(name: str, reason: str = "a mismatch") -> SimpleNamespace:
-    return SimpleNamespace(run_id=name, workflow_id=name, workflow_type="Order", reason=reason)
+    return SimpleNamespace(
+        run_id=name, workflow_id=name, workflow_type="Order", reason=reason, task=""
+    )
 
 
 def test_only_differences_are_reported():

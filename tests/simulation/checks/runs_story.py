@@ -98,11 +98,15 @@ class Machine:
     level: int = 1
     state: bytes = b""
     outbox = SimpleNamespace(unanswered=0, undelivered=tuple)
+    failing = SimpleNamespace(by_error={})
     retention = SimpleNamespace(filing_of=lambda _: None)
 
     def find(self, workflow_id, run_id):
         assert not workflow_id
         return self.runs.get(run_id)
+
+    def is_open(self, run_id):
+        return run_id in self.runs
 
     def digest(self):
         return self.state

@@ -34,7 +34,7 @@ class Asks:
     def sleep(self) -> None:
         time.sleep(0)  # here
 
-    def rng(self) -> None:
+    def chance(self) -> None:
         random.choice([1, 2])  # here
 
     def id(self) -> None:
