@@ -9,6 +9,7 @@ import datetime as dt
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final, Generic, TypeVar, get_args, get_origin
 
+from flowactor.errors import ConfigurationError
 from flowactor.library.annotations import (
     check_async,
     generic,
