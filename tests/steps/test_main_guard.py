@@ -28,4 +28,4 @@ def test_a_script_without_the_guard_is_told_to_add_it(tmp_path, shared):
     ended = subprocess.run(
         command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
     )
-    assert 'under if __name__ == "__main__"' in ended.stderr.splitlines()[-1]
+    assert 'under `if __name__ == "__main__"' in ended.stderr.splitlines()[-1]
