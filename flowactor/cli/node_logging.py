@@ -1,4 +1,9 @@
-"""The log of the node command: events of the node and records of users' code on stderr."""
+"""The log of the node command: events of the node and records of users' code on stderr.
+
+An *event* is an attrs object that the engine attaches to a log record as ``record.event``. A
+*worker process* here is a child process that executes steps. It finds the function that sets up its
+logging in the environment variable ``WORKER_SETUP``.
+"""
 
 import json
 import logging
@@ -85,6 +90,7 @@ def start_logging(
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(NodeFormatter(as_json=as_json, core=core))
     handler.addFilter(_add_context)
+    # Another program, such as a test runner, has captured the streams. Leave its logging alone.
     if not is_own_process:
         return handler
     os.environ |= {WORKER_SETUP: f"{__name__}:start_in_worker", _SETTINGS: f"{level} {as_json}"}
@@ -116,6 +122,7 @@ def keep_logging(handler: logging.Handler, level: int) -> None:
     others = [each for each in root.handlers if each is not handler]
     for each in others:
         each.addFilter(_add_context)
+    # Nothing has to change if our handler is still installed and no other would print duplicates.
     if handler in root.handlers and not any(map(_is_console, others)):
         return
     root.removeHandler(handler)

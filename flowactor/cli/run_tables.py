@@ -1,4 +1,10 @@
-"""Lines and tables of runs, steps and events."""
+"""Lines and tables of runs, steps and events.
+
+The functions format *views*, which are a node's answers about runs. In a ``RunView``, ``repair``
+says what delays the run and where it was forked from, ``filing`` has its search attributes, and
+``family`` its relations to other runs. ``task`` is set if the run is a Django task.
+``sequel(view)`` is "retried", "repaired", "replaced" or empty.
+"""
 
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
@@ -162,7 +168,11 @@ def print_logged_attempt(output: Output, history: Sequence[EventView]) -> None:
 
 
 def print_lines(output: Output, view: RunView, lines: Mapping[str, Line]) -> None:
-    """Print the limits that hold the run or its steps in queues, and what has the slots."""
+    """Print why the run or its steps wait in queues, and how to list the runs that have the slots.
+
+    ``lines`` maps a step's key, or "" for the run itself, to the waiting line that it is in. Steps
+    with the same queue and queue key share a line, which is printed once.
+    """
     if view.paused or view.repair.delayed_until_ns:
         return
     queues = {"": view.repair.queued_in} | {step.key: step.queue for step in view.steps}
@@ -232,7 +242,7 @@ def step_row(view: StepView) -> Sequence[object]:
 
 
 def print_family(output: Output, run: RunView, tree: Sequence[Branch]) -> None:
-    """Print what there is."""
+    """Print the run's children, the runs that it waits for, and its undelivered messages."""
     family = run.family
     if tree:
         rows = [_row(lines, branch) for lines, branch in tree_rows(run, tree)]
@@ -249,6 +259,9 @@ def print_family(output: Output, run: RunView, tree: Sequence[Branch]) -> None:
 
 
 def _row(lines: str, branch: Branch | None) -> Sequence[object]:
+    """A row of the table of children. ``lines`` is the drawing of the tree to the left of the
+    id.
+    """
     if branch is None:
         return lines, "", "", ""
     kind = "?" if branch.run is None else branch.run.workflow_type

@@ -1,7 +1,13 @@
 """The live state of a group: open runs with their pending items, nodes, summaries of runs.
 
-Only the machine changes it. The mappings of a run are in log order, or in key order after a restore
-from rows. Sort them before emitting anything.
+A *group* is a Raft group, and the *machine* is its replicated state machine. A run's *owner* is the
+node that executes its code. Each turn of that code is an *activation*, which the owner records in
+the log as an *advance*. Events wait in the run's *inbox* until an advance consumes them. A *parked*
+run is open, but cannot execute. *Log time* is the clock of the log's entries, and a *level* is a
+version of the replicated rules.
+
+Only the machine changes this state. The mappings of a run are in log order, or in key order after a
+restore from rows. Sort them before emitting anything.
 """
 
 import enum
@@ -79,10 +85,15 @@ class Hold:
 
 @define
 class PendingStep:
-    """A step without an outcome. ``attempt`` counts the attempts that have started. ``due_ns`` is
-    the time of the retry, or 0. A queued step is due when it has to join its queue, and after that
-    when its ``schedule_to_close`` ends. A running step is due only if it is cancelled, when its run
-    stops waiting for it.
+    """A step without an outcome. ``attempt`` counts the attempts that have started.
+
+    ``due_ns`` is when the machine next has to act on the step, or 0 for never:
+
+    - Backing off: the time of the retry.
+    - Queued, but not in its queue yet: the time to join the queue.
+    - In its queue: the end of its ``schedule_to_close`` timeout.
+    - Running: 0, unless the step is cancelled. Then it is the time at which the run stops waiting
+      for the step's body to end.
     """
 
     command: ScheduleStep
@@ -110,13 +121,19 @@ class PendingStep:
 
 @define
 class RunState:
-    """A run that is open, or was closed since the last ``take_writes``.
+    """A run that is open, or has closed since the machine's changes were last taken for storage.
 
-    ``position`` counts its advances, ``epoch`` its owners, ``inbox_last`` its inbox items and
-    ``history_length`` its history rows. ``deadline_ns`` 0 means no timeout, ``owner`` 0 none.
-    ``floor_ns`` is the log time that the run reached in another group; its time never goes back
-    before it. ``refused_ends`` counts the refused ends since the last activation. ``suspicion``
-    counts the dead processes that the run may have killed since then (``limits.SUSPICION_MAX``).
+    - ``position`` counts its advances, ``epoch`` its owners, ``inbox_last`` its inbox items and
+      ``history_length`` its history rows.
+    - ``deadline_ns`` is 0 if it has no timeout, and ``owner`` is 0 if it has no owner.
+    - ``floor_ns`` is the log time that it reached in another group. Its time never goes back before
+      that.
+    - ``refused_ends`` counts the advances in a row that tried to end the run, but were refused
+      because a signal was still waiting. At ``limits.ENDS_REFUSED_MAX``, new signals are turned
+      away so that the run can end.
+    - ``suspicion`` counts the dead processes that its code may have killed since its last
+      activation (see ``limits.SUSPICION_MAX``).
+    - ``slot`` is the hash slot of its workflow id, which determines its group.
     """
 
     workflow_id: str
@@ -161,7 +178,7 @@ class RunState:
 
     @property
     def is_task_in_backoff(self) -> bool:
-        """True for a task that has nothing to do until its next attempt."""
+        """True if the run is a background task, such as a Django task, that waits for a retry."""
         return not self.cancel_requested and any(
             step.command.is_task and step.state is StepState.BACKING_OFF
             for step in self.steps.values()
@@ -217,11 +234,13 @@ class RunSummary:
 
 @define
 class RegisteredNode:
-    """The announcement of a node.
+    """A node as it has announced itself to the group, with its workflows as (type, version).
 
     ``alive`` is False from the time the node is declared lost until it announces itself again.
-    ``draining`` means that it gets no more runs. Before that, it ``is_finishing`` its steps, and
-    gets only the runs that no other node can take. ``owned`` is the number of its open runs.
+    ``owned`` is the number of its open runs. A node that shuts down passes through two stages:
+
+    - First it ``is_finishing`` its steps, and gets only the runs that no other node can take.
+    - Then it is ``draining`` instead, and gets no runs at all.
     """
 
     node: NodeId

@@ -13,9 +13,17 @@ proves that the dropped transaction was durable. This does not detect damage to 
 transaction. Its loss is noticed only if the commit index in the hard state, or the applied index of
 the state, is beyond the end of the log.
 
-A commit frame has the size of the database in its header, other frames have 0. That field may be
-the damaged one. But the checksum can be computed backwards: with the page, it shows the original
-header.
+A frame is a header (page number, size, salts, checksum) followed by a page. The *size* is the size
+of the database in a commit frame, and 0 in other frames. ``lost_commit`` asks two questions about
+each dropped frame, and both answers must allow for damage to that very frame:
+
+1. Was it a commit (``_is_commit``)? Its size normally tells, but can mislead in two ways. A flipped
+   bit can turn a commit's size into 0. And a torn write can leave the size of an older commit in a
+   frame that is not a commit (``may_be_old``). To recognize both cases, ``_original_header`` runs
+   the checksum backwards, which yields the size that was really written if the page is intact.
+2. Does the next frame continue its checksum? If the frame's content is damaged, its stored checksum
+   is still right. If the stored checksum is damaged, the checksum computed from the content is
+   right. So both are tried (``proofs``).
 
 The layout is described in section 4 of SQLite's documentation of its file format.
 """

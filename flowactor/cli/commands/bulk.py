@@ -1,4 +1,8 @@
-"""Commands that act on all runs of a search, and ``fork``."""
+"""Commands that act on all runs of a search, and ``fork``.
+
+A *bulk operation* applies one action to every run that matches a search. The cluster executes it,
+so a command only starts it and follows its progress.
+"""
 
 import sys
 from collections.abc import Callable
@@ -133,7 +137,9 @@ async def signal_all(client: Client, output: Output, terms: str, yes: bool, **gi
 
 
 def _unless_attended(context: click.Context, _: click.Parameter, matching: str) -> str | None:
-    """None if a person at a terminal has left the choice to us."""
+    """Return None if a person at a terminal has not passed ``--matching``. The client then chooses
+    the default for people, which is strict matching.
+    """
     is_default = context.get_parameter_source("matching") is click.core.ParameterSource.DEFAULT
     return None if is_default and is_terminal(sys.stdin) and is_terminal(sys.stdout) else matching
 

@@ -123,7 +123,7 @@ async def all_runs(
     """All runs, newest first, without duplicates. Older nodes list by offsets: if a run changes
     its status meanwhile, another run may be missed. Actors have no history to replay.
     """
-    with suppress(Refused):
+    with suppress(Refused):  # older nodes refuse a search, so fall back to pages by offset
         selection = client.select(status=status, type=workflow_type)
         return [
             client.get_handle(run.workflow_id, run.run_id)

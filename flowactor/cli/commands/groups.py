@@ -232,6 +232,8 @@ async def settings(client: Client, output: Output, changes: dict[str, int]) -> N
         await client.cluster.configure(**changes)
     view = await client.cluster.view()
     known = dict(view.settings)
+    # ``AUTOMATIC`` is -1, so it causes neither warning. The processes of --cores count as one
+    # machine.
     failures = changes.get("failures", AUTOMATIC)
     machines = len({each.machine or each.node for each in view.nodes})
     if failures == 0 and machines > 1:

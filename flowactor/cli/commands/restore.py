@@ -1,4 +1,12 @@
-"""``restore``: creates a new cluster from the remaining data directories of a lost one."""
+"""``restore``: creates a new cluster from the remaining data directories of a lost one.
+
+Runs are distributed over Raft groups, the *execution groups*, by the *hash slot* of their workflow
+id. The *management group* (group 0) records the nodes and which group has which slots.
+
+``inspect`` summarizes a directory. ``make_plan`` picks the node with the latest log of each group
+(``plan.sources``), and ``carry_out`` rewrites the directories. This module checks the arguments,
+and tells the operator what may be lost.
+"""
 
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
@@ -149,10 +157,12 @@ def _missing_groups(directories: Sequence[Directory], plan: Plan) -> list[GroupI
 def _warnings(directories: Sequence[Directory], plan: Plan) -> list[str]:
     """Explain what may be lost although every group has a log."""
     warnings = []
-    has_several_groups = len(plan.sources) > 2
+    has_several_groups = len(plan.sources) > 2  # not counting the management group
     between_groups = (
         "messages between runs in different groups can be lost or ignored as duplicates"
     )
+    # From the strongest evidence to the weakest: a node is known to have run after its directory
+    # was copied, a directory lacks committed entries, or the sources merely differ.
     if old := ", ".join(directory.where for directory in old_copies(directories)):
         harm = f" Each group continues from its latest copy, so {between_groups}."
         warnings.append(

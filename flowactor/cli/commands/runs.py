@@ -1,4 +1,8 @@
-"""Commands about runs: start, result, show, signal, query, and those that control a run."""
+"""Commands about runs: start, result, show, signal, query, and those that control a run.
+
+``@client_command`` adds the connection options and ``--json``, passes a connected ``client`` and an
+``output`` to the function, and turns its result or error into the exit code.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, get_args
@@ -329,7 +333,15 @@ _remaining_calls: Final = click.option(
 
 
 def control_command(control: type[RunControl]) -> click.Command:
-    """Build the command for a control request that only reports whether anything changed."""
+    """Build a command such as ``cancel``, ``terminate``, ``pause``, ``delete`` or ``reuse``.
+
+    ``control`` is the class of the request, whose answer only says whether anything changed. It
+    provides the command's name, help text and messages. Its fields determine the extra options
+    (``--reason``, ``--message``, ``--call`` and ``--remaining``), whose values arrive in ``given``.
+
+    ``one_or_all`` adds the parameters that select the runs: either ``workflow_id`` and ``run_id``
+    for one run, or the search ``where`` for many, with ``yes`` to skip the confirmation.
+    """
     takes_reason = "reason" in attrs.fields_dict(control)
 
     async def command(
@@ -347,9 +359,12 @@ def control_command(control: type[RunControl]) -> click.Command:
             if given.pop("number", None):
                 raise InvalidInput("--message is for one actor, not for --where")
             if "call" in given:
+                # All bulk actions share the same generic parameters. For reuse and rerun, ``name``
+                # carries --call, and ``option`` is "remaining" or empty.
                 given = {"name": given["call"], "option": "remaining" * given["remaining"]}
             return await act_on_all(client, output, control.command, where, yes, **given)
         handle = client.get_handle(workflow_id, run_id)
+        # An id such as Cart/alice may belong to a keyed actor, which is deleted in its own way.
         (name, key) = actor_of(workflow_id)
         if control is DeleteRun and key and (await handle.describe()).version == ACTOR_VERSION:
             changed = await client.get_actor(name, key).delete()

@@ -121,6 +121,8 @@ async def _show_page(
     if len(page.runs) == limit:
         last = page.runs[-1]
         if (await selection.page(1, after=last, count_max=0)).runs:
+            # The cursor for --after, which ``_place`` parses. Hex keeps dots out of the workflow
+            # id.
             place = f"{last.started_ns}.{last.workflow_id.encode().hex()}.{last.run_id}"
     summary = {"total": page.total, "exact": page.is_exact, "next": place}
     _show(output, page.runs, summary, failing=failing)

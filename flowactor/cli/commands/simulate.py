@@ -1,4 +1,19 @@
-"""``simulate``: runs workflows on a simulated cluster with injected faults."""
+"""``simulate``: runs workflows on a simulated cluster with injected faults.
+
+A *scenario* describes one simulation: the cluster, the clients' actions (*acts*) and the faults. It
+is *drawn* at random from a seed, and simulating it gives an ``Outcome``. A *strike* is a single
+fault at a chosen point of a run's history. ``--exhaustive`` tries every strike on a *quiet*
+scenario, which has no other faults.
+
+``_Session`` has a method for each mode:
+
+- ``play`` runs a *campaign* of many seeds, and *shrinks* a failing scenario to a smaller one that
+  still fails. The *schedule* in its report is Python code that repeats the failure.
+- ``repeat`` simulates one seed, and prints its timeline.
+- ``strike`` simulates the quiet scenario (the *baseline*), and then each strike.
+
+*Marks* count the rare states that the simulations have reached.
+"""
 
 import os
 import sys

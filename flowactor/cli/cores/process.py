@@ -1,4 +1,17 @@
-"""The two sides of the supervisor: the command that becomes it, and a process that it runs."""
+"""The two sides of the supervisor: the command that becomes it, and a process that it runs.
+
+``flowactor node --cores N`` runs N processes, each of which is a node with its own port and
+directory. The command first calls ``supervise_if_needed``, which replaces it with the supervisor.
+The supervisor runs the same command line for each process, with a *plan* (a JSON object) in the
+environment. There, ``find_supervisor`` returns a ``Supervised``.
+
+The process with index 0 uses the given address and directory, and the others join it. A process is
+*retired* if it is left over from a start with more cores.
+
+The plan has three file descriptors. ``link`` is a socket on which the process sends reports, and
+receives one byte when it may start. ``table`` is the shared memory in which the processes count
+their running steps. ``causes`` is a file in which the supervisor says why processes do not serve.
+"""
 
 import errno
 import json
@@ -173,6 +186,7 @@ class Supervised:
             raise
 
     def _missing(self) -> list[tuple[int, str]]:
+        """The number of each other process that should serve but does not, with the reason."""
         with suppress(OSError, ValueError):  # the supervisor may be writing the file
             line = os.pread(self._causes, os.fstat(self._causes).st_size, 0).partition(b"\n")[0]
             wanted = {*range(1, self._core.count + 1)} - {self.number}

@@ -16,6 +16,26 @@ machine has yet to add, because the cluster already counts on the first one.
 
 **Hangs.** A hung process is killed only if the others need its slots, or if it blocks the stop. Its
 slots are free only once it is dead, because it might wake up and continue its steps.
+
+*Slots* limit how many steps run at once on the machine. The processes count them in a table in
+shared memory, where each has the row ``(taken, starving, heartbeat)``. ``starving`` is nonzero
+while the process keeps waiting for a slot in vain.
+
+**Stopping.** The *first process* has index 0, and represents the machine. With ``--leave``, the
+machine leaves the cluster permanently before it stops. The supervisor is in one of four states::
+
+    state      _signals  _is_leaving  _is_decided  a process that ends
+    running    0         False        False        is normally restarted
+    leaving    1         True         False        is restarted if it still has to leave
+    stopping   1 or more False        False        stays down
+    given up   2 or more False        True         stays down
+
+The first signal leads to *leaving* if ``--leave`` is set and the first process serves, and
+otherwise to *stopping*. Leaving turns into stopping at another signal, or when the first process
+ends. The supervisor *gives up* only from the running state, and never returns to that state.
+
+``_code`` is the command's exit code. Giving up fixes it. Otherwise ``_on_stopped`` derives it from
+the exit codes of the processes. With ``--leave``, it may be 0 only if the first process says so.
 """
 
 import json
@@ -147,6 +167,8 @@ class Supervisor:
         self._running: Final[dict[int, Process]] = {}
         self._restarts: Final[dict[int, int]] = {}  # the second at which each index is due
         self._yet_to_join: Final = set(plan["new"] if plan["is_newcomer"] else ())
+        # By index: failures that count towards giving up, delayed restarts since the process was
+        # last ready, and kills for hanging. The last two each double a waiting time.
         self._failures: Final = Counter[int]()
         self._retries: Final = Counter[int]()
         self._hangs: Final = Counter[int]()
@@ -162,8 +184,12 @@ class Supervisor:
             dict[int, tuple[LineWriter, bytes]]
         ] = {}  # each with its unfinished line
         self._seconds = 0  # counted, so that a suspension of the whole machine is not a hang
+        # After ``_start_by``, prepared processes no longer wait for the others. After ``_stop_by``,
+        # silent processes are killed. Both are values of ``_seconds``.
         self._start_by = self._stop_by = float("inf")
         self._ready_lines: list[str] | None = None
+        # ``_has_started``: processes may touch the cluster. ``_is_announced``: the ready lines have
+        # been printed. The module's docstring explains the other four fields.
         self._has_started = self._is_announced = self._is_leaving = self._is_decided = False
         self._signals = self._code = 0
 
@@ -304,7 +330,7 @@ class Supervisor:
             if due <= self._seconds:
                 del self._restarts[index]
                 self._start(index)
-        is_needed = any(self._table[1::ROW_LENGTH])
+        is_needed = any(self._table[1::ROW_LENGTH])  # some process is starving
         for process in list(self._running.values()):
             process.served_seconds += "ready" in process.reports
             if process.served_seconds >= _RECOVERY_SECONDS:
@@ -337,8 +363,11 @@ class Supervisor:
     # -- stopping ---------------------------------------------------------------------------------
 
     def _stop(self, urgency: int) -> None:
-        """A machine needs all its processes to leave. So until the first one has ended, the others
-        are still restarted, and those that do not serve yet get no signal.
+        """Signal the processes. ``urgency`` 0 lets their steps finish, 1 stops them at once, and 2
+        or more kills them.
+
+        A machine needs all its processes to leave. So until the first one has ended, the others are
+        still restarted, and those that do not serve yet get no signal.
         """
         serving = {each.index for each in self._running.values() if "ready" in each.reports}
         if self._plan["leave"] and not (self._signals or self._is_decided):
@@ -367,6 +396,7 @@ class Supervisor:
                     self._on_end(process, process.child.returncode)
 
     def _on_end(self, process: Process, code: int) -> None:
+        """Restart a process that has ended, let it go, or give up. A negative code is a signal."""
         index = process.index
         reports = process.reports
         how = f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
@@ -401,10 +431,13 @@ class Supervisor:
         elif code < 0:
             self._log("error", process, f"{how} while the node was stopping")
             code = _NODE_FAILED
+        # Does this code become the command's? With --leave, only the first process counts.
+        # Otherwise only failures count: the first process's always, and another's if no failure is
+        # recorded yet.
         counts = not process.index if is_leave else code and not (process.index and self._code)
         if counts and not self._is_decided:
             self._code = code
-        if self._is_leaving:
+        if self._is_leaving:  # the first process has ended, so go from leaving to stopping
             self._stop(0)
 
     def _must_be_retried(self, process: Process) -> bool:

@@ -46,6 +46,10 @@ class RecordedEffect(NamedTuple):
     @property
     def is_in_handler(self) -> bool:
         """True if a handler issued it. A fork that receives the message reruns the handler."""
+        # A negative number in a path stands for the handler of a signal or an update. Index 1 is
+        # skipped, because after a continue-as-new every path begins with (era, -1), where the era
+        # counts the continuations. So (-2,) and (1, -1, -2) are handlers, but (1, -1) is the main
+        # task.
         path = self.key[0]
         return any(number < 0 for number in (*path[:1], *path[2:]))
 
@@ -73,7 +77,9 @@ class ForkPoint(NamedTuple):
 
 
 def issued_in(history: Sequence[Activated]) -> list[tuple[int, Command]]:
-    """All commands except marks, each with the position of its activation."""
+    """All commands, each with the position of its activation. *Marks* are left out: they are notes
+    in the history, such as the use of a patch, which have no effect and no number.
+    """
     return [
         (position, command)
         for position, activated in enumerate(history)
@@ -99,6 +105,9 @@ def check_repeats(origin: Iterable[HistoryRecord], plan: ForkPlan, before: str) 
     Raises:
         InvalidInput: the fork would repeat another at-most-once call of its origin.
     """
+    # The plan has the history that the fork inherits. A call is ``kept`` if the plan has its
+    # command, and ``settled`` if the plan has its outcome or cancellation. A call that is kept but
+    # not settled is still pending at the fork point, so it is ``repeated`` as well.
     settled = {event.step for event in plan.events if isinstance(event, StepCompleted | StepEnded)}
     settled |= {command.step for command in plan.commands if isinstance(command, CancelStep)}
     kept = {command.step for command in plan.commands if isinstance(command, ScheduleStep)}

@@ -1,4 +1,15 @@
-"""A call of a Django task, which is the input of its run, and the step that executes it."""
+"""A call of a Django task, which is the input of its run, and the step that executes it.
+
+``job_of`` and ``call_of`` run in the process that enqueues the task. ``run_task`` runs later, on a
+node or a worker, which may have other code during a deploy.
+
+A *misfit* means that a job's arguments do not match the task's parameters. There are two cases:
+
+- The call was already wrong when it was enqueued. ``noting_misfit`` records that in the run's
+  context, so ``fitted_at_enqueue`` is False. The task is called anyway, and fails as usual.
+- The call was right, but this process has another version of the task. The job then waits for a
+  deploy, without using up its attempts (``_wait_for_code``).
+"""
 
 import socket
 import traceback
@@ -183,6 +194,8 @@ def result_of(job: Job, result_id: str, progress: Progress) -> "TaskResult[..., 
     return result
 
 
+# One attempt is only the default. ``task_workflow`` calls this step with the retry policy from the
+# task's options, and ``decide_retry`` tells the engine whether a particular error is retryable.
 @fa.step(name="django_task", retry=fa.RetryPolicy(maximum_attempts=1))
 def run_task(job: Job) -> Any:
     """Call the task. It is retried if it asks for that, or if its options say so."""

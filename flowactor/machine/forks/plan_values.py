@@ -24,6 +24,10 @@ of A in the earlier row (``machine.values.shared_values``).
 
 The last value of a variable is never listed. It outlives the history, and as a delta it would keep
 its base alive too.
+
+A part has at most one field that can be listed, such as a step's arguments or result.
+``with_repeated_value(part, f)`` replaces that field's value with ``f(value)``, and returns a part
+without such a field unchanged.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -50,6 +54,15 @@ T = TypeVar("T")
 class PlanValues:
     """Puts the listed values back into a plan. Read ``kept``, ``inbox`` and ``checkpoints`` once
     each, in that order.
+
+    The order matters because a part does not know its place: ``whole`` counts the parts as they
+    pass. To write a history, alternate between reading parts and calling ``row`` for the records
+    that hold them. In the module's example:
+
+    1. ``kept`` yields the activation with A, and adds index 0 to ``_unwritten``.
+    2. ``row`` finds A in the encoded record, and notes its row and offset in ``_written``.
+    3. ``kept`` yields the activation with B, whose stored form ends with the bytes of A.
+    4. ``row`` keeps B's own bytes, and replaces the bytes of A with a reference to that offset.
 
     Args:
         convert: is applied to each stored value.
@@ -110,6 +123,7 @@ class PlanValues:
                 done += len(own)
         rest += encoded[done:]
         data = records.encode(SharedRow(tuple(shared), bytes(rest))) if shared else encoded
+        # ``rest`` must stay the last field of ``SharedRow``, so that ``data`` ends with it.
         header_size = len(data) - len(rest)
         for index, start in starts.items():
             self._written[index] = (number, header_size + start)

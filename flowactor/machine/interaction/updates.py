@@ -1,5 +1,10 @@
 """Updates of runs. An update is pending from its acceptance until it is answered, exactly once.
 
+An *update* is a message to a run whose sender waits for the handler's result. Each has an id, and a
+sender that repeats the id gets the stored answer. A *fingerprint* is a digest of the request's
+JSON. It is stored with the update and then with its answer, so that a request which reuses the id
+with other arguments can be refused.
+
 Answers are stored as rows of the run, because answers in the client's session would be invisible to
 other clients. Holding updates in the owner's memory would save a commit, but a parked or moving run
 could not accept them.
@@ -27,10 +32,14 @@ class PendingUpdate:
 
     name: str
     accepted_ns: int
+    # ``NotPayload`` is ``bytes`` that belong to the engine, and are not encrypted like users'
+    # values.
     callers: tuple[NotPayload, ...] = ()
     fingerprint: NotPayload = since(FINGERPRINTS, default=b"")  # noqa: RUF009
 
 
+# A resident table is kept in memory while its run is open, and a stored table is read on demand.
+# ``order`` is the position in the schema. Replicas' digests depend on it, so it must not change.
 PENDING_UPDATES: Final = ResidentTable[PendingUpdate]("updates", order=25)
 UPDATE_ANSWERS: Final = StoredTable[AnswerUpdate]("update_answers", order=38)
 
@@ -84,6 +93,7 @@ class Updates:
             return
         self._pending.delete(run.run_id, answer.id)
         kept = AnswerUpdate(answer.id, answer.result, answer.failure, answer.refused, update.name)
+        # Only the stored copy is compared with later requests, so callers need no fingerprint.
         stored = evolve(kept, fingerprint=update.fingerprint) if update.fingerprint else kept
         self._answers.put(run.run_id, answer.id, stored)
         outcome = "refused" if kept.refused else "failed" if kept.failure else "completed"

@@ -1,5 +1,10 @@
 """Flows: one direction of a connection. Data stays in order, and lost segments are retransmitted as
 by TCP.
+
+A ``Path`` is the simulated route from one machine to another, and ``path.back`` is the opposite
+route. It decides on delays and losses, and calls ``Flow.attempt`` at the time that the flow has
+asked for. Acknowledgements are not sent as items: a delivered item counts as acknowledged at once,
+unless the way back is blocked.
 """
 
 import enum
@@ -43,7 +48,7 @@ class FlowEnd(Protocol):
         """Handle an item from the other endpoint."""
 
     def settle(self) -> None:
-        """All sent data was acknowledged."""
+        """Retransmissions have ended. A closed endpoint can go away if its flow is now idle."""
 
     def break_off(self, number: int) -> None:
         """The connection timed out or broke, with ``errno`` ``number``."""
@@ -70,8 +75,11 @@ class Flow:
         self._target: Final = target
         self._path: Final = path
         self._silence_ns: Final = silence_ns
+        # From 0 to 1: how much a path that reorders connections delays this one.
         self._lag: Final = path.rng.random()
+        # The undelivered items in order, each with the time at which it is due.
         self._items: Final[deque[tuple[int, Item]]] = deque()
+        # No new item may be due before this time, so that it cannot overtake an earlier item.
         self._last_ns = 0
         self._unheard_ns = NEVER
         """Time of the first unacknowledged attempt."""
@@ -118,6 +126,8 @@ class Flow:
             return
         if self._unheard_ns != NEVER:
             self._unheard_ns = NEVER
+            # A closed sender may have stayed only to retransmit. It checks ``idle`` itself, so the
+            # call is harmless if items are left.
             self._source.settle()
         if items:
             self._wake(items[0][0])
@@ -138,6 +148,7 @@ class Flow:
             self._tries = 0
         retry_ns = now_ns + (RETRANSMIT_NS << self._tries)
         self._tries += 1
+        # The silence limit is for established connections. Whoever connects has to limit that wait.
         if lost is not Sign.OPEN:
             last_ns = self._unheard_ns + self._silence_ns
             if now_ns >= last_ns:

@@ -10,6 +10,25 @@ A *trial* is one execution of a test. A ``Judge`` starts from the first trial, w
    in between makes the retry skip the email, which is a *loss*. In the opposite order, the retry
    sends a second email, which is a *repetition*.
 4. ``report`` describes the symptoms, and suggests fixes from ``advice``.
+
+**Terms.** An *effect* is a write to a store, or a *message*: an email, a request, or a call of a
+*stand-in* (a mock or a fake). ``what`` is an effect's description, and a ``Site`` adds the user's
+line. An effect is *harmless* if it may be repeated, for example because the user has said so. In a
+*direct call*, the test calls a step or task itself, without a node.
+
+Suppose that a step usually has the effects A, B and C. It crashes after A, and its retry does only
+C. Then ``trial.struck`` maps the crash point to A, ``trial.prevented()`` is B and C, and
+``trial.skipped()`` is B.
+
+**Wordings that the logic depends on.** Change these only together with the code that reads them:
+
+- ``direct`` begins each of ``trial.outcomes`` with "raises" or "returns". ``_other_outcome`` reads
+  that and puts "then" before it, and ``symptoms`` searches for both words together.
+- ``observers.files`` begins a file's name with "the file ", and the effects of writing it with
+  "opening" or "writing". ``_tables`` and ``_was_skipped`` rely on that.
+- The ``what`` of a call ends with "()", and a line may continue with ", called" and its caller.
+- A symptom's ``subject`` becomes part of a key in users' files of known findings. Its ``text`` and
+  ``fixes`` are only displayed.
 """
 
 import re
@@ -91,13 +110,13 @@ class Judge:
         self.uncertain: Final[dict[str, None]] = {}
         self._first: Final = first
         self._is_harmless: Final = first.is_harmless
-        self._previous = first.state
+        self._previous = first.state  # the stores as the previous trial left them
         self._files: Final = GeneratedFiles()
         self._has_learned = False
-        self._unsteady: Final[set[str]] = set()
-        self._uncounted: Final[set[str]] = set()
-        self._growing: dict[str, int] = {}
-        self._removals = _removals(first)
+        self._unsteady: Final[set[str]] = set()  # messages whose content varies without a fault
+        self._uncounted: Final[set[str]] = set()  # calls whose number varies without a fault
+        self._growing: dict[str, int] = {}  # rows per trial, for tables that are not reset
+        self._removals = _removals(first)  # the files that every faultless trial removes
         self._ignored = frozenset(
             (table, column)
             for table, column in states.columns_of(first.state) | states.columns_of(first.contents)
@@ -169,12 +188,15 @@ class Judge:
         advice = _advice(trial)
         surplus = [each for each in found if each.is_surplus]
         outcome = self._other_outcome(trial)
+        # A step whose retry raises a new error would fail its workflow, so it counts as stuck.
         stuck = trial.stuck or (outcome if advice is STEP and "` then raises" in outcome else "")
         skips = bool(trial.skipped())
         if stuck:  # whatever is missing is only a consequence
             fixes = advice.for_failure(is_waiting=trial.has_timed_out)
             is_loss = skips or trial.has_timed_out
             return [*surplus, Symptom("the retry", stuck, fixes, is_loss=is_loss)]
+        # The failed assertion's text shows what it checks. A retry always adds logs and queries, so
+        # those prove nothing. An assertion about calls does, if the retry has skipped an effect.
         counts_work = not trial.is_on_node and _COUNTS_WORK.search(trial.statement + trial.error)
         misses_call = skips and _COUNTS_CALLS.search(trial.statement + trial.error)
         if trial.error and ((outcome and advice is not STEP) or counts_work) and not misses_call:
@@ -188,8 +210,10 @@ class Judge:
                 self.notes.append(f"after a crash, the test stops early, because {reason}")
         elif trial.error:
             text = f"the test failed: {trial.error}"
+            # The failure stands for the skipped work, unless another symptom already shows a loss.
             is_loss = skips and not _has_loss(found)
             if found and not (is_loss and misses_call):
+                # Other symptoms explain the failure. Without a subject, it gets no key of its own.
                 found.append(Symptom("", text))
             else:
                 fixes = self._for_loss(trial) if is_loss else (advice.for_result(),)
@@ -383,12 +407,18 @@ class Judge:
             text = self._describe(describe, trial, name, one, other)
             if not text or is_leftover(name, expected):
                 continue
+            # Work is lost if a skipped effect names this store, or if anything was skipped and the
+            # store has no extra rows, which would point to a repetition. It is also lost if the
+            # retry has filled the usual number of rows from another item.
             is_hit = any(name.removeprefix("the file ") in site.what for site in skipped)
             is_loss = is_hit or (bool(skipped) and gain <= 0)
             is_loss |= not gain and self._has_moved_on(trial)
             lacks_rows = bool(states.describe_missing(one, other, name, self._ignored))
+            # Permission to repeat writes does not excuse a loss, but it takes firmer evidence:
+            # fewer rows, or a skipped write to this store together with a missing row.
             if self._is_harmless(name) and not (is_loss and (gain < 0 or (is_hit and lacks_rows))):
                 continue
+            # A crash between opening and closing a file leaves it half written.
             if is_file(name) and gain <= 0 and _cause(trial).startswith(("opening", "writing")):
                 fixes = advice.for_half_file()
             elif is_loss:
@@ -422,10 +452,12 @@ def _has_loss(symptoms: list[Symptom]) -> bool:
 
 
 def _advice(trial: Trial) -> Advice:
+    """The wording and fixes for the kind of code that crashed: ``STEP``, or a kind of task."""
     return next((trial.steps[point.place.step] for point in trial.struck), STEP)
 
 
 def _cause(trial: Trial) -> str:
+    """The description of the effect at which the fault struck."""
     return next((site.what for site in trial.struck.values()), "")
 
 
