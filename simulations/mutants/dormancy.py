@@ -19,7 +19,7 @@ from simulations.mutants.workload import SWARM, Workload
 _RULE: Final = "dormancy_is_invisible"
 _TWIN: Final = "tests/machine/dormancy/test_twin.py::test_the_twin_gives_the_same_answers"
 _OF_NODES: Final = "tests/cluster/test_dormant_runs.py::"
-_MOVE: Final = f"{_OF_NODES}test_every_kind_of_wait_ends[move]"
+_MOVE: Final = f"{_OF_NODES}test_every_kind_of_wait_ends"
 _DORMANT: Final = Workload(lambda seed: evolve(SWARM.draw(seed), waiting_runs=0))
 
 
