@@ -13,14 +13,17 @@ from flowactor.machine.migration import rows
 from flowactor.machine.queues.queued_runs import QueuedRuns
 from flowactor.machine.requests.start import StartRun
 from flowactor.machine.rows import tables
+from flowactor.simulation.scenario import Depth
+from simulations import swarm
 from simulations.mutants.mutant import Original, mutant
-from simulations.mutants.workload import SWARM, Workload
+from simulations.mutants.workload import Workload
 
 _RULE: Final = "dormancy_is_invisible"
 _TWIN: Final = "tests/machine/dormancy/test_twin.py::test_the_twin_gives_the_same_answers"
 _OF_NODES: Final = "tests/cluster/test_dormant_runs.py::"
 _MOVE: Final = f"{_OF_NODES}test_every_kind_of_wait_ends"
-_DORMANT: Final = Workload(lambda seed: evolve(SWARM.draw(seed), waiting_runs=0))
+_DORMANT: Final = Workload(lambda seed: evolve(swarm.draw_at(Depth.CORE)(seed), waiting_runs=0))
+"""The swarm with all its features, because its plain workflows hardly ever wait."""
 
 
 @mutant(tables.is_open_workflow, rule=_RULE, test=_MOVE)
