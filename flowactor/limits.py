@@ -692,7 +692,7 @@ WAKES_AT_ONCE_MAX: Final = 32
 """How many dormant runs can wake together. This and the next four limits are replicated rules."""
 WAKE_NS_PER_BUSY_RUN: Final = 8_000
 """Each busy run of a group adds this to the time between two wake-ups."""
-WAKE_NS_PER_UNREAD_INBOX: Final = 50_000
+WAKE_NS_PER_UNREAD_INBOX: Final = 150_000
 """A busy run adds this too while its code has yet to get an event, which shows a lack of CPU."""
 WAKE_NS_MIN: Final = 1_000_000
 """At most 1,000 runs of a group wake per second."""
