@@ -57,13 +57,24 @@ def is_replaying() -> bool:
     what the workflow does, because a replay would then differ from the history.
     """
     scheduler = ACTIVE.scheduler
-    if scheduler is None or scheduler.live or scheduler.is_inherited:
-        return scheduler is not None and scheduler.is_inherited
-    if (repeated := scheduler.repeated_handlers) is None:
+    if scheduler is None:
+        return False
+    if scheduler.is_inherited:
         return True
+    if scheduler.live:
+        return False
+    repeated = scheduler.repeated_handlers
+    if repeated is None:
+        return True
+    # The owner is repeating an activation in order to deliver late messages. Only their handlers
+    # run for the first time.
     task = scheduler.task
-    depth = len(scheduler.root_path)
-    return task is not None and not (task.path[depth:] and task.path[depth] < -repeated)
+    if task is None:
+        return False  # a plain handler has no task
+    # Handler tasks are numbered -1, -2 and so on, and the first ``repeated`` have run before.
+    path = task.path[len(scheduler.root_path) :]
+    is_in_new_handler = bool(path) and path[0] < -repeated
+    return not is_in_new_handler
 
 
 class ReplaySafeLogger(_Adapter):
@@ -89,6 +100,7 @@ class ReplaySafeLogger(_Adapter):
             kwargs["stacklevel"] = kwargs.get("stacklevel", 1) + 1  # skip this method
             super().log(level, msg, *args, **kwargs)
             return
+        # Only the run's log wants this line, so pass a record to the filters and skip the handlers.
         error = kwargs.get("exc_info") or None
         if isinstance(error, BaseException):
             error = (type(error), error, error.__traceback__)

@@ -29,10 +29,10 @@ class Nursery:
 
     def __init__(self) -> None:
         self.cancel_scope = CancelScope()
-        self._children = 0
-        self._errors: list[BaseException] = []
-        self._closed = True
-        self._parent: Task | None = None
+        self._children = 0  # branches that have not ended
+        self._errors: list[BaseException] = []  # from the branches and the block itself
+        self._closed = True  # also before the block is entered
+        self._parent: Task | None = None  # the task that has entered the block
 
     def start_soon(self, function: Callable[[*Ts], Awaitable[Any]], *args: *Ts) -> None:
         """Start ``function(*args)`` as a branch. It first runs when the current task waits.
@@ -113,20 +113,27 @@ class Nursery:
         return self._raise(combined, error)
 
     def _raise(self, combined: BaseException, error: BaseException | None) -> bool:
-        left = self.cancel_scope.leave(combined)
-        if left is None:
+        """Leave the cancel scope, and raise the part of ``combined`` that it does not absorb.
+
+        ``error`` is the exception of the block itself. If there is nothing new to raise, this
+        returns the result for ``__aexit__``, where True suppresses ``error``.
+        """
+        remaining = self.cancel_scope.leave(combined)
+        if remaining is None:
             return error is not None
-        if left is error:
+        if remaining is error:
             return False
-        context = left.__context__
+        # Raising here would overwrite the context. The ``del`` avoids a cycle through this frame.
+        context = remaining.__context__
         try:
-            raise left
+            raise remaining
         finally:
-            left.__context__ = context
+            remaining.__context__ = context
             self._errors.clear()
-            del left, combined, error, context
+            del remaining, combined, error, context
 
     def _combined(self) -> BaseException | None:
+        """Return all errors as a group, or a single ``Cancelled`` if there is no other error."""
         if not self._errors:
             return None
         if all(isinstance(error, Cancelled) for error in self._errors):

@@ -133,15 +133,16 @@ class CancelScope:
     ) -> None:
         if deadline is not None and relative_deadline is not None:
             raise ValueError("give either deadline or relative_deadline")
+        # At most one of these two is set. Entering the block converts the span to a due time.
         self._due_ns = None if deadline is None else to_ns(deadline)
         self._span_ns = None
         if relative_deadline is not None and not _is_infinite(relative_deadline):
             self._span_ns = span_ns(relative_deadline)
         self._shield = shield
-        self._status: CancelStatus | None = None
-        self._task: Task | None = None
-        self._timer: TimerKey | None = None
-        self._called = False
+        self._status: CancelStatus | None = None  # set only while the block is open
+        self._task: Task | None = None  # stays set afterwards, which prevents a second entry
+        self._timer: TimerKey | None = None  # the pending timer of the deadline
+        self._called = False  # ``cancel`` was called, perhaps before the block was entered
         self._reason = ""
         self.cancelled_caught = False
 
@@ -207,11 +208,9 @@ class CancelScope:
         self._status = CancelStatus(task.status, shield=self._shield)
         task.enter(self._status)
         if self._called:
-            self._status.called, self._status.reason, self._status.cancelled = (
-                True,
-                self._reason,
-                True,
-            )
+            self._status.called = True
+            self._status.reason = self._reason
+            self._status.cancelled = True
         else:
             self._arm()
         return self
@@ -222,21 +221,21 @@ class CancelScope:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool:
-        left = self.leave(error)
-        if left is None:
+        remaining = self.leave(error)
+        if remaining is None:
             return error is not None
-        if left is error:
+        if remaining is error:
             return False
         # The scope absorbed part of an exception group. Raising the rest here would set the
         # original group as its context, so the context is restored.
-        context = left.__context__
+        context = remaining.__context__
         try:
-            raise left
+            raise remaining
         finally:
             _, raised, _ = sys.exc_info()
-            assert raised is left
+            assert raised is remaining
             raised.__context__ = context
-            del left, raised, context
+            del remaining, raised, context
 
     def leave(self, error: BaseException | None) -> BaseException | None:
         """Close the scope. Returns ``error`` without this scope's own cancellation."""
@@ -272,6 +271,7 @@ class CancelScope:
         return error
 
     def _arm(self) -> None:
+        """Set the timer for the deadline, or cancel the block now if the deadline has passed."""
         scheduler = current("a deadline")
         if self._span_ns is not None:
             self._due_ns = scheduler.now_ns + self._span_ns

@@ -110,6 +110,7 @@ class Mismatch:
                 pass
         if recorded is not None:
             yield _AFTER_BAD_DEPLOY
+        # If the same line has issued other values, the cause may lie outside the code.
         is_same_line = recorded and produced and recorded.site and recorded.site == produced.site
         if is_same_line and type(recorded) is type(produced):
             yield _SET_ORDER
@@ -164,12 +165,12 @@ def compare(
         [each for each in side if not isinstance(each, Marks)] for side in (recorded, produced)
     )
     for index in range(max(len(recorded), len(produced))):
-        left = recorded[index] if index < len(recorded) else None
-        right = produced[index] if index < len(produced) else None
-        if left == right:
+        old = recorded[index] if index < len(recorded) else None
+        new = produced[index] if index < len(produced) else None
+        if old == new:
             continue
-        if left is None or right is None or not _agree(left, right, reread):
-            return Mismatch(index, left, right, python)
+        if old is None or new is None or not _agree(old, new, reread):
+            return Mismatch(index, old, new, python)
     return None
 
 
@@ -190,6 +191,7 @@ def _comparable(fields: tuple[Any, ...]) -> tuple[Any, ...]:
 
 
 def _compared_fields(command: Command) -> tuple[Any, ...]:
+    """Return the parts of a command that a replay must reproduce."""
     match command:
         case ScheduleStep():
             return (ScheduleStep, command.step, command.name, command.arguments, command.local)

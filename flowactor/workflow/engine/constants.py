@@ -69,6 +69,7 @@ class _Constants:
         )
 
 
+# The shared cache, by (class whose code was searched, workflow class).
 _FOUND: Final[dict[tuple[type, type], _Constants]] = {}
 
 
@@ -100,24 +101,29 @@ class ConstantFinder:
         # The methods of the parts can name further constants. This adds them to ``_by_class``.
         for cls in filter(is_own, set(map(type, parts.values()))):
             self._of(cls)
-        keys = {key for key, part in parts.items() if type(part) is object}
-        keys.update(*(parts.keys() & each.by_id.keys() for each in self._by_class.values()))
-        constants = {key: parts[key] for key in keys if not issubclass(type(parts[key]), _KEPT)}
-        others = [part for key, part in parts.items() if key not in keys] if constants else []
-        return constants, [x for x in (value, *gc.get_referents(*others)) if id(x) in constants]
+        ids = {key for key, part in parts.items() if type(part) is object}
+        for named in self._by_class.values():
+            ids.update(parts.keys() & named.by_id.keys())
+        constants = {key: parts[key] for key in ids if not issubclass(type(parts[key]), _KEPT)}
+        if not constants:
+            return {}, []
+        ordinary_parts = [part for key, part in parts.items() if key not in ids]
+        candidates = (value, *gc.get_referents(*ordinary_parts))
+        return constants, [each for each in candidates if id(each) in constants]
 
 
 def _reachable(roots: Iterable[Any], is_own: Callable[[type], bool]) -> dict[int, Any]:
     """The roots and their parts, by id. It does not look into the objects of libraries, because a
     client or a logger leads to the node and all its runs. It runs no code of users.
     """
-    found: dict[int, Any] = {}
-    while new := {id(x): x for x in roots if type(x) not in _ATOMS and id(x) not in found}:
-        found |= new
-        kinds = {
+    reached: dict[int, Any] = {}
+    # A breadth-first search: the contents of one round's objects are the next round's roots.
+    while new := {id(x): x for x in roots if type(x) not in _ATOMS and id(x) not in reached}:
+        reached |= new
+        searched_types = {
             kind
             for kind in set(map(type, new.values()))
             if issubclass(kind, _HOLDERS) or (is_own(kind) and not issubclass(kind, type))
         }
-        roots = gc.get_referents(*[each for each in new.values() if type(each) in kinds])
-    return found
+        roots = gc.get_referents(*[each for each in new.values() if type(each) in searched_types])
+    return reached

@@ -78,7 +78,17 @@ class Claim(NamedTuple):
 
 @define
 class _Branch:
-    """A task of the retry. ``drawn`` is the state of its generator when its repair began."""
+    """A task of the retry.
+
+    Attributes:
+        path: the path of the task in this run. It may be repeating the calls of an earlier task
+            with another path, which is ``place.path``.
+        random: returns the task's random generator, which is created on first use.
+        place: how far the task has got among the earlier calls.
+        parent: the task above it in the tree of tasks, if that is known.
+        drawn: a hash of the generator's state when the task's latest repair began, or 0 before the
+            first repair. If the hash differs now, the task has drawn a random value since then.
+    """
 
     path: tuple[int, ...]
     random: Callable[[], Random]
@@ -91,11 +101,17 @@ class _Branch:
 
     @property
     def lineage(self) -> list["_Branch"]:
+        """This task and its ancestors, innermost first."""
         return [self, *(self.parent.lineage if self.parent else ())]
 
 
 class EarlierCalls:
-    """The earlier calls of a retry.
+    """Matches the calls of a retry with the calls of its origin.
+
+    An *activation* delivers some events to the workflow code, and is recorded as a unit. The
+    interpreter calls ``begin`` before each activation, checks ``doubt`` after it, and calls
+    ``check_end`` before the run succeeds. The scheduler calls ``spawned`` for each new task, and
+    ``claim`` for each step or message.
 
     Attributes:
         doubt: set if the current activation must not be recorded.
@@ -108,20 +124,29 @@ class EarlierCalls:
         self._scheduler: Final = scheduler
         self._warn: Final = warn
         self._matching: Final = Matching([call for call in calls if not call.is_kept])
+        # The keys of the unfinished steps that the retry may resume. New calls skip these keys.
         self._reserved: Final = {x.key for x in calls if _resumes_step(x) and not x.is_kept}
+        # The index of ``_equal_to``. Its outer key is a call's ``kind``: (name, is a message).
         self._by_meaning: Final[dict[tuple[str, bool], dict[bytes, list[EarlierCall]]]] = {}
         self._branches: Final[dict[tuple[int, ...], _Branch]] = {}
+        # The unused decisions of this activation, by the run that asked and the name of the call.
         self._decisions: dict[tuple[str, str], CallDecided] = {}
+        # All "rerun" decisions of this activation, including any that the origin had received.
         self._reruns: Final[list[CallDecided]] = []
         # Generators that are reseeded for this activation, with the states to restore after it.
         self._states: Final[list[tuple[Random, Any]]] = []
+        # The recorded notes that this activation has yet to use. None until the first lookup.
         self._notes: dict[tuple[object, ...], deque[CallNote | None]] | None = None
+        # The warnings that were logged, as (name of the call, its result may be outdated).
         self._warned: Final[set[tuple[str, bool]]] = set()
         for task in scheduler.tasks:
             self.spawned(task, None)
+        # The code has already made the kept calls, so they never reach ``claim``. They are executed
+        # again, which puts their tasks in a repair from the start.
         self._matching.repeated.extend(call for call in calls if call.is_kept)
         for call in calls:
-            if call.is_kept and (branch := self._branches.get(call.key[0])):
+            path, _, _ = call.key
+            if call.is_kept and (branch := self._branches.get(path)):
                 branch.place.latest = call
                 self._begin_repair(branch, call)
 
@@ -129,8 +154,12 @@ class EarlierCalls:
         """Note a task. Without a ``spawner``, it makes the calls of the task with the same path."""
         is_main = task.path == self._scheduler.root_path
         parent = self._branches.get(spawner.path if spawner else task.path[:-1])
-        # The failure may not have been a call, but a promise or a deadline.
-        place = evolve(parent.place) if parent and spawner else TaskCursor(task.path, -1, is_main)
+        if parent and spawner:
+            place = evolve(parent.place)  # a copy, which continues from where the spawner is
+        else:
+            # The main task may be in a repair without repeating a call, because the failure may
+            # have come from a promise or a deadline.
+            place = TaskCursor(task.path, is_repairing=is_main)
         branch = _Branch(task.path, lambda: self._scheduler.random_of(task), place, parent)
         self._branches[task.path] = branch
         if place.is_repairing:
@@ -140,23 +169,29 @@ class EarlierCalls:
     def begin(self, decisions: Sequence[CallDecided]) -> None:
         """Prepare for an activation that has these decisions."""
         self._notes = None
+        # Undo the previous activation's ``_draw_afresh``. Tasks can share a generator, so the
+        # oldest state must be restored last.
         while self._states:
             generator, state = self._states.pop()
             generator.setstate(state)
         self._decisions = {(each.run_id, each.call): each for each in decisions}
         self._reruns[:] = [each for each in decisions if not each.reuses]
-        for branch in self._branches.values() if self._reruns else ():
-            self._draw_afresh(branch)
+        if self._reruns:
+            for branch in self._branches.values():
+                self._draw_afresh(branch)
 
     def _draw_afresh(self, branch: _Branch) -> None:
         """For one activation, replace the random values of a task whose call is rerun. Later calls
         then draw the same values as in the origin.
         """
         for decision in self._reruns:
-            path, _ = parts_of(decision.call)
-            is_above = path[: len(branch.path)] == branch.path
-            if path == branch.path or (is_above and branch.place.failed is not None):
-                self._states.append((generator := branch.random(), generator.getstate()))
+            caller_path, _ = parts_of(decision.call)
+            is_caller = caller_path == branch.path
+            # An ancestor in a repair may draw the value and pass it down to the caller.
+            is_ancestor = caller_path[: len(branch.path)] == branch.path
+            if is_caller or (is_ancestor and branch.place.failed is not None):
+                generator = branch.random()
+                self._states.append((generator, generator.getstate()))
                 generator.seed(f"{decision.run_id}/{branch.path}/{decision.call}")
                 return
 
@@ -168,43 +203,70 @@ class EarlierCalls:
         note: CallNote | None,
         declared: AfterRepair | None,
     ) -> Claim:
-        """Match a call, which has the task's next key. A step may get another key."""
+        """Match a new call with an earlier call, which no other call can match afterwards.
+
+        A doubt is not raised here, where workflow code could catch it. The call is treated as
+        unmatched, and ``doubt`` makes the interpreter discard the activation.
+
+        Args:
+            task: the caller.
+            new: the call, with the task's next key. A step may get another key in the result.
+            signature: the types of its arguments, if they are known.
+            note: its context, and whether it is cleanup. None if it has nothing to note.
+            declared: the ``after_repair`` option of its step.
+        """
         branch = self._branches[task.path]
+        matching = self._matching
         note = note or CallNote()
         new = evolve(new, context=note.context, is_handling=note.is_handling)
+
+        # 1. Take the operator's decision about this call, if there is one.
         decision = self._decisions.pop((self._scheduler.info.run_id, self._name_of(new)), None)
         if decision and decision.is_for_remaining:
-            self._matching.for_remaining[new.kind] = decision
+            matching.for_remaining[new.kind] = decision
+
+        # 2. Find the earlier call. Only this part may differ in a replay, because the other parts
+        # build the state from which the run continues afterwards.
         if recorded := self._recorded_note(new):
-            call = self._matching.left.get(recorded.earlier)
+            earlier = matching.left.get(recorded.earlier)  # the number is -1 if nothing matched
             likeness = recorded.likeness
         else:
-            call, likeness = self._choose(branch, new, signature, decision, declared)
-        key = new.key if new.is_message else self._key_for(task, new.key, call)
-        standing = decision or self._matching.for_remaining.get(new.kind)
-        may_rerun = declared == "rerun" or (standing is not None and not standing.reuses)
-        chosen = call if likeness is Likeness.CHOSEN else None
-        self._matching.note_call(branch.place, new, chosen, is_rerun=may_rerun and call is None)
-        self._matching.take(branch.place, call)
-        if call is None:
-            return Claim(key, None if note == CallNote() else note)
+            earlier, likeness = self._choose(branch, new, signature, decision, declared)
+        key = new.key if new.is_message else self._key_for(task, new.key, earlier)
+
+        # 3. Advance the task's cursor. ``check_end`` lets each unmatched rerun account for one
+        # finished call that the retry has not made.
+        applicable = decision or matching.for_remaining.get(new.kind)
+        may_rerun = declared == "rerun" or (applicable is not None and not applicable.reuses)
+        chosen = earlier if likeness is Likeness.CHOSEN else None
+        matching.note_call(branch.place, new, chosen, is_rerun=may_rerun and earlier is None)
+        matching.take(branch.place, earlier)
+        if earlier is None:
+            return Claim(key, None if note == CallNote() else note)  # an empty note is not stored
+
+        # 4. Apply the match. Reseeding comes first, because a repair notes the generator's state.
         if likeness is Likeness.CHOSEN:
-            self._reseed(branch, key)
-            if (other := self._branches.get(call.key[0], branch)) is not branch:
-                self._reseed(other, key)
-        if call.outcome is None and not call.is_handling:
-            self._begin_repair(branch, call)
-        if call.outcome is not None and likeness is not Likeness.CHANGED:
-            self._report_reuse(key, call, is_intended=bool(declared or standing))
-        note = evolve(note, earlier=call.number, likeness=likeness)
-        return Claim(key, note, None if likeness is Likeness.CHANGED else call)
+            self._reseed_both_callers(branch, earlier, key)
+        takes_over_work = likeness is not Likeness.CHANGED
+        if earlier.outcome is None:
+            if not earlier.is_handling:  # repeated cleanup does not begin a repair
+                self._begin_repair(branch, earlier)
+        elif takes_over_work:
+            self._report_reuse(key, earlier, is_intended=bool(declared or applicable))
+        note = evolve(note, earlier=earlier.number, likeness=likeness)
+        return Claim(key, note, earlier if takes_over_work else None)
 
     def _report_reuse(self, key: StepKey, call: EarlierCall, *, is_intended: bool) -> None:
-        """Log the first reused call of each step, and its first undecided closing call."""
+        """Log the first reused call of each step, and its first undecided closing call.
+
+        A *closing* call, such as a final report, first ran without the repaired work. The reuse
+        ``is_intended`` if an operator's decision or the step's ``after_repair`` covers it.
+        """
         may_be_outdated = call.role is CallRole.CLOSING and not is_intended
-        if (key[1], may_be_outdated) in self._warned:
+        _, name, _ = key
+        if (name, may_be_outdated) in self._warned:
             return
-        self._warned.add((key[1], may_be_outdated))
+        self._warned.add((name, may_be_outdated))
         if may_be_outdated:
             self._warn(
                 "the retry does not run %s, which had finished, although it ran without the"
@@ -224,46 +286,70 @@ class EarlierCalls:
                 question_about_end(f"calls of {steps:.500}"),
             )
 
+    def _reseed_both_callers(self, branch: _Branch, earlier: EarlierCall, key: StepKey) -> None:
+        """Reseed the task that reuses a call, and the task that made that call in the origin."""
+        self._reseed(branch, key)
+        earlier_path, _, _ = earlier.key
+        earlier_caller = self._branches.get(earlier_path, branch)
+        if earlier_caller is not branch:
+            self._reseed(earlier_caller, key)
+
     def _reseed(self, branch: _Branch, key: StepKey) -> None:
-        """A call with other values was reused. It may have had the random values that this task
-        would draw next.
+        """Give a task a new seed permanently, after a call with other values was reused.
+
+        That call may have had the random values that this task would draw next.
         """
         generator = branch.random()
-        self._states[:] = [each for each in self._states if each[0] is not generator]
+        # Drop its saved state, or the next ``begin`` would undo the new seed.
+        self._states[:] = [(each, state) for each, state in self._states if each is not generator]
         generator.seed(f"{self._scheduler.info.run_id}/{branch.path}/{describe_key(key)}")
 
     def _begin_repair(self, branch: _Branch, failed: EarlierCall) -> None:
-        """The error may have ended the task's spawners too."""
+        """Begin a repair in a task and in its ancestors, which the error may have ended too."""
         for each in branch.lineage:
             each.place.is_repairing = True
             each.place.failed = failed
             each.note_state()
+            # A seed from ``_draw_afresh`` is temporary, so note the state that will be restored.
             for generator, state in self._states:
                 if generator is each.random():
                     each.drawn = hash(state)
 
     def _recorded_note(self, new: EarlierCall) -> CallNote | None:
-        """None unless this is a replay. A message may also have been recorded later."""
+        """In a replay, consume and return the note that was recorded for this call.
+
+        The note is empty if the call had none. Returns None if the call must be matched by the
+        rule: this is not a replay, or the call is a message that a later activation has recorded.
+        """
         if self._notes is None:
             self._notes = {}
-            for each in self._scheduler.recorded or ():
-                if isinstance(each, ScheduleStep | Send):
-                    key = each.key if isinstance(each, Send) else each.step[:2]
-                    self._notes.setdefault(key, deque()).append(each.note)
-        notes = self._notes.get(new.key if new.is_message else new.key[:2])
-        if notes or (self._scheduler.recorded is not None and not new.is_message):
-            return (notes.popleft() if notes else None) or CallNote()
-        return None
+            for command in self._scheduler.recorded or ():
+                if isinstance(command, ScheduleStep | Send):
+                    # A step's occurrence depends on the match (``_key_for``). So steps are indexed
+                    # only by (path, name), and take their notes in order.
+                    key = command.key if isinstance(command, Send) else command.step[:2]
+                    self._notes.setdefault(key, deque()).append(command.note)
+        path, name, _ = new.key
+        notes = self._notes.get(new.key if new.is_message else (path, name))
+        if notes:
+            return notes.popleft() or CallNote()
+        is_replay = self._scheduler.recorded is not None
+        return CallNote() if is_replay and not new.is_message else None
 
     def _key_for(self, task: Task, key: StepKey, call: EarlierCall | None) -> StepKey:
         """The key of the resumed step if it is in this task, or else the next unreserved key."""
-        path, name, count = key
+        path, name, proposed = key
+        occurrence = proposed
         if call and call.key in self._reserved and call.key[0] == path:
             key = call.key
+            _, _, occurrence = key
         else:
             while key in self._reserved:
-                key = path, name, key[2] + 1
-        task.keys[name] = max(count, key[2] + 1)
+                occurrence += 1
+                key = path, name, occurrence
+        # Set the task's next occurrence. If a step with a lower occurrence was resumed, the
+        # proposed key is still free.
+        task.keys[name] = max(proposed, occurrence + 1)
         return key
 
     def _choose(
@@ -274,54 +360,69 @@ class EarlierCalls:
         decision: CallDecided | None,
         declared: AfterRepair | None,
     ) -> tuple[EarlierCall | None, Likeness]:
-        """Match a call that has no recorded note. An unresolved doubt is left in ``doubt``."""
+        """Match a call that has no recorded note, and return the earlier call and its likeness.
+
+        Without an earlier call, the likeness has no meaning. The first doubt that no decision or
+        declaration resolves is stored in ``doubt``.
+        """
         place = branch.place
         matching = self._matching
-        known = Evidence(
+        evidence = Evidence(
             self._equal_to(new, signature),
             has_drawn=self._has_drawn(branch, new),
             declared=declared,
         )
-        verdict = matching.judge(place, new, known)
-        if isinstance(verdict, EarlierCall) and verdict.has_work and verdict in known.equal:
-            if not verdict.is_known and new.context:
-                verdict = Doubt("its history has neither contexts nor captured data", verdict)
-            elif not verdict.is_reused and verdict.key[0] != new.key[0]:
-                verdict = Doubt("another branch has recorded its checkpoints", None)
+        verdict = matching.judge(place, new, evidence)
+        if isinstance(verdict, EarlierCall) and verdict.has_work and verdict in evidence.equal:
+            verdict = _obstacle_to_reuse(verdict, new) or verdict
         if not isinstance(verdict, Doubt):
-            return verdict, Likeness.EQUAL if verdict in known.equal else Likeness.CHANGED
-        resolved = matching.resolve(place, new, known, verdict, decision)
+            return verdict, Likeness.EQUAL if verdict in evidence.equal else Likeness.CHANGED
+        resolved = matching.resolve(place, new, evidence, verdict, decision)
+        if resolved is not None:
+            return resolved
         # Older versions did not ask about batches, and a replay must send what they have sent.
         was_sent = verdict.is_batch and self._scheduler.recorded is not None
-        if resolved is None and self.doubt is None and not was_sent:
+        if self.doubt is None and not was_sent:
             lines = explanation(new, verdict, matching, place, signature.names if signature else ())
             self.doubt = _undecided(self._name_of(new), lines, verdict)
-        return resolved or (None, Likeness.EQUAL)
+        return None, Likeness.EQUAL
 
     def _name_of(self, new: EarlierCall) -> str:
-        """The key that the call gets as a new call."""
-        path, name, count = new.key
-        while not new.is_message and (path, name, count) in self._reserved:
-            count += 1
-        return describe_key((path, name, count))
+        """The name of a call in questions and decisions: the key that it gets without a match."""
+        path, name, occurrence = new.key
+        while not new.is_message and (path, name, occurrence) in self._reserved:
+            occurrence += 1
+        return describe_key((path, name, occurrence))
 
     def _has_drawn(self, branch: _Branch, new: EarlierCall) -> bool:
-        """An earlier retry may have moved a call, with this task's values, to another task."""
-        fresh = [generator for generator, _ in self._states]
+        """True if a repair in this task or an ancestor has drawn a random value that an earlier
+        call may have used.
+        """
+        reseeded = [generator for generator, _ in self._states]
         matching = self._matching
-        return any(
-            each.place.failed is not None
-            and each.random() not in fresh
-            and each.drawn != hash(each.random().getstate())
-            and (
-                any(map(matching.has_calls_below, (each.place.path, each.path)))
-                or matching.has_value_of_another(new, each.place.failed)
-            )
-            for each in branch.lineage
-        )
+        for each in branch.lineage:
+            failed = each.place.failed
+            if failed is None:
+                continue  # it is not repairing a failed call
+            generator = each.random()
+            if generator in reseeded:
+                continue  # its values differ from the origin's
+            if each.drawn == hash(generator.getstate()):
+                continue  # it has drawn nothing during the repair
+            # In the origin, the value may have gone to one of the task's remaining calls.
+            if matching.has_calls_below(each.place.path) or matching.has_calls_below(each.path):
+                return True
+            # An earlier retry may have moved a call, with this task's values, to another task.
+            if matching.has_value_of_another(new, failed):
+                return True
+        return False
 
     def _equal_to(self, new: EarlierCall, signature: Signature | None) -> list[EarlierCall]:
-        """The unmatched calls with the same name, arguments, context and target."""
+        """Return the unmatched calls with the same name, arguments, context and target.
+
+        Arguments are compared by their *meaning*, a normalized encoding. That needs the signature,
+        so the earlier calls of a step are indexed when the retry first calls that step.
+        """
         level = self._scheduler.level
         if (by_meaning := self._by_meaning.get(new.kind)) is None:
             by_meaning = self._by_meaning[new.kind] = {}
@@ -331,23 +432,47 @@ class EarlierCalls:
         if not by_meaning:
             return []
         meaning = meaning_of(new.arguments, signature, level)
-        found = by_meaning.get(meaning + _context_of(new), [])
-        found[:] = [call for call in found if call.number in self._matching.left]
+        unmatched = self._matching.left
+        equal = by_meaning.get(meaning + _context_of(new), [])
+        # This also removes the matched calls from the index.
+        equal[:] = [call for call in equal if call.number in unmatched]
         if new.context:
-            found = found + [call for call in by_meaning.get(meaning, ()) if not call.is_known]
-        left = self._matching.left
-        return [x for x in found if x.number in left and new.target in (x.target, ANY_TARGET)]
+            # Older histories have no contexts, so their calls may be equal too. ``+=`` would add
+            # them to the index.
+            equal = equal + [call for call in by_meaning.get(meaning, ()) if not call.is_known]
+        # A child whose id is generated has ``ANY_TARGET``.
+        return [
+            call
+            for call in equal
+            if call.number in unmatched and new.target in (call.target, ANY_TARGET)
+        ]
+
+
+def _obstacle_to_reuse(earlier: EarlierCall, new: EarlierCall) -> Doubt | None:
+    """Return a doubt if a new call cannot safely take over the work of an equal earlier call."""
+    if new.context and not earlier.is_known:
+        return Doubt("its history has neither contexts nor captured data", earlier)
+    earlier_path, _, _ = earlier.key
+    new_path, _, _ = new.key
+    has_only_checkpoints = not earlier.is_reused
+    if has_only_checkpoints and earlier_path != new_path:
+        # Checkpoints belong to a key, and a task cannot take the key of another task.
+        return Doubt("another branch has recorded its checkpoints", None)
+    return None
 
 
 def _context_of(call: EarlierCall) -> bytes:
+    """The encoded ``fa.context`` of a call. A message carries it inside its arguments."""
     return encode_context(context_of(call.arguments)) if call.is_message else call.context
 
 
 def _resumes_step(call: EarlierCall) -> bool:
+    """True for an unfinished step whose first idempotency key the retry must use again."""
     return bool(call.first_key) and call.outcome is None and not call.is_message
 
 
 def _undecided(name: str, lines: Iterable[str], doubt: Doubt) -> UndecidedCall:
+    """Build the question for the operator, with and without the ``lines`` that show values."""
     rival = describe_key(doubt.rival.key) if doubt.rival else None
     values = "".join(f"\n{line}" for line in lines)
     return UndecidedCall(question(name, doubt.why, rival, values), question(name, doubt.why, rival))

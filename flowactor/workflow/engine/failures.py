@@ -103,17 +103,17 @@ def encode_failure(
         level: the level of the group that records the failure (see ``machine.level``).
     """
     errors = _leaves(error) if level >= TRACEBACKS else (error,)
-    final = any(
+    is_permanent = any(
         (isinstance(item, CallerError) and not item.may_be_temporary)
         or isinstance(item, NonRetryableError)
         or matches(item, non_retryable)
         for item in errors
     )
     try:
-        return _Encoder(level).failure(error, retryable=not final)
+        return _Encoder(level).failure(error, retryable=not is_permanent)
     except Exception:  # noqa: BLE001  # its class fails when it is asked for notes or arguments
         message = shortened(_message(error), TEXT_BYTES_MAX)
-        return Failure(_qualified(type(error)), message, retryable=not final)
+        return Failure(_qualified(type(error)), message, retryable=not is_permanent)
 
 
 def _leaves(error: BaseException) -> Iterator[BaseException]:
@@ -184,7 +184,10 @@ def checked_failure(failure: Failure) -> Exception:
 
 
 def _decode_if_small(plain: tuple[Any, ...]) -> Exception:
-    """Each group holds its members as bytes, so nested groups are copied once for each level."""
+    """Decode a failure, unless its estimated memory or its nesting exceeds the limits.
+
+    Each group holds its members as bytes, so nested groups are copied once for each level.
+    """
     failure: Failure = records.from_plain(plain)  # as a tuple, its size sets the limit of work
     waiting = [(failure, 0)]
     size = 0
@@ -280,15 +283,18 @@ class _Encoder:
     """
 
     def __init__(self, level: int) -> None:
-        self._left = FAILURE_BYTES_MAX
+        self._left = FAILURE_BYTES_MAX  # the remaining bytes, which can become negative
         self._level: Final = level
         self._keeps_tracebacks: Final = level >= TRACEBACKS
+        # Attributes are read without the class's code, and one bad field does not drop the others.
         self._is_faithful: Final = level_in_effect(level) >= FAITHFUL_VALUES
+        # The details may include ``__restore__``.
         self._restores: Final = level_in_effect(level) >= LIBRARY_ERRORS
         self._enclosing: Final[list[BaseException]] = []  # whose fields are being encoded
         self._markers_left = nested_errors.ERRORS_MAX
 
     def failure(self, error: BaseException, *, retryable: bool, depth: int = 0) -> Failure:
+        """Encode one error. ``depth`` counts the causes and groups that lead to it."""
         error_type = _qualified(type(error))
         cause = error.__cause__
         was_handled = self._keeps_tracebacks and cause is None and not error.__suppress_context__
@@ -297,6 +303,7 @@ class _Encoder:
         self._left -= len(error_type) + _HEAD_BYTES
         if CALL.is_request:
             note_sent(type(error))
+        # Each part uses up space, so the order of these arguments is their priority.
         return Failure(
             error_type=error_type,
             message=self._text(_message(error)),
@@ -330,27 +337,29 @@ class _Encoder:
             yield self._text(str(note))
 
     def _details(self, error: BaseException, depth: int) -> bytes:
-        found = _all_fields(error) if self._is_faithful else _fields(error, self._level)
-        fields = {name: value for name, value in found.items() if not name.startswith("__")}
+        """Encode the attributes of an error as ``Failure.details``."""
+        attributes = _all_fields(error) if self._is_faithful else _fields(error, self._level)
+        original = {name: value for name, value in attributes.items() if not name.startswith("__")}
+        # Groups and attrs classes get their ``args`` back from their members or fields.
         is_group = isinstance(error, BaseExceptionGroup)
-        if not (is_group or attrs.has(type(error))) and (args := self._args(error)) != [
-            _message(error)
-        ]:
-            fields[_ARGS] = args
+        if not (is_group or attrs.has(type(error))):
+            args = self._args(error)
+            if args != [_message(error)]:  # the decoder's default
+                original[_ARGS] = args
         fit = failure_fields.fitting if self._is_faithful else failure_fields.fitting_or_none
-        restore = self._library_parts(error, fields) if self._restores else {}
-        given = fields
-        (fields, size) = fit(fields, max(0, self._left), self._level)
+        restore = self._library_parts(error, original) if self._restores else {}
+        fields, size = fit(original, max(0, self._left), self._level)
+        may_be_reduced = fields is not original
         self._left -= size
-        if self._restores and (lost := _not_stored(given, fields)):
+        if self._restores and (lost := _not_stored(original, fields)):
             restore["lost"] = lost
             self._left -= sum(len(name) + len(text) for name, text in lost.items())
-        if given is not fields and level_in_effect(self._level) >= WRAPPED_ERRORS:
-            restore |= self._shown(_message(error), given, fields)
+        if may_be_reduced and level_in_effect(self._level) >= WRAPPED_ERRORS:
+            restore |= self._shown(_message(error), original, fields)
         if level_in_effect(self._level) >= NESTED_ERRORS:
             restore |= self._built_in(error)
-            if given is not fields:
-                restore |= self._nested(error, given)
+            if may_be_reduced:
+                restore |= self._nested(error, original)
         if restore:
             fields = {**fields, _RESTORE: restore}
         if isinstance(error, BaseExceptionGroup):
@@ -360,40 +369,52 @@ class _Encoder:
         return payloads.encode_exact(fields, None, "fields", level=self._level)
 
     def _built_in(self, error: BaseException) -> dict[str, Any]:
-        """A subclass with its own constructor is rebuilt without the constructor of its base."""
+        """Return the ``built-in`` part of ``__restore__``, if it is needed and fits.
+
+        Only a class with its own ``__init__`` needs it, because such a class is rebuilt without
+        calling the constructor of its built-in base.
+        """
         if not isinstance(type(error).__init__, types.FunctionType):
             return {}
         values = {name: slot.__get__(error) for name, slot in _built_in_slots(error).items()}
-        found = {name: value for name, value in values.items() if value is not None}
-        if not found or (size := failure_fields.size_of(found, self._level)) > self._left:
+        assigned = {name: value for name, value in values.items() if value is not None}
+        if not assigned or (size := failure_fields.size_of(assigned, self._level)) > self._left:
             return {}
         self._left -= int(size)
-        return {"built-in": found}
+        return {"built-in": assigned}
 
     def _nested(self, error: BaseException, given: dict[str, Any]) -> dict[str, Any]:
-        """The second form of fields (``nested_errors``). Each gets half of the space at most."""
+        """Return the ``nested`` part of ``__restore__``: the fields that contain exceptions or lazy
+        strings. Each field gets at most half of the remaining space.
+        """
         if len(self._enclosing) >= nested_errors.NESTING_MAX:
             return {}
         self._enclosing.append(error)
         fields = dict(given)
-        found = {}
+        stored = {}
         if (message := nested_errors.django_message(error)) is not None:
             fields["message"] = message
         for name, value in fields.items():
-            left = self._left
-            self._left = room = left // 2
+            # The markers draw on a temporary budget. The field is charged below, if it is stored.
+            left_before = self._left
+            self._left = room = left_before // 2
             marked = nested_errors.with_markers(value, partial(self._marker, name))
-            self._left = left
+            self._left = left_before
             if marked is not given[name] and room > 0:
                 fitted, size = failure_fields.fitting({name: marked}, room, self._level)
+                # Another type means that the field was dropped or replaced with a description.
                 if type(fitted.get(name)) is type(marked):
-                    found[name] = fitted[name]
+                    stored[name] = fitted[name]
                     self._left -= size
         self._enclosing.pop()
-        return {"nested": found} if found else {}
+        return {"nested": stored} if stored else {}
 
     def _marker(self, field: str, error: Exception) -> list[Any] | None:
-        """An error inside a field, without its traceback and causes. Empty for the owner itself."""
+        """Encode an error inside a field, without its traceback and causes.
+
+        An empty list stands for the error that has the field. None means that the error is not
+        stored, for example because it would form a cycle or exceed a limit.
+        """
         if error is self._enclosing[-1] and field != _ARGS:
             return []
         is_enclosing = any(error is each for each in self._enclosing)
@@ -409,6 +430,8 @@ class _Encoder:
         return None
 
     def _shown(self, message: str, given: dict[str, Any], stored: dict[str, Any]) -> dict[str, Any]:
+        """Return the ``shown`` part of ``__restore__``, if it is needed and fits."""
+
         def in_message(text: str) -> str | None:
             text = _ADDRESS.sub("", text)
             return shortened(text, TEXT_BYTES_MAX) if text in message else None
@@ -487,6 +510,7 @@ def _validation_error(restore: dict[str, Any]) -> Exception:
 
 
 def _restore_fields(cls: type, fields: dict[str, Any], restore: dict[str, Any]) -> None:
+    """Apply the ``lost``, ``shown`` and ``http`` parts of ``__restore__`` to ``fields``."""
     for name, description in restore.get("lost", {}).items():
         fields[name] = library_errors.NotStored(f"{cls.__name__}.{name}", description)
     if has_level(WRAPPED_ERRORS):
@@ -621,7 +645,9 @@ def _restore_parts(error: Exception, message: str, restore: dict[str, Any], nest
         else:
             set_attributes(error, {field: value})
 
-    for name, marked in nested.items() if nesting < nested_errors.NESTING_MAX else ():
+    if nesting >= nested_errors.NESTING_MAX:
+        return
+    for name, marked in nested.items():
         before = error.args if name == _ARGS else _all_fields(error).get(name)
         had_message = not CALL.source and _message(error) == message
         with suppress(TypeError, ValueError):  # a marker was too large, and is only a description
@@ -674,6 +700,9 @@ def _instance(
     fields: dict[str, Any],
     decode: Callable[[Failure], Exception],
 ) -> Exception:
+    """Rebuild an exception through its class's ``__new__`` or built-in constructor. This removes
+    entries from ``fields``, and may raise any error.
+    """
     if issubclass(cls, ExceptionGroup):
         members = [decode(records.decode(member)) for member in fields.pop(MEMBERS)]
         return _with_fields(ExceptionGroup.__new__(cls, message, members), fields)

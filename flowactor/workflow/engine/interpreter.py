@@ -16,7 +16,8 @@ runs are open.
 the node that drives the run, and a *standby* replays it on another node. A *fork* is a new run that
 begins with a part of the history of its *origin*. A *parked* run waits for an operator or for other
 code. A run keeps the *level* (the version of the rules) at which it started, so any change that
-workflow code can observe needs a check of the level.
+workflow code can observe needs a check of the level. A *turn* of an activation normally delivers
+one event. ``loop_turns`` counts something smaller: how often the scheduler has resumed a task.
 
 **Rejected alternatives.**
 
@@ -213,7 +214,7 @@ class Interpreter:
         self.live = False
         self._strict: Final = strict
         self._call_user_code = call_user_code
-        self._events: list[RunEvent] = []
+        self._events: list[RunEvent] = []  # left undelivered by a full activation
         self._unread: list[RunEvent] = []  # messages that came after continue_as_new
         # Coroutines and the scheduler refer to each other, but not to the interpreter. The
         # interpreter is therefore collected first and can close them in order (see __del__).
@@ -222,9 +223,10 @@ class Interpreter:
         self._scheduler.is_job = definition.is_job
         self._scheduler.is_task = definition.is_task
         self._root: Final = RunTasks(self._scheduler)
-        self._instance: Any = None
+        self._instance: Any = None  # the workflow object, once the start has created it
         self._earlier_signals: tuple[str, ...] = ()  # see ``RunStarted``
         self._updates: RunUpdates | None = None  # most runs have none
+        # How often each signal id has arrived. Created on first use.
         self._signal_ids: Counter[str] | None = None
         self._signals = 0  # how many the code has handled or dropped
         self._decisions: list[CallDecided] = []  # of the current activation
@@ -299,7 +301,9 @@ class Interpreter:
     def _begin(
         self, now_ns: int, events: Sequence[RunEvent], recorded: Sequence[Command] | None
     ) -> None:
-        """Decisions and the fork point also apply to the events before them."""
+        """Start an activation, and look ahead for an operator's decisions and for the fork point.
+        Both also apply to the events before them.
+        """
         scheduler = self._scheduler
         decisions = []
         is_forking = False
@@ -308,10 +312,11 @@ class Interpreter:
             if type(event) is CallDecided:
                 decisions.append(event)
             elif type(event) is Forked:
-                self._inherited = event.replayed and event.replayed + len(self._events)
+                self._inherited = event.replayed + len(self._events) if event.replayed else 0
                 is_forking = True
         self._decisions = decisions
         if isinstance(scheduler.earlier, EarlierCalls):
+            # At a fork point, ``_expect`` passes the decisions on with the new fork's calls.
             scheduler.earlier.begin(() if is_forking else decisions)
 
     def _conclude(self, work: "_Work") -> Activation:
@@ -330,12 +335,15 @@ class Interpreter:
         self.unfinished = work.stop is _FULL and not self._root.done
         unread_from = None
         if self._root.done:
+            # If signals are left, the caller must repeat the activation (see ``activate``).
+            # Continue-as-new carries them over instead.
             if not self._continuation() and any(
                 isinstance(e, SignalReceived) for e in self._events
             ):
                 unread_from = work.turns - 1
             self._end()
             if isinstance(scheduler.earlier, EarlierCalls) and work.recorded is None:
+                # A retry needs an operator's consent to succeed if it has left out finished work.
                 has_succeeded = isinstance(scheduler.commands[-1], CompleteRun | ContinueAsNew)
                 if has_succeeded and unread_from is None:
                     scheduler.earlier.check_end()
@@ -499,8 +507,10 @@ class Interpreter:
         try:
             while not root.done and (work.stop is _PAUSED or self._deliver_next(work)):
                 work.stop = scheduler.settle()
+                # The common case: nothing is left to do before the next event.
                 if work.stop is _IDLE and not self._unread and not self._updates:
                     continue
+                # Releasing signals and cancelling update handlers can both wake tasks again.
                 if self._unread and (work.stop is _IDLE or root.done) and self._release(work):
                     work.stop = scheduler.settle()
                 if work.stop is _IDLE and self._updates and self._updates.cancel_unfinished():
@@ -510,7 +520,7 @@ class Interpreter:
                 if work.stop is StopReason.LOOPING:
                     root.end_loop(scheduler.first, scheduler.loop_turns)
                 elif work.stop is not _IDLE:
-                    return
+                    return  # the activation is full, or this slice of it has ended
             if work.loop_turns and not root.done:
                 root.end_loop(None, work.loop_turns)  # the loop has been fixed since
         except Exception:
@@ -533,19 +543,21 @@ class Interpreter:
 
     def _deliver_next(self, work: "_Work") -> bool:
         """Deliver the events of the next turn. Returns False if none is left."""
-        resumes = self.unfinished and not work.turns  # the previous activation
-        if not resumes and work.turns != work.last_turn:
-            if (event := next(work.events, None)) is None:
-                return False
-            events = [event]
-        else:
-            # The last turn takes all remaining events. Code that resumes after a full activation
-            # takes one event, or none in older runs.
-            waits_first = resumes and self._scheduler.level < EVENTS_REACH_BUSY_CODE
-            count = None if work.turns == work.last_turn else int(not waits_first)
-            events = list(islice(work.events, count))
+        # After a full activation, the first turn takes place even without an event.
+        resumes = self.unfinished and not work.turns
+        if work.turns == work.last_turn:
+            events = list(work.events)
             if not events and not resumes:
                 return False
+        elif resumes:
+            # In older runs, the interrupted code continues before it gets another event.
+            count = 1 if self._scheduler.level >= EVENTS_REACH_BUSY_CODE else 0
+            events = list(islice(work.events, count))
+        else:
+            event = next(work.events, None)
+            if event is None:
+                return False
+            events = [event]
         work.turns += 1
         for event in events:
             self._deliver(event, work)
@@ -556,7 +568,8 @@ class Interpreter:
 
     def _deliver(self, event: RunEvent, work: "_Work") -> None:
         scheduler = self._scheduler
-        scheduler.events += type(event) is not CallDecided
+        if type(event) is not CallDecided:  # the workflow code never sees a decision
+            scheduler.events += 1
         if self._inherited or scheduler.earlier or scheduler.is_inherited:
             scheduler.is_inherited = self._is_inherited(event)
         match event:
@@ -616,8 +629,10 @@ class Interpreter:
         if calls and calls[0].is_checked:
             scheduler.earlier = EarlierCalls(calls, scheduler, warn)
             scheduler.earlier.begin(self._decisions)
+        elif calls:
+            scheduler.earlier = CallsByArguments(calls, scheduler.level, warn)
         else:
-            scheduler.earlier = CallsByArguments(calls, scheduler.level, warn) if calls else None
+            scheduler.earlier = None
 
     def _step_done(self, step: StepKey, outcome: bytes | Failure) -> None:
         pending = self._scheduler.steps.pop(step, None)
@@ -625,11 +640,13 @@ class Interpreter:
             self._scheduler.wake(pending.task, outcome)
 
     def _start(self, event: RunStarted) -> None:
+        """Create the workflow object and spawn the main task."""
         assert self._instance is None, "a run starts once"
         self._scheduler.level, self._scheduler.era = event.level, event.position
         self._scheduler.scheduled = event.scheduled
         self._earlier_signals = event.earlier_signals
         if origin := event.origin:
+            # Until ``Forked``, a fork sees the ids of its origin, so that the history replays.
             code = (self.info.workflow_type, self.info.version)
             info = RunInfo(origin.workflow_id, origin.run_id, *code, origin.started_ns)
             self._scheduler.info, self._scheduler.seed = info, origin.seed
@@ -645,6 +662,7 @@ class Interpreter:
             )
             self._scheduler.values = context_of(event.arguments)
             if event.alert is not None:
+                # This run is a failure handler, and its argument describes the run that failed.
                 args = (failed_run(event.alert),)
                 self._scheduler.values = context_of(event.alert.context)
             self._instance = self.definition.cls()
@@ -686,6 +704,9 @@ class Interpreter:
         self._scheduler.cause = None
 
     def _cause_of(self, event: SignalReceived | UpdateReceived) -> HandlerCause | None:
+        """Identify a message, so that its handler's idempotency keys and random values do not
+        depend on the order in which messages arrive. Returns None in older runs.
+        """
         if self._scheduler.level < STABLE_KEYS:
             return None
         repeat = 0
@@ -763,17 +784,21 @@ class Interpreter:
 
     def _continuation(self) -> ContinueAsNew | None:
         """The last command, if the code has asked to continue, and was not ended otherwise."""
-        asked = self._scheduler.continuation
-        if asked is None or self._root.error is not None or self._scheduler.root.called:
+        requested = self._scheduler.continuation
+        if requested is None or self._root.error is not None or self._scheduler.root.called:
             return None
-        left = sum(isinstance(event, SignalReceived | UpdateReceived) for event in self._events)
-        signals = tuple(sorted(self.definition.signals)) if asked.version else ()
-        return evolve(asked, unread=len(self._unread) + left, signals=signals)
+        undelivered = sum(
+            isinstance(event, SignalReceived | UpdateReceived) for event in self._events
+        )
+        signals = tuple(sorted(self.definition.signals)) if requested.version else ()
+        return evolve(requested, unread=len(self._unread) + undelivered, signals=signals)
 
     def _last_command(self) -> Command:
+        """Return the command that ends a run which does not continue as new."""
         root = self._root
         site = root.site or call_sites.of_function(self.definition.run.function)
         error = root.error
+        # A cancellation has overtaken continue-as-new, so there is no result.
         if error is None and self._scheduler.continuation:
             error = Cancelled()
         if error is None:
@@ -789,7 +814,8 @@ class Interpreter:
         cleanup = cleanup_among(self._scheduler.handling, error)
         if self._scheduler.root.called:
             if isinstance(error, BaseExceptionGroup):
-                error = error.split(Cancelled)[1] or Cancelled()
+                _, other_errors = error.split(Cancelled)
+                error = other_errors or Cancelled()
             if isinstance(error, Cancelled):
                 return RunEndedCancelled(self._scheduler.root.reason, site, cleanup)
         failure = encode_failure(error, level=self._scheduler.level)
@@ -799,7 +825,9 @@ class Interpreter:
 
 
 def _warn_about_retry(scheduler: Scheduler, text: str, *values: str) -> None:
-    """The origin has not logged this, even if it has handled the current event."""
+    """Log a warning even during an inherited event, whose log lines are normally suppressed because
+    the origin has already written them.
+    """
     before = scheduler.is_inherited
     scheduler.is_inherited = False
     logger.warning(text, *values)

@@ -30,10 +30,12 @@ class NotStored:
         self._texts: tuple[str | None, str | None] = (None, None)
 
     def __str__(self) -> str:
-        return repr(self) if self._texts[0] is None else self._texts[0]
+        as_str, _ = self._texts
+        return repr(self) if as_str is None else as_str
 
     def __repr__(self) -> str:
-        return self._texts[1] or f"{self.__description.removesuffix('>')}, not stored>"
+        _, as_repr = self._texts
+        return as_repr or f"{self.__description.removesuffix('>')}, not stored>"
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):  # libraries probe for protocols, and copy makes an empty object
@@ -101,7 +103,8 @@ def http_object(data: dict[str, Any]) -> object:
     module: Any = sys.modules.get(library) if library in (*_HTTPX, "requests") else None
     if module is None:
         return None
-    if "status" not in data:
+    is_request = "status" not in data
+    if is_request:
         if library in _HTTPX:
             return module.Request(data["method"], data["url"])
         prepared = module.PreparedRequest()
@@ -153,7 +156,11 @@ def _shows_input(error: object) -> bool:
 
 
 def validation_error(title: str, entries: list[dict[str, Any]]) -> Exception:
-    """The inverse of ``validation_data``."""
+    """Rebuild a ``ValidationError`` from the result of ``validation_data``.
+
+    An entry gets Pydantic's built-in error type if that reproduces the recorded message. Otherwise
+    it becomes a custom error with that message.
+    """
     core: Any = sys.modules["pydantic_core"]
     build = core.ValidationError.from_exception_data
     lines = []
@@ -163,10 +170,10 @@ def validation_error(title: str, entries: list[dict[str, Any]]) -> Exception:
         line = {**place, "type": core.PydanticCustomError(entry["type"], entry["msg"], context)}
         if context and (cause := _CAUSES.get(entry["type"])) and "error" in context:
             context = {**context, "error": cause(context["error"])}
-        known = {**place, "type": entry["type"], **({"ctx": context} if context else {})}
+        built_in = {**place, "type": entry["type"], **({"ctx": context} if context else {})}
         with suppress(KeyError, TypeError, ValueError):  # the type is one of the program's own
-            if build(title, [known]).errors()[0]["msg"] == entry["msg"]:
-                line = known
+            if build(title, [built_in]).errors()[0]["msg"] == entry["msg"]:
+                line = built_in
         lines.append(line)
     error: Exception = build(title, lines, hide_input=not any("input" in each for each in entries))
     return error

@@ -42,17 +42,21 @@ def next_uses(frame: FrameType, name: str) -> tuple[str, ...]:
     """The operations that the frame applies to the attribute ``name`` that it is reading, each to
     the result of the previous one. Only the result of the last one can reach other code.
     """
-    read, uses, function = _uses_at(frame.f_code, frame.f_lasti)
-    if read != name:
+    attribute, uses, function_name = _uses_at(frame.f_code, frame.f_lasti)
+    if attribute != name:
         return ()
     # Look up the function, because the program may have its own ``len`` or ``bool``.
-    found = frame.f_globals.get(function, frame.f_builtins.get(function))
-    return (*uses, SIZE) if found is len or found is bool else uses
+    callee = frame.f_globals.get(function_name, frame.f_builtins.get(function_name))
+    return (*uses, SIZE) if callee is len or callee is bool else uses
 
 
 @lru_cache(4096)
 def _uses_at(code: CodeType, offset: int) -> tuple[str, tuple[str, ...], str]:
-    """The attribute that is read, its uses, and the global function that gets the last result."""
+    """Analyze the instruction at ``offset``.
+
+    Returns the name of the attribute that it reads, the uses of that attribute, and the name of the
+    global function that gets the last result. A name is empty if there is no such thing.
+    """
     steps = list(dis.get_instructions(code))
     start = bisect_right(steps, offset, key=lambda each: each.offset) - 1
     if not _reads_attribute(steps[start]):
@@ -91,17 +95,19 @@ def _end_of_subscript(steps: Sequence[dis.Instruction], start: int) -> int:
     """If the instructions from ``start`` on compute a key and look it up in the value below it on
     the stack, return the index of the lookup. Otherwise 0.
     """
-    # The number of values on the stack above the collection.
+    if not steps[start].opname.startswith(_PUSHES):
+        return 0
+    # The number of values on the stack above the collection: one key, or two bounds of a slice.
     depth = 0
-    for at in range(start, len(steps) if steps[start].opname.startswith(_PUSHES) else 0):
+    for at in range(start, len(steps)):
         step = steps[at]
-        is_lookup = step.opname == "BINARY_SUBSCR" or (step.opname, step.argrepr) == (
-            "BINARY_OP",
-            "[]",
+        is_lookup = step.opname == "BINARY_SUBSCR" or (
+            step.opname == "BINARY_OP" and step.argrepr == "[]"  # since Python 3.14
         )
         if (is_lookup and depth == 1) or (step.opname == "BINARY_SLICE" and depth == 2):
             return at
         depth += dis.stack_effect(step.opcode, step.arg)
+        # Give up if anything other than a lookup might get hold of the collection.
         if depth < 1 or step.opcode in _JUMPS or step.opname in ("COPY", "SWAP"):
             break
     return 0
@@ -114,8 +120,9 @@ def _function_before(steps: Sequence[dis.Instruction], read: int) -> str:
         if step.opname not in _FILLERS:
             before.append(step)
         if len(before) == 3:
-            is_match = before[1].opname in _VARIABLES and step.opname == "LOAD_GLOBAL"
-            return step.argval if is_match else ""
+            _attribute, variable, function = before
+            is_match = variable.opname in _VARIABLES and function.opname == "LOAD_GLOBAL"
+            return function.argval if is_match else ""
         if step.is_jump_target:
             break
     return ""

@@ -101,6 +101,7 @@ class RunOutbox:
     def __init__(self, scheduler: "Scheduler") -> None:
         self.ends: Final[dict[tuple[str, str], SentMessage]] = {}
         self._scheduler: Final = scheduler
+        # The messages whose answer or reply is still expected.
         self._sent: Final[dict[StepKey, SentMessage]] = {}
         self._unanswered = 0
         self._blocked_senders: Final[dict[Task, None]] = {}

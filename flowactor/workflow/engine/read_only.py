@@ -83,7 +83,8 @@ class _Shared:
         """Undo a change. Returns False if there was none."""
         value = self._value
         before = self._before
-        if type(value) not in _MUTABLE:  # a new attribute may be a cache
+        if type(value) not in _MUTABLE:
+            # New attributes stay, because they may be caches. ``self`` stands for a deleted value.
             now = _public_fields(value)
             changed = {name: x for name, x in before.items() if now.get(name, self) is not x}
             set_attributes(value, changed)
@@ -91,7 +92,8 @@ class _Shared:
         if _equal(value, before):
             return False
         value.clear()
-        (value.extend if type(value) in (list, deque) else value.update)(before)
+        refill = value.extend if type(value) in (list, deque) else value.update
+        refill(before)
         return True
 
 
@@ -112,7 +114,9 @@ class _Copies:
 
     def __init__(self, instance: Any, view: Any) -> None:
         self._instance: Final = instance
+        # The run's real attributes that have not been copied into the view yet.
         self._unread: Final = fields_of(instance)
+        # The memo of ``deepcopy``: each copy by the id of its original. A constant maps to itself.
         self._memo: Final[dict[int, Any]] = {id(instance): view}
         self._constants: Final = ConstantFinder(type(instance))
         self.shared: Final[dict[int, _Shared]] = {}
@@ -145,9 +149,12 @@ class _Copies:
         kind = type(value)
         if use == SIZE and kind in _COLLECTIONS:
             return value
-        if (use in (ITEM, CONTAINS) and kind in _COLLECTIONS) or (use == GET and kind in _MAPPINGS):
+        is_lookup = use in (ITEM, CONTAINS) and kind in _COLLECTIONS
+        is_get = use == GET and kind in _MAPPINGS
+        if is_lookup or is_get:
             return _Lookup(value, partial(self.part, name), uses[1:])
-        if use.isidentifier() and use != CONTAINS and _has_plain_attribute(value, use):
+        is_attribute = use.isidentifier() and use != CONTAINS  # "in" looks like a name too
+        if is_attribute and _has_plain_attribute(value, use):
             return SimpleNamespace(**{use: self.part(name, getattr(value, use), uses[1:])})
         return self._copied(name, value)
 
@@ -158,19 +165,21 @@ class _Copies:
         memo = self._memo
         if id(value) in self._given:
             return memo.get(id(value), value)
-        constants, held = self._constants.inside(value)
+        constants, outermost = self._constants.inside(value)
         memo.update(constants)
-        self._guard(name, held, constants)
-        known = len(memo)
+        self._guard(name, outermost, constants)
+        memo_size = len(memo)
         try:
+            # A shallow copy is much faster, and ``deepcopy`` then finds it in the memo.
             if id(value) not in memo and _is_flat(value):
                 memo[id(value)] = value.copy()
             copied = copy.deepcopy(value, memo)
         except Exception:  # noqa: BLE001  # scopes, nurseries and the like are shared
-            while len(memo) > known:
+            while len(memo) > memo_size:
                 memo.popitem()  # another attribute must not get a half-built copy
             return value
         self._given.add(id(value))
+        # A later comparison can reveal a change only if the fresh copy equals its original.
         if copied is not value and _equal(copied, value):
             self.comparable.append((name, copied, value))
         return copied
@@ -178,7 +187,8 @@ class _Copies:
     def _guard(self, name: str, waiting: list[Any], constants: dict[int, Any]) -> None:
         """Remember the content of these constants, and of their public parts."""
         while waiting:
-            if id(value := waiting.pop()) in constants and id(value) not in self.shared:
+            value = waiting.pop()
+            if id(value) in constants and id(value) not in self.shared:
                 shared = self.shared[id(value)] = _Shared(name, value)
                 waiting += shared.parts
 
@@ -191,7 +201,11 @@ class _Copies:
 
 
 class _Lookup:
-    """Performs one lookup in a collection of the run. ``uses`` says how the item is used."""
+    """Performs one lookup in ``real``, a collection of the run.
+
+    ``uses`` says how the item is used next. ``part(value, uses)`` is ``_Copies.part`` for the
+    attribute that is being read, so ``part(value, ())`` returns a full copy.
+    """
 
     def __init__(self, real: Any, part: Any, uses: tuple[str, ...]) -> None:
         self._real = real
@@ -255,6 +269,7 @@ def _kind_of(caller: str) -> str:
 
 
 def _is_flat(value: Any) -> bool:
+    """True for a dict or list of immutable scalars, for which a shallow copy is enough."""
     if type(value) is dict:
         return _ATOMS.issuperset(map(type, value)) and _ATOMS.issuperset(map(type, value.values()))
     return type(value) is list and _ATOMS.issuperset(map(type, value))

@@ -84,14 +84,15 @@ def recorded_result(
     false for a value that a caller has sent.
     """
     scheduler = ACTIVE.scheduler
-    is_exact = scheduler is not None and scheduler.level >= RECORDED_READINGS
-    CALL.is_result = is_exact and is_returned and keeps_type and data.startswith(HEAD)
+    has_readings = scheduler is not None and scheduler.level >= RECORDED_READINGS
+    CALL.is_result = has_readings and is_returned and keeps_type and data.startswith(HEAD)
     try:
         return payloads.decode_payload(data, hint, where, keeps_type=keeps_type)
     except InvalidInput as error:
-        if scheduler is not None and is_exact:
+        if scheduler is not None and has_readings:
             park(scheduler, str(error))
         elif scheduler is not None and scheduler.recorded is not None and not scheduler.unreadable:
+            # An older run is being replayed. It may have seen the same error, so only report it.
             doubt(f"{error}. {KEEP_OLD_CODE}" if keeps_type else str(error))
         raise
     finally:
@@ -104,20 +105,23 @@ def recorded_error(failure: Failure) -> Exception:
     name = failure.error_type
     if scheduler is None or scheduler.level < RECORDED_READINGS:
         return decode_failure(failure)
-    unknown = marked(scheduler, ReadingKind.UNKNOWN_ERROR, name)
-    was_unknown = bool(unknown) and _fingerprint(failure) in unknown.values()
+    # The marks of one class are numbered, and each has the fingerprint of one error.
+    fingerprints = marked(scheduler, ReadingKind.UNKNOWN_ERROR, name)
+    was_unknown = bool(fingerprints) and _fingerprint(failure) in fingerprints.values()
     error = decode_failure(failure, as_unknown=was_unknown)
-    if type(error) is StepFailed and error.error_type == name and not was_unknown:
-        if scheduler.recorded is None:
-            number = str(len(unknown))
-            value = _fingerprint(failure)
-            mark(scheduler, MarkReading(ReadingKind.UNKNOWN_ERROR, name, number, value))
-        elif not _awaits_import(name):
-            park(
-                scheduler,
-                f"the run has received the error {name}, but that class is gone or no longer fits."
-                " If you have renamed or moved it, also keep it available under its earlier name",
-            )
+    is_unknown = type(error) is StepFailed and error.error_type == name
+    if was_unknown or not is_unknown:
+        return error
+    if scheduler.recorded is None:
+        number = str(len(fingerprints))
+        mark(scheduler, MarkReading(ReadingKind.UNKNOWN_ERROR, name, number, _fingerprint(failure)))
+    elif not _awaits_import(name):
+        # There is no mark, so the original run got the real class, and may have caught it by type.
+        park(
+            scheduler,
+            f"the run has received the error {name}, but that class is gone or no longer fits."
+            " If you have renamed or moved it, also keep it available under its earlier name",
+        )
     return error
 
 
@@ -153,6 +157,7 @@ def recorded_arguments(
         return signature.decode(data)
 
     def defaults(names: Sequence[str]) -> dict[str, Any]:
+        """Record the current defaults, or in a replay return the recorded defaults that differ."""
         if scheduler.recorded is None:
             for name in names:
                 if value := _encoded(signature, name, signature.defaults[name]):
@@ -173,7 +178,8 @@ def _encoded(signature: Signature, name: str, default: Any) -> bytes:
 
     A default need not match its type hint, so it is also tried without the hint.
     """
-    for hint in (Any,) if type(default) in _ATOMS else (signature.hints[name], Any):
+    hints = (Any,) if type(default) in _ATOMS else (signature.hints[name], Any)
+    for hint in hints:
         with suppress(InvalidInput):
             return payloads.encode_exact(default, hint, name)
     return b""

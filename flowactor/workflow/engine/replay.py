@@ -85,6 +85,11 @@ def activations(history: Iterable[HistoryRecord]) -> Iterator[Activated]:
 
 
 def _events(advance: Advance, inbox: dict[int, RunEvent], first: int) -> tuple[RunEvent, ...]:
+    """Return the events that an activation consumed, and remove them from ``inbox``.
+
+    ``first`` is the position of the history's first activation, which is not 0 after
+    continue-as-new.
+    """
     events: list[RunEvent] = []
     for item in advance.consumed:
         if not isinstance(item, InboxRef):
@@ -97,8 +102,10 @@ def _events(advance: Advance, inbox: dict[int, RunEvent], first: int) -> tuple[R
             )
     starts = 0
     for event in events:
-        starts += type(event) is RunStarted
-    if starts != (advance.position == first) or (starts and type(events[0]) is not RunStarted):
+        if type(event) is RunStarted:
+            starts += 1
+    expected_starts = 1 if advance.position == first else 0
+    if starts != expected_starts or (starts and type(events[0]) is not RunStarted):
         raise MalformedDataError(
             f"activation {advance.position}: the start event must come first, and only once"
         )

@@ -59,6 +59,7 @@ def explanation(
         yield f"This call has: {values}"
     if rival and differences:
         earlier_values = shown_values(rival) or "no arguments"
+        # The two strings are equal if the difference is in a part that is not shown.
         if earlier_values != values:
             yield f"The earlier call had: {earlier_values}"
         yield f"What differs: {'; '.join(differences)}"
@@ -79,7 +80,9 @@ def explanation(
 
 
 def _batch_advice(new: EarlierCall, rival: EarlierCall | None, matching: Matching) -> str:
-    """Empty unless the call lists items that a finished call has handled."""
+    """Explain what each answer would do to a batch that lists items which are already finished.
+    Returns an empty string for any other call.
+    """
     elements = regrouped_elements(new, rival) if rival else sorted(elements_of(new))
     if not elements:
         return ""
@@ -95,6 +98,7 @@ def _batch_advice(new: EarlierCall, rival: EarlierCall | None, matching: Matchin
         harm += f", and reuse would leave out {_listed(missing, len(missing))}"
     remedy = _BY_HAND
     if rival and elements_of(rival) <= elements_of(new):
+        # The batch has only grown, so the earlier call has handled no item of another batch.
         remedy = "handle the missing items yourself, and then choose reuse"
     return (
         f"If it lists items that must be handled once, neither answer is right: {harm}."
@@ -103,6 +107,7 @@ def _batch_advice(new: EarlierCall, rival: EarlierCall | None, matching: Matchin
 
 
 def _differences(new: EarlierCall, old: EarlierCall, parameters: Sequence[str]) -> Iterator[str]:
+    """Describe each difference in the arguments, the context and the target of two calls."""
     pairs = zip_longest(arguments_in(new), arguments_in(old), fillvalue=_ABSENT)
     for index, (now, before) in enumerate(pairs):
         name = parameters[index] if index < len(parameters) else f"argument {index + 1}"
@@ -129,12 +134,18 @@ def _differences_at(path: str, now: Any, before: Any) -> Iterator[str]:
         for index, pair in enumerate(zip(now, before, strict=True)):
             yield from _differences_at(f"{path}[{index}]", *pair)
     else:
-        texts = ["absent" if value is _ABSENT else repr(value) for value in (now, before)]
-        if max(map(len, texts)) > _SHOWN_CHARACTERS_MAX:
-            first = next(at for at, (x, y) in enumerate(zip_longest(*texts)) if x != y)
-            if first > _LEAD_CHARACTERS:
-                texts = [f"...{text[first - _LEAD_CHARACTERS :]}" for text in texts]
-        yield f"{path} is {_shortened(texts[0])} and was {_shortened(texts[1])}"
+        new_text, old_text = _contrasted(now, before)
+        yield f"{path} is {new_text} and was {old_text}"
+
+
+def _contrasted(now: Any, before: Any) -> list[str]:
+    """Format two values, and shorten them so that their first difference stays visible."""
+    texts = ["absent" if value is _ABSENT else repr(value) for value in (now, before)]
+    if max(map(len, texts)) > _SHOWN_CHARACTERS_MAX:
+        common_length = next(at for at, (x, y) in enumerate(zip_longest(*texts)) if x != y)
+        if common_length > _LEAD_CHARACTERS:
+            texts = [f"...{text[common_length - _LEAD_CHARACTERS :]}" for text in texts]
+    return [_shortened(text) for text in texts]
 
 
 def _listed(texts: Iterable[str], count: int) -> str:

@@ -24,8 +24,8 @@ class RunTasks:
         self._scheduler: Final = scheduler
         self._main: Task | None = None
         self._main_ended = False
-        self._open = 0
-        self._handlers = 0
+        self._open = 0  # top-level tasks that have not ended, including the main task
+        self._handlers = 0  # handler tasks that were ever started
 
     @property
     def done(self) -> bool:
@@ -87,7 +87,7 @@ class RunTasks:
             self._main_ended = True
             return
         root = self._scheduler.root
-        if not root.called:
+        if not root.called:  # the run has not been cancelled yet
             root.called = True
             root.reason = "a signal handler failed"
             self._scheduler.deliver_cancellation(root)

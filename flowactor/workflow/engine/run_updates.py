@@ -80,6 +80,7 @@ def refusal_of(
     try:
         args, kwargs = handler.signature.decode(arguments)
         if handler.signature.defaults:
+            # The validator gets the handler's defaults. None takes the place of ``self``.
             bound = read_signature(handler.function).bind(None, *args, **kwargs)
             bound.apply_defaults()
             args = bound.args[1:]
@@ -106,7 +107,9 @@ class RunUpdates:
         self._scheduler: Final = scheduler
         self._root: Final = root
         self._scope: Final = CancelStatus(scheduler.root)  # handlers cancelled when the run ends
+        # The update id and the definition of each async handler in progress.
         self._running: Final[dict[Task, tuple[str, HandlerDefinition]]] = {}
+        # How many of them run in ``_scope``. The run waits for the others (``is_awaited``).
         self._in_scope = 0
 
     def deliver(self, instance: Any, event: UpdateReceived, recorded: Refusals | None) -> None:
@@ -153,21 +156,27 @@ class RunUpdates:
             return
         scope = self._scheduler.root if handler.is_awaited else self._scope
         site = call_sites.of_function(handler.function)
-        self._running[self._root.start_handler(result, site, self, scope)] = (event.id, handler)
-        self._in_scope += not handler.is_awaited
+        task = self._root.start_handler(result, site, self, scope)
+        self._running[task] = (event.id, handler)
+        if not handler.is_awaited:
+            self._in_scope += 1
 
     def child_finished(self, task: Task, value: Any, error: BaseException | None) -> None:
-        """See ``Parent``."""
+        """Answer an update when the task of its handler ends. The scheduler calls this."""
         update_id, handler = self._running.pop(task)
-        self._in_scope -= not handler.is_awaited
+        if not handler.is_awaited:
+            self._in_scope -= 1
         if isinstance(error, BaseExceptionGroup):
-            error = error.split(Cancelled)[1] or Cancelled()
+            _, other_errors = error.split(Cancelled)
+            error = other_errors or Cancelled()
         if isinstance(error, Cancelled):
             root = self._scheduler.root
-            cancelled = WorkflowCancelled(root.reason or "cancelled")
-            error = cancelled if root.called else AlreadyClosed(_RUN_ENDED)
-            if self._scheduler.continuation and not root.called:
+            if root.called:  # the whole run was cancelled
+                error = WorkflowCancelled(root.reason or "cancelled")
+            elif self._scheduler.continuation:
                 error = WorkflowCancelled("the run continued as new before the handler had ended")
+            else:
+                error = AlreadyClosed(_RUN_ENDED)
         self._answer(update_id, handler, value, error)
         # The error has gone to the update's caller, and must not fail the run.
         self._root.child_finished(task, None, None)

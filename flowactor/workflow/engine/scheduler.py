@@ -164,6 +164,7 @@ class Scheduler:
         kept: stored fields that their classes now lack, and that must not be lost.
         root: the outermost cancel scope.
         task: the task that is running, if any.
+        promises: the state of the run's promises (owned by the module ``promises``).
     """
 
     # Every voter keeps idle runs in memory, so slots save memory for each of them.
@@ -258,15 +259,15 @@ class Scheduler:
         self._turns = 0  # taken by all tasks in this activation
         self._turns_before = 0  # value of _turns at the last event or command
         self._turns_max = LOOP_TURNS_MAX  # turns allowed since then
-        self._pause_at = SLICE_TURNS_MAX
-        self._exits_raised = 0
+        self._pause_at = SLICE_TURNS_MAX  # value of _turns at which ``settle`` pauses next
+        self._exits_raised = 0  # in the task that ``dispose`` is closing
         self.live = False
         self.is_inherited = False
         self.repeated_handlers: int | None = None  # see ``RunTasks.begin_new_handlers``
         self.disposed = False
         self.forgotten = ForgottenAwaits()
-        self._read_only = ""
-        self._command_bytes = 0
+        self._read_only = ""  # see ``reader``
+        self._command_bytes = 0  # estimated size of ``commands``
         # An iterator in this queue is a pass over the conditions. It stays first until it is
         # exhausted, so each task whose condition is true runs before the next one is evaluated.
         self._ready: deque[Task | Iterator[_ConditionWait]] = deque()
@@ -282,7 +283,11 @@ class Scheduler:
         return self.random_of(self.task)
 
     def random_of(self, task: Task | None) -> Random:
-        """The generator of a task, or of code without a task."""
+        """Return the random generator of a task, or of code without a task.
+
+        Each branch of a nursery and each handled message has its own generator, so that its values
+        do not depend on how tasks interleave. All other code uses the generator of the run.
+        """
         cause = (task or self).cause
         if task is not None and self.level >= STABLE_KEYS:
             serves, place = self._place_of(task)
@@ -299,7 +304,11 @@ class Scheduler:
         return self._random
 
     def identity_of(self, task: Task, key: StepKey) -> bytes:
-        """The identity that the command of a call records. Empty if it needs none."""
+        """Return the digest from which a call's idempotency key is derived (``call_identities``).
+
+        It is empty in older runs, and if the run id and the key already identify the call: outside
+        handlers, in a run that has no identity of its own and has not continued as new.
+        """
         cause = task.cause
         if (cause is None and not self.identity and not self.era) or self.level < STABLE_KEYS:
             return b""
@@ -307,8 +316,10 @@ class Scheduler:
         return digest_of(self.identity or self.info.run_id, *self._place_of(task), name, occurrence)
 
     def _place_of(self, task: Task) -> tuple[int | bytes, tuple[int, ...]]:
-        """The message that a task serves, and the part of its path that does not depend on
-        timing.
+        """Locate a task in a way that does not depend on timing.
+
+        Within a handler, this returns the identity of its message and the path below the handler.
+        Otherwise it returns the run's generation and the path below the main task.
         """
         if task.cause is None:
             return self.generation, task.path[len(self.root_path) :]
@@ -351,6 +362,7 @@ class Scheduler:
         while True:
             while self._ready:
                 first = self._ready[0]
+                # A task, the wait of a true condition, or None at the end of a pass.
                 ready = first if isinstance(first, Task) else self._next_true(first)
                 if ready is None:
                     self._ready.popleft()
@@ -359,7 +371,7 @@ class Scheduler:
                     if not isinstance(ready, Task):  # it is evaluated again
                         self._ready.appendleft(iter((ready,)))
                     return StopReason.FULL
-                if ready is first:
+                if ready is first:  # a task leaves the queue, whereas a pass stays
                     self._ready.popleft()
                 task = ready if isinstance(ready, Task) else self._end_wait(ready)
                 if self._turns >= self._pause_at:
@@ -378,6 +390,7 @@ class Scheduler:
                 return _IDLE
 
     def _pause(self) -> StopReason:
+        """End a slice of turns. This is also the moment at which endless loops are detected."""
         if self.loop_turns >= self._turns_max:
             return StopReason.LOOPING
         self._pause_at = self._turns + SLICE_TURNS_MAX
@@ -396,6 +409,7 @@ class Scheduler:
 
     @property
     def full(self) -> bool:
+        """True if this activation has reached its limit of commands or bytes."""
         return (
             len(self.commands) >= ACTIVATION_COMMANDS_MAX
             or self._command_bytes >= ACTIVATION_BYTES_MAX
@@ -426,19 +440,21 @@ class Scheduler:
         note = None
         is_noted = self.level >= CHECKED_RETRIES and self.info.version != ACTOR_VERSION
         if (is_noted or isinstance(earlier, EarlierCalls)) and self.recorded is None:
+            # A message carries its context in its arguments, and the run's context is implied.
             context = NO_CONTEXT if target or task.values == self.values else task.values
             if function is not None and (digest := _captured_by(function)):
                 context = {**context, "": digest}
-            if (is_handling := handled_error() is not None) or context:
+            is_handling = handled_error() is not None
+            if is_handling or context:
                 note = CallNote(encode_context(context) if context else b"", is_handling)
         if isinstance(earlier, EarlierCalls):
-            return earlier.claim(
-                task, EarlierCall(-1, key, arguments, None, target), signature, note, declared
-            )
-        given = None if target == ANY_TARGET else target
-        return Claim(
-            key, note, earlier.claim(key, given, arguments, signature) if earlier else None
-        )
+            # The new call has the form of an earlier call, but no number among them.
+            new = EarlierCall(number=-1, key=key, arguments=arguments, target=target)
+            return earlier.claim(task, new, signature, note, declared)
+        if not earlier:
+            return Claim(key, note, None)
+        explicit_target = None if target == ANY_TARGET else target
+        return Claim(key, note, earlier.claim(key, explicit_target, arguments, signature))
 
     def note_call(self, key: StepKey) -> None:
         """Remember a step or a message if the running task is handling an error."""
@@ -492,6 +508,7 @@ class Scheduler:
                 self.wake(task, error=Cancelled(task.status.why()))
 
     def _resume(self, task: Task) -> None:
+        """Run a task until it waits or ends."""
         error = task.error
         value = task.value
         task.error = task.value = task.wait = None
@@ -500,6 +517,7 @@ class Scheduler:
         body = task.coroutine
         try:
             wait = run(body.send, value) if error is None else run(body.throw, error)
+            # Any other value comes from a foreign await, such as Trio's. Raise an error there.
             while not isinstance(wait, Wait):
                 refusal = awaits.refusal(body, wait, self.level)
                 self._turns += 1
@@ -696,6 +714,7 @@ class Scheduler:
 
     async def condition(self, predicate: Callable[[], object]) -> None:
         task = await self.blocking_task("wait_condition")
+        # If ``count_turn`` has yielded, an event may have made the condition false again.
         while self.read_only(_CONDITION, predicate):
             if not await self.count_turn():
                 return
@@ -808,7 +827,7 @@ def _captured_by(function: object) -> str:
     digests = [data_digest(lambda value=value: value, ()) for value in values]
     # A value with the digest of a bare object has no data that could be compared.
     is_hidden = data_digest(lambda value=object(): value, ()) in digests  # noqa: B008
-    return digest_of(*digests).hex()[:16] + HIDDEN_DATA * is_hidden
+    return digest_of(*digests).hex()[:16] + (HIDDEN_DATA if is_hidden else "")
 
 
 class _TimerWait(Wait):

@@ -57,6 +57,8 @@ class Signature:
     Attributes:
         parameters: set if the arguments are stored with their names; see ``keeping_names``.
         keeps_defaults: a run records the defaults that a call has taken.
+        required: the minimum number of stored arguments. It includes every parameter up to the
+            last one without a default.
 
     Raises:
         ConfigurationError: the function takes ``*args`` or ``**kwargs``, which have no stable
@@ -198,6 +200,7 @@ class Signature:
         return self._as_call(values)
 
     def _values(self, data: bytes, *, strict: bool) -> tuple[Any, ...]:
+        """Decode the arguments into one value for each position. Some may be ``LEFT_OUT``."""
         values = payloads.decode_arguments(
             data, self.hints, self.required, self.where, strict=strict, parameters=self.parameters
         )
@@ -206,6 +209,7 @@ class Signature:
         return values
 
     def _as_call(self, values: tuple[Any, ...]) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """Replace ``LEFT_OUT`` with the defaults, and split the values into args and kwargs."""
         if id(payloads.LEFT_OUT) in map(id, values):  # ``==`` would call classes of users
             values = tuple(
                 self.defaults[name] if value is payloads.LEFT_OUT else value
@@ -218,8 +222,10 @@ class Signature:
         return args, {name: value for name, value in pairs if name in self.keyword_only}
 
     def with_defaults(self, data: bytes, found: Differences) -> bytes | None:
-        """The arguments with all their fields, if decoding them has ``found`` that they lack one
-        with a default factory. A factory such as ``uuid4`` would give each replay another value.
+        """Encode the arguments again with all their fields, or return None to keep ``data``.
+
+        ``found`` says which missing fields the decoder has filled in. They must be stored if they
+        come from a default factory such as ``uuid4``, which would give each replay another value.
         """
         if found.may_have_filled or any(may_vary(default_factory_of(*x)) for x in found.filled):
             with suppress(InvalidInput):  # it no longer fits, or the default cannot be stored
@@ -253,6 +259,7 @@ class Signature:
         return tuple(converted)
 
     def _bound(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Any, ...]:
+        """Validate a call, and return its values in parameter order, up to the last given value."""
         positional = [name for name in self.names if name not in self.keyword_only]
         given = dict(zip(positional, args, strict=False))
         unknown = [name for name in kwargs if name not in self.names or name in given]

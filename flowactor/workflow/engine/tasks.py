@@ -154,10 +154,11 @@ class Task:
         self.context = context
         self.site = site
         self.values = values
-        self.spawned = 0
-        self.random: Random | None = None
-        self.keys: dict[str, int] = {}
-        self.wait: Wait | None = None
+        self.spawned = 0  # how many branches it has started
+        self.random: Random | None = None  # see ``Scheduler.random_of``
+        self.keys: dict[str, int] = {}  # the counts of ``next_key``
+        self.wait: Wait | None = None  # None before it starts, once it is woken, and while it runs
+        # When it resumes, ``error`` is raised in it if that is set. Otherwise it gets ``value``.
         self.value: Any = None
         self.error: BaseException | None = None
         status.tasks[self] = None

@@ -41,12 +41,12 @@ def frames_of(error: BaseException) -> tuple[Frame, ...]:
         passed = list(walk_tb(error.__traceback__))  # a bug of flowactor
     first = next((at for at, (frame, _) in enumerate(passed) if not _is_driver(frame)), 0)
     passed = passed[first:]
-    missing = len(passed) - FRAMES_OUTER_MAX - FRAMES_INNER_MAX
-    if missing <= 0:
+    omitted = len(passed) - FRAMES_OUTER_MAX - FRAMES_INNER_MAX
+    if omitted <= 0:
         return tuple(_recorded(frame, line) for frame, line in passed)
     return (
         *(_recorded(frame, line) for frame, line in passed[:FRAMES_OUTER_MAX]),
-        Frame(file="", line=missing, function="", text=""),
+        Frame(file="", line=omitted, function="", text=""),
         *(_recorded(frame, line) for frame, line in passed[-FRAMES_INNER_MAX:]),
     )
 
@@ -109,7 +109,9 @@ def _relative(file: str, module: str) -> str:
     if file.startswith("<"):
         return file
     path = PurePath(file)
-    count = module.count(".") + 1 + (path.stem == "__init__")
+    count = module.count(".") + 1
+    if path.stem == "__init__":
+        count += 1
     return "/".join(path.parts[-count:])
 
 
@@ -127,6 +129,7 @@ def frame_lines(frames: Iterable[Frame]) -> Iterator[str]:
 
 
 def _named(frame: Frame) -> Frame:
+    """Make the placeholder for omitted frames printable. Other frames are returned unchanged."""
     if frame.file:
         return frame
     return Frame(file="...", line=0, function=f"{frame.line} more frames", text="")
@@ -156,6 +159,7 @@ def file_with_line(frame: Frame) -> str:
     if linecache.getline(frame.file, frame.line).strip()[:FRAME_TEXT_MAX] == frame.text:
         return frame.file
     name = f"{frame.file} (recorded)" if linecache.getline(frame.file, 1) else frame.file
+    # An entry is (size, mtime, lines, path). Without an mtime, ``checkcache`` leaves it alone.
     _, _, lines, _ = linecache.cache.setdefault(name, (0, None, [], name))  # type: ignore[misc]
     lines += ["\n"] * (frame.line - len(lines))
     lines[frame.line - 1] = f"{frame.text}\n"

@@ -85,7 +85,10 @@ class ForgottenAwaits:
     __slots__ = ("_failed", "_found", "_stored", "_suspects")
 
     def __init__(self) -> None:
+        # Only runs below level ``EVERY_AWAIT_IS_CHECKED`` have suspects.
         self._suspects: tuple[_Suspect, ...] = ()
+        # The reports since the last check. A string is the message of a certain mistake. A
+        # ``NotAwaited`` is a mistake only if it still has not been awaited at that check.
         self._found: tuple[str | NotAwaited, ...] = ()
         # The path of each task that was given an error, with its message.
         self._failed: tuple[tuple[tuple[int, ...], str], ...] = ()
@@ -162,6 +165,7 @@ class ForgottenAwaits:
         return None
 
     def _add_result(self, result: Any) -> None:
+        """Report a coroutine that a task or a handler has returned instead of awaiting it."""
         if type(result) is NotAwaited:
             self.add(result)
         elif getcoroutinestate(result) == CORO_CREATED:
@@ -172,6 +176,9 @@ class ForgottenAwaits:
             result.close()
 
     def _older_error(self, result: object) -> WorkflowMisuse | None:
+        """Return the error for a suspect that was destroyed or returned. Suspects that may still be
+        awaited are kept for the next check.
+        """
         suspects = self._suspects
         self._suspects = ()
         for suspect in suspects:
@@ -193,8 +200,10 @@ class NotAwaited:
 
     def __init__(self, body: Body, owner: ForgottenAwaits | None, text: str) -> None:
         self._body: Final = body
+        # Receives the report of a mistake. None once the call was awaited or closed, or if this
+        # wrapper only keeps the context.
         self._owner = owner
-        self._text: Final = text
+        self._text: Final = text  # the error message
         self._context: Final = _context_of_block()
 
     @property  # type: ignore[misc]  # read-only
@@ -230,6 +239,9 @@ class NotAwaited:
         return self._owner is not None
 
     def _misuse(self) -> WorkflowMisuse:
+        """Return the error for using this call as if it were its result. Within the run or step
+        that made the call, also close the coroutine and record the mistake.
+        """
         owner = self._owner
         if owner is None or owner is not _current():
             return WorkflowMisuse(self._text)
@@ -609,12 +621,10 @@ def refusal(body: Any, awaited: object, level: int) -> ForeignAwait:
     """
     chain = chain_of(body)
     at = _innermost(chain, level)
-    what = chain[at + 1] if at + 1 < len(chain) else awaited
-    name = (
-        _name(what)
-        if at + 1 < len(chain)
-        else f"{type(awaited).__module__}.{type(awaited).__qualname__}"
-    )
+    if at + 1 < len(chain):
+        name = _name(chain[at + 1])  # the object that the user's code awaits
+    else:
+        name = f"{type(awaited).__module__}.{type(awaited).__qualname__}"
     frame = _frame(chain[at])
     if level >= MISUSE_IS_EXPLAINED and frame is not None:
         if name.startswith("_asyncio."):
@@ -642,25 +652,30 @@ def translated(error: BaseException, level: int) -> BaseException:
     explains_all = level >= MISUSE_IS_EXPLAINED
     if not isinstance(error, (RuntimeError, AttributeError) if explains_all else RuntimeError):
         return error
-    user: tuple[FrameType, int] | None = None
+    # Find the innermost line of user code, the function that it called, and whether the error
+    # passed through an event loop library below that line.
+    user_line: tuple[FrameType, int] | None = None
     called = ""
-    complained = False
+    is_from_library = False
     traceback = error.__traceback__
     while traceback is not None:
         frame = traceback.tb_frame
         if _is_user_frame(frame, level):
-            user = (frame, traceback.tb_lineno)
+            user_line = (frame, traceback.tb_lineno)
             called = ""
-            complained = False
+            is_from_library = False
         else:
-            complained = complained or _top(frame) in _LIBRARIES
-            called = called or (explains_all and _entered(frame)) or _called(frame)
+            is_from_library = is_from_library or _top(frame) in _LIBRARIES
+            if not called and explains_all:
+                called = _entered(frame)
+            if not called:
+                called = _called(frame)
         traceback = traceback.tb_next
-    if explains_all and user is not None and str(error) == _NO_LOOP and not called:
-        called, complained = _named_at(*user), True  # a function that is written in C
-    if user is None or not (called and complained):
+    if explains_all and user_line is not None and str(error) == _NO_LOOP and not called:
+        called, is_from_library = _named_at(*user_line), True  # a function that is written in C
+    if user_line is None or not (called and is_from_library):
         return error
-    frame, line = user
+    frame, line = user_line
     explained = ForeignAwait(
         _later_message(place_of(frame, line), called)
         if explains_all
@@ -671,6 +686,7 @@ def translated(error: BaseException, level: int) -> BaseException:
 
 
 def _message(file: str, line: int, name: str) -> str:
+    """The message about a foreign await, for runs below level ``MISUSE_IS_EXPLAINED``."""
     library, _, last = name.rpartition(".")
     fix = _REPLACEMENTS.get(last) if library.partition(".")[0] in _LIBRARIES else None
     return (
@@ -680,6 +696,11 @@ def _message(file: str, line: int, name: str) -> str:
 
 
 def _later_message(place: str, name: str) -> str:
+    """The message about a foreign await, from level ``MISUSE_IS_EXPLAINED`` on.
+
+    The advice is looked up by the full name, and then by its parts from right to left:
+    ``asyncio.Lock.acquire``, ``acquire``, ``Lock``.
+    """
     parts = name.replace("Impl", "").split(".")
     words = [name, *(part.lstrip("_") for part in reversed(parts[1:]))]
     replacements = _REPLACEMENTS | _LATER_REPLACEMENTS
@@ -775,6 +796,7 @@ def _is_user_frame(frame: FrameType, level: int) -> bool:
 
 
 def _top(frame: FrameType) -> str:
+    """The top-level package of the frame's module."""
     name: str = frame.f_globals.get("__name__", "")
     return name.partition(".")[0]
 

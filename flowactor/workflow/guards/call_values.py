@@ -65,6 +65,7 @@ def use_at(frame: FrameType) -> Use | None:
     code = frame.f_code
     use = (_ANALYSES.get(id(code)) or _analyze(code)).uses.get(frame.f_lasti)
     if use is _COLLECTED:
+        # The frame is a comprehension, so its caller decides whether the values are ever read.
         return Use.UNREAD if frame.f_back and use_at(frame.f_back) is Use.UNREAD else None
     return use
 
@@ -95,20 +96,20 @@ def _analyze(code: CodeType) -> _Analysis:
     """
     listed = list(dis.get_instructions(code))
     read = {name for step in listed if "LOAD" in step.opname for name in _read(step)}
-    losses = {
-        offset: lasts
-        for one, following in pairwise(listed)
-        if one.opname.startswith("CALL") and (lasts := _loss(code, following, read)) is not None
-        for offset in range(one.offset, following.offset, 2)
-    }
+    losses: dict[int, bool] = {}
+    for call, following in pairwise(listed):
+        if call.opname.startswith("CALL"):
+            lasts = _loss(code, following, read)
+            if lasts is not None:
+                losses.update(dict.fromkeys(range(call.offset, following.offset, 2), lasts))
     steps = [step for step in listed if step.opname != "EXTENDED_ARG"]
     variables = _variables(steps)
-    uses = {
-        offset: use
-        for at, (one, following) in enumerate(pairwise(steps))
-        if one.opname.startswith("CALL") and (use := _use(code, steps[at + 1 :], variables))
-        for offset in range(one.offset, following.offset, 2)
-    }
+    uses: dict[int, Use] = {}
+    for at, (call, following) in enumerate(pairwise(steps)):
+        if call.opname.startswith("CALL"):
+            use = _use(code, steps[at + 1 :], variables)
+            if use is not None:
+                uses.update(dict.fromkeys(range(call.offset, following.offset, 2), use))
     drops = {step.offset for at, step in enumerate(steps) if _drops(steps, at)}
     analysis = _ANALYSES[id(code)] = _Analysis(uses, drops, losses, code)
     return analysis
@@ -116,17 +117,19 @@ def _analyze(code: CodeType) -> _Analysis:
 
 def _variables(steps: Sequence[dis.Instruction]) -> Mapping[str, bool]:
     """The variables whose value is really used, and whether they are awaited."""
-    found: dict[str, bool] = {}
+    is_awaited: dict[str, bool] = {}
     for at, step in enumerate(steps):
         if "LOAD" not in step.opname or not (names := _read(step)):
             continue
         following = [each.opname for each in steps[at + 1 : at + 3]]
         is_compared = following[0].endswith("_NONE") or following in _COMPARISONS
-        for name in names[:-1] if is_compared else names:
-            found.setdefault(name, False)
+        # One instruction may load two variables, and a test for None concerns only the last one.
+        used = names[:-1] if is_compared else names
+        for name in used:
+            is_awaited.setdefault(name, False)
         if following[0] == "GET_AWAITABLE":
-            found[names[-1]] = True
-    return found
+            is_awaited[names[-1]] = True
+    return is_awaited
 
 
 def _use(
@@ -166,12 +169,17 @@ def _drops(steps: Sequence[dis.Instruction], at: int) -> bool:
         return False
     if steps[at - 1].opname.startswith(_PRODUCERS):
         return True
+    # The value may also be the result of an inlined comprehension, whose loop has just ended.
     earlier = (step.opname for step in reversed(steps[:at]))
     return next((each for each in earlier if not each.startswith(_AFTER_A_LOOP)), "") == "END_FOR"
 
 
 def _loss(code: CodeType, following: dis.Instruction, read: Container[str]) -> bool | None:
-    """Whether the value that this instruction receives may stay alive. None if it is used."""
+    """Compute the result of ``may_last`` from the instruction that follows a call.
+
+    Returns False if the value is discarded at once, True if it is unused but may stay alive, and
+    None if it is used. ``read`` has the variables that the function reads.
+    """
     name = following.opname
     if name in _TESTS or ("JUMP" in name and "_IF_" in name and not name.endswith("NONE")):
         return False

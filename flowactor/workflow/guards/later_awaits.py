@@ -35,16 +35,16 @@ def _offsets_before_awaits(code: CodeType, names: Mapping[str, Any]) -> set[int]
     steps: list[dis.Instruction] = list(bytecode)
     # Build the control flow graph in reverse: for each offset, the offsets that lead to it by
     # falling through, by a jump, or by an exception.
-    sources: defaultdict[int, list[int]] = defaultdict(list)
+    predecessors: defaultdict[int, list[int]] = defaultdict(list)
     for step, following in pairwise(steps):
         # A frame may point at the inline cache behind an instruction.
         if not step.opname.startswith(_NO_NEXT):
-            sources[following.offset].extend(range(step.offset, following.offset, 2))
+            predecessors[following.offset].extend(range(step.offset, following.offset, 2))
     for step in steps:
         if step.opcode in dis.hasjrel:
-            sources[step.argval].append(step.offset)
+            predecessors[step.argval].append(step.offset)
     for handler in bytecode.exception_entries:
-        sources[handler.target].extend(range(handler.start, handler.end, 2))
+        predecessors[handler.target].extend(range(handler.start, handler.end, 2))
     # Then walk that graph backward from each such ``await`` and each ``async for``.
     waiting = [
         step.offset
@@ -52,12 +52,12 @@ def _offsets_before_awaits(code: CodeType, names: Mapping[str, Any]) -> set[int]
         if step.opname == "GET_ANEXT"
         or (step.opname == "GET_AWAITABLE" and not _ignores_calls(_callee(steps[:at], names)))
     ]
-    found: set[int] = set()
+    reached: set[int] = set()
     while waiting:
-        if (offset := waiting.pop()) not in found:
-            found.add(offset)
-            waiting.extend(sources[offset])
-    return found
+        if (offset := waiting.pop()) not in reached:
+            reached.add(offset)
+            waiting.extend(predecessors[offset])
+    return reached
 
 
 def _callee(steps: Sequence[dis.Instruction], names: Mapping[str, Any]) -> object:
@@ -74,12 +74,12 @@ def _callee(steps: Sequence[dis.Instruction], names: Mapping[str, Any]) -> objec
         depth += dis.stack_effect(steps[first].opcode, steps[first].arg)
     path = (step for step in steps[first:] if step.opname != "EXTENDED_ARG")
     root = next(path)
-    found = names.get(root.argval) if root.opname == "LOAD_GLOBAL" else None
+    callee = names.get(root.argval) if root.opname == "LOAD_GLOBAL" else None
     for step in path:
         if step.opname not in ("LOAD_ATTR", "LOAD_METHOD"):
             break
-        found = vars(found).get(step.argval) if type(found) is ModuleType else None
-    return found
+        callee = vars(callee).get(step.argval) if type(callee) is ModuleType else None
+    return callee
 
 
 def _ignores_calls(function: Any) -> bool:

@@ -203,7 +203,7 @@ _LEFT: Final[dict[type, int]] = {}
 program.
 """
 _REPORTED: Final[set[tuple[str, int]]] = set()
-"""Bounded by the lines of the program."""
+"""The (file, line) of each warning so far. A warning about a profiler has (its class name, 0)."""
 
 
 def warn_of_calls(cls: type) -> AbstractContextManager[object]:
@@ -217,6 +217,8 @@ def warn_of_calls(cls: type) -> AbstractContextManager[object]:
 
 
 class _Watch:
+    """Installs the warning hook for a block, and removes it after ``NOTICED_CALLS`` events."""
+
     def __init__(self, cls: type) -> None:
         self._cls: Final = cls
         self._events = 0
@@ -240,6 +242,7 @@ class _Watch:
 
 
 def _warn(frame: FrameType, name: str) -> None:
+    """Log a call of the C function ``name``, at most once for each line of user code."""
     found = _user_call(frame, name, name in _OUTSIDE)
     if found is None:
         return
@@ -276,7 +279,12 @@ def _replacement(name: str, shown: str) -> str:
 
 
 def _user_call(frame: FrameType | None, name: str, outside: bool) -> tuple[FrameType, str] | None:
-    """The frame of the user's line, and the function that it calls. None if it is harmless."""
+    """Walk up the stack from a call of the C function ``name`` to the user's line.
+
+    Returns that frame and the name of the function that the line calls, such as ``uuid.uuid4`` for
+    ``posix.urandom``. Returns None if the call is harmless. A call through an installed library
+    counts only with ``outside``, which means that ``name`` is in ``_OUTSIDE``.
+    """
     shown = name.removeprefix("_").removeprefix("io.")
     while frame is not None:
         module: str = frame.f_globals.get("__name__", "")

@@ -49,6 +49,7 @@ _YIELDING_TUPLES: Final = frozenset({enumerate, zip, type({}.items())})
 
 
 def _level() -> int:
+    """The level of the calling run. It is 0 outside workflow code, where no set is ordered."""
     scheduler = ACTIVE.scheduler
     return 0 if scheduler is None else scheduler.level
 
@@ -123,6 +124,7 @@ def method(
 def _call(
     function: Any, iterated: tuple[int, ...], caller: Any, /, *args: Any, **named: Any
 ) -> Any:
+    """Call ``function``, and order the sets at the positions in ``iterated`` (see ``method``)."""
     given = list(args)
     for position in iterated:
         given[position] = ordered(given[position], caller)
@@ -230,8 +232,11 @@ def pop_of(value: Any, level: int = SETS_IN_ORDER) -> Callable[..., Any]:
 
 
 def _pop_next(value: set[Any]) -> Any:
-    """Sort the set once, and pop these elements before any that are added meanwhile. Nothing
-    reports additions, so finding the first element would mean searching the whole set every time.
+    """Remove and return the next element of a set, in a fixed order.
+
+    The set is sorted once, and these elements are popped before any that are added meanwhile.
+    Nothing reports additions, so finding the smallest element would mean searching the whole set
+    every time.
     """
     scheduler = ACTIVE.scheduler
     key = id(value)
@@ -242,7 +247,8 @@ def _pop_next(value: set[Any]) -> Any:
     if key not in popping:
         # The list has the next elements, last first. The entry is removed when the set is freed.
         popping[key] = (weakref.ref(value, lambda _: popping.pop(key, None)), [])
-    waiting = popping[key][1]
+    _, waiting = popping[key]
+    # Skip the elements that the code has removed since the set was sorted.
     while waiting and not set.__contains__(value, waiting[-1]):
         waiting.pop()
     if waiting:
@@ -271,12 +277,15 @@ class _Probe:
 
 
 def _stored_element(value: set[Any], candidate: Any) -> Any:
-    """The code may have replaced the candidate with an equal object, such as 1 with 1.0."""
+    """Return the set's own object that equals ``candidate``. The code may have replaced the
+    candidate with an equal object, such as 1 with 1.0.
+    """
     probe = _Probe(candidate)
     with suppress(Exception):  # a user's ``__eq__`` may expect its own class
         set.__contains__(value, probe)
     if probe.found:
         return probe.found[0]
+    # The element's ``__eq__`` did not defer to the probe, so search the whole set.
     if id(candidate) in map(id, set.__iter__(value)):
         return candidate
     return next(each for each in set.__iter__(value) if each in {candidate})  # noqa: FURB171

@@ -132,6 +132,7 @@ def _distributions(folder: str) -> list[frozenset[str]]:
     """The top-level names of each distribution in a directory."""
     from importlib import metadata
 
+    # RECORD has a line for each installed file, such as ``shop/rules.py,sha256=...,120``.
     records = (each.read_text("RECORD") or "" for each in metadata.distributions(path=[folder]))
     return [
         frozenset(
@@ -169,6 +170,7 @@ def functions_before_level_6(cls: type) -> Iterator[types.FunctionType]:
 
 
 def _members(cls: type) -> Iterator[Any]:
+    """Yield the attributes of a class and its bases, with descriptors replaced by functions."""
     for base in cls.__mro__:
         if base.__module__ in sys.stdlib_module_names:
             continue
@@ -220,11 +222,11 @@ def _used_by(function: types.FunctionType) -> Iterator[Any]:
     """The objects that a function names, and those that it wraps."""
     names = set(names_in(function.__code__))
     for name in names & function.__globals__.keys():
-        found = _resolved(function.__globals__[name])
-        if _is(found, types.ModuleType):
-            yield from (_attribute(found, inner) for inner in names)
+        value = _resolved(function.__globals__[name])
+        if _is(value, types.ModuleType):
+            yield from (_attribute(value, inner) for inner in names)
         else:
-            yield found
+            yield value
     yield from _enclosed_by(function)
 
 
@@ -243,11 +245,13 @@ def _through_modules(used: Iterable[Any], names: set[str]) -> Iterator[Any]:
 
 def _attribute(module: types.ModuleType, name: str) -> Any:
     """An attribute of a module, or None. It does not call the module's ``__getattr__``."""
-    found = vars(module)
-    if name not in found and f"{found.get('__name__')}.{name}" in getattr(sys, "lazy_modules", ()):
+    namespace = vars(module)
+    if name not in namespace and f"{namespace.get('__name__')}.{name}" in getattr(
+        sys, "lazy_modules", ()
+    ):
         with suppress(Exception):  # as in ``_resolved``
             return getattr(module, name)  # after ``lazy import package.module``
-    return _resolved(found.get(name))
+    return _resolved(namespace.get(name))
 
 
 def _resolved(value: Any) -> Any:
@@ -259,6 +263,7 @@ def _resolved(value: Any) -> Any:
 
 
 def _enclosed_by(function: types.FunctionType) -> Iterator[Any]:
+    """Yield the values of a function's closure variables."""
     for cell in function.__closure__ or ():
         try:
             yield cell.cell_contents

@@ -106,12 +106,12 @@ def _may_iterate(code: types.CodeType) -> bool:
 
 def _compile_again(function: types.FunctionType, level: int) -> bool:
     """Order the sets of a function in runs from ``level`` on. Returns False if that fails."""
-    before = _ORDERED_FROM.get(function)
-    if before is not None and before <= level:
-        return before > 0
+    known_level = _ORDERED_FROM.get(function)
+    if known_level is not None and known_level <= level:
+        return known_level > 0
     # Each helper has two global names, one for each level (the version of the rules that a run
     # keeps). So renaming is enough to move a compiled function to the earlier level.
-    code = function.__code__ if before else _with_ordered_sets(function)
+    code = function.__code__ if known_level else _with_ordered_sets(function)
     if code is not None:
         function.__globals__.update(HELPERS)
         if level == SETS_IN_ORDER:
@@ -123,6 +123,9 @@ def _compile_again(function: types.FunctionType, level: int) -> bool:
 
 
 def _with_ordered_sets(function: types.FunctionType) -> types.CodeType | None:
+    """Return the rewritten code of a function, or None if no known version of its source file
+    compiles to the code that it has now.
+    """
     code = function.__code__
     if not HELPERS.keys().isdisjoint(names_in(code)):
         return code  # a copy of a function that was compiled, or a closure of one
@@ -140,6 +143,7 @@ def _with_ordered_sets(function: types.FunctionType) -> types.CodeType | None:
 
 
 def _renamed(code: types.CodeType, names: Mapping[str, str]) -> types.CodeType:
+    """Replace global names in this code and in the functions inside it."""
     return code.replace(
         co_names=tuple(names.get(name, name) for name in code.co_names),
         co_consts=tuple(
@@ -159,6 +163,7 @@ def _statements(filename: str, source: str) -> tuple[ast.stmt, ...]:
 
 
 def _statement_at(line: int, statements: tuple[ast.stmt, ...]) -> int | None:
+    """The index of the first top-level statement that ends at or after this line, if any."""
     for place, statement in enumerate(statements):
         if line <= (statement.end_lineno or 0):
             return place
@@ -181,10 +186,11 @@ def _compiled(filename: str, source: str, place: int) -> Compiled:
     tree = ast.Module([*_imports_in(statements), statements[place]], [])
     plain = _compile(tree, filename)
     changed = _compile(with_ordered_sets(tree), filename)
-    found: Compiled = {}
-    for pair in zip(_functions_in(plain), _functions_in(changed), strict=True):
-        found.setdefault(_key(pair[0]), []).append(pair)
-    return found
+    functions: Compiled = {}
+    # Several lambdas on one line have the same key.
+    for original, rewritten in zip(_functions_in(plain), _functions_in(changed), strict=True):
+        functions.setdefault(_key(original), []).append((original, rewritten))
+    return functions
 
 
 def _imports_in(statements: Iterable[ast.stmt]) -> Iterator[ast.stmt]:

@@ -61,6 +61,7 @@ _OWNER, _INDEX, _VALUE = "__flowactor_owner__", "__flowactor_index__", "__flowac
 
 
 def _call(helper: _Helper, value: ast.expr, *more: Any) -> ast.expr:
+    """Build the expression ``helper(value, *more)``. Plain values in ``more`` become constants."""
     arguments = [each if isinstance(each, ast.expr) else ast.Constant(each) for each in more]
     call = ast.Call(_load(_name_of(helper)), [value, *arguments], [])
     return ast.copy_location(call, value)
@@ -82,7 +83,11 @@ def _with_variables(node: ast.stmt, values: dict[str, ast.expr], *body: ast.stmt
 
 
 def _pattern(target: ast.expr) -> Pattern | None:
-    """None if the target is not unpacked. Targets after a starred one are left out."""
+    """Describe how the target of an assignment unpacks its value.
+
+    The result is None for ``a``, ``()`` for ``a, b``, and ``((), None)`` for ``(a, b), c``. Targets
+    from a starred one on are left out.
+    """
     if not isinstance(target, ast.Tuple | ast.List):
         return None
     inner = []
@@ -94,12 +99,14 @@ def _pattern(target: ast.expr) -> Pattern | None:
 
 
 def _assigned(value: ast.expr, target: ast.expr) -> ast.expr:
+    """Wrap the right side of ``target = value``, if the target unpacks it."""
     if (pattern := _pattern(target)) is None:
         return value
     return _call(unpacked, _ordered(value), pattern) if pattern else _ordered(value)
 
 
 def _looped(items: ast.expr, target: ast.expr) -> ast.expr:
+    """Wrap the iterable of ``for target in items``."""
     pattern = _pattern(target)
     return _ordered(items) if pattern is None else _call(each_unpacked, _ordered(items), pattern)
 
@@ -154,6 +161,7 @@ class _Orderer(ast.NodeTransformer):
         if len(node.targets) == 1 or all(_pattern(each) is None for each in node.targets):
             node.value = _assigned(node.value, node.targets[0])
             return node
+        # In ``a, b = whole = team``, ``whole`` must get the real set. So assign one by one.
         value = ast.copy_location(_load(_VALUE), node.value)
         single = (ast.Assign([each], _assigned(value, each)) for each in node.targets)
         return _with_variables(node, {_VALUE: node.value}, *single)
@@ -198,7 +206,8 @@ def _order_arguments(node: ast.Call, name: str) -> None:
     function = node.func
     args = node.args
     stars = [at for at, each in enumerate(args) if isinstance(each, ast.Starred)]
-    iterated = [at for at in range(len(args))[_ITERATED.get(name, slice(None))] if at not in stars]
+    candidates = range(len(args))[_ITERATED.get(name, slice(None))]
+    iterated = [at for at in candidates if at not in stars]
     is_path = all(isinstance(each, _PATH) for each in ast.walk(function))
     if isinstance(function, ast.Name) and name in ordered_sets.FORMATTING:
         for at in iterated:
@@ -207,11 +216,14 @@ def _order_arguments(node: ast.Call, name: str) -> None:
         for at in iterated:
             args[at] = _ordered(args[at], function)
     elif iterated := [at for at in iterated if not isinstance(args[at], _NEVER_SETS)]:
-        # Positions before the first ``*args`` count from the start, and those after the last one
-        # from the end.
-        first, last = (stars[0], stars[-1]) if stars else (len(args), len(args))
-        known = [at if at < first else at - len(args) for at in iterated if not first < at < last]
+        # Evaluating the method twice could have side effects, so it is wrapped, and is told which
+        # arguments to order.
+        positions = []
         for at in iterated:
-            if first < at < last and is_path:  # its position is unknown until the call
+            if not stars or at < stars[0]:
+                positions.append(at)
+            elif at > stars[-1]:
+                positions.append(at - len(args))  # counted from the end
+            elif is_path:  # between two starred arguments, its position is unknown until the call
                 args[at] = _ordered(args[at], function)
-        node.func = _call(method, function, tuple(known), is_path)
+        node.func = _call(method, function, tuple(positions), is_path)

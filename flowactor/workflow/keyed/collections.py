@@ -59,7 +59,7 @@ class UnreadableState(InvalidInput):
 
 
 def read_value(rows: StateRows, key: bytes, hint: Any, where: str) -> Any:
-    """Decode a row. If it does not fit its type, the rows count as lost."""
+    """Decode a row. If it does not fit its type, raise ``UnreadableState`` (see ``lose``)."""
     data = rows.get(key)
     try:
         return payloads.decode_payload(data, hint, where, keeps_type=True)
@@ -77,7 +77,11 @@ def write_value(rows: StateRows, key: bytes, value: Any, hint: Any, where: str) 
 
 
 def lose(rows: StateRows, why: object) -> UnreadableState:
-    """Record that the rows cannot be used with this code, and return the error to raise."""
+    """Record that the rows cannot be used with this code, and return the error to raise.
+
+    No data is deleted. The message is not consumed, even if its handler catches the error, and the
+    actor is parked until its code is fixed.
+    """
     rows.lost = UnreadableState(f"the stored state does not fit this code: {why}")
     return rows.lost
 
@@ -184,7 +188,9 @@ class Map(MutableMapping[K, V], Generic[K, V]):
 
     def __repr__(self) -> str:
         shown = [f"{key!r}: {value!r}" for key, value in islice(self.items(), _SHOWN_MAX)]
-        return f"Map({{{', '.join(shown + ['...'] * (len(self) > _SHOWN_MAX))}}})"
+        if len(self) > _SHOWN_MAX:
+            shown.append("...")
+        return f"Map({{{', '.join(shown)}}})"
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Map, (dict(self),)  # a copy is in memory, and shares nothing with this one
@@ -208,7 +214,7 @@ class Log(Sequence[T], Generic[T]):
     def __init__(self, values: Iterable[T], /) -> None: ...
     def __init__(self, values: Iterable[T] = (), /) -> None:
         self._map: Map[int, T] = Map(enumerate(values))
-        self._first = 0
+        self._first = 0  # the key of the oldest value; the keys in ``_map`` are consecutive
 
     @overload
     def __getitem__(self, index: int, /) -> T: ...
@@ -227,7 +233,9 @@ class Log(Sequence[T], Generic[T]):
 
     def __repr__(self) -> str:
         shown = list(map(repr, self[:_SHOWN_MAX]))
-        return f"Log([{', '.join(shown + ['...'] * (len(self) > _SHOWN_MAX))}])"
+        if len(self) > _SHOWN_MAX:
+            shown.append("...")
+        return f"Log([{', '.join(shown)}])"
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Log, (list(self),)
@@ -313,19 +321,20 @@ class CollectionRows:
         """The stored collection. Reads no entry."""
         entries: Map[Any, Any] = Map()
         entries._stored, entries._length = self, head["entries"]
-        if "first" not in head:
-            entries._key_type = self.key_type
-            if len(head) > 1 and entries._length:
-                entries._classes = {name: x for name, x in head.items() if type(x) is bytes}
-                entries._shapes = shapes = head.get(_SHAPES, "")
-                if shapes and self.needs_source and self.key_type is None:
-                    entries._type_of_shapes = key_type_from(shapes, self.where)
-                if problem := changed_classes(entries._classes):
-                    raise lose(self.rows, f"the keys of {self.where} cannot be read: {problem}")
-            return entries
-        log: Log[Any] = Log()
-        log._map, log._first = entries, head["first"]
-        return log
+        if "first" in head:
+            log: Log[Any] = Log()
+            log._map, log._first = entries, head["first"]
+            return log
+        entries._key_type = self.key_type
+        describes_keys = len(head) > 1  # it has more than the number of entries
+        if describes_keys and entries._length:
+            entries._classes = {name: x for name, x in head.items() if type(x) is bytes}
+            entries._shapes = shapes = head.get(_SHAPES, "")
+            if shapes and self.needs_source and self.key_type is None:
+                entries._type_of_shapes = key_type_from(shapes, self.where)
+            if problem := changed_classes(entries._classes):
+                raise lose(self.rows, f"the keys of {self.where} cannot be read: {problem}")
+        return entries
 
     def store(
         self, collection: Map[Any, Any] | Log[Any], writes: dict[bytes, bytes]
@@ -340,10 +349,13 @@ class CollectionRows:
             head |= self._about_keys(collection)
         # A new or cleared collection, or one from another attribute, is written in full.
         replaces = collection._stored != self
+        # Copying it reads all its entries into ``_used``.
         for packed, value in (Map(collection) if replaces else collection)._used.items():
             data = b""
             key = self.prefix + packed
             if value is not _DELETED:
+                # Only a new key must fit the declared type. A stored key may be older than that
+                # type.
                 if (mismatch := self._key_mismatch(packed)) and not self.has(packed):
                     raise InvalidInput(f"{self._place(packed)}: {mismatch}")
                 data = write_value(self.rows, key, value, self.hint, self._place(packed))
@@ -353,17 +365,17 @@ class CollectionRows:
 
     def _about_keys(self, entries: Map[Any, Any]) -> dict[str, Any]:
         """The part of the head that describes the keys."""
-        found: dict[str, Any] = {}
+        description: dict[str, Any] = {}
         if (entries._given or entries._classes) and has_level(DESCRIBED_VALUES):
             added = classes_of_keys(entries._given.values(), level_in_effect(LEVEL))
-            found = {**entries._classes, **added}
+            description = {**entries._classes, **added}
         if self.needs_source and has_level(NAMED_VALUES):
             keys: Iterable[Any] = entries._given.values()
             if self.key_type is not None:
                 keys = map(self.key_type.restore, map(unpack_key, entries._used))
             if shapes := with_shapes_of(keys, entries._shapes):
-                found[_SHAPES] = shapes
-        return found
+                description[_SHAPES] = shapes
+        return description
 
     def _place(self, packed: bytes) -> str:
         return f"{self.where}[{unpack_key(packed)!r:.80}]"

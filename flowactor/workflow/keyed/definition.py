@@ -163,14 +163,18 @@ def _define(cls: object, name: str | None, idle: Span) -> ActorDefinition:
 
 
 def _takes_key(cls: type) -> bool:
+    """True if the constructor requires the key. Any other required parameter is an error."""
     required = [
         each
         for each in read_signature(cls).parameters.values()
         if each.default is each.empty and each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)
     ]
     for number, each in enumerate(required):
-        is_text = not isinstance(each.annotation, type) or each.annotation in (str, each.empty)
-        if number or each.kind is each.KEYWORD_ONLY or not is_text:
+        may_be_string = not isinstance(each.annotation, type) or each.annotation in (
+            str,
+            each.empty,
+        )
+        if number > 0 or each.kind is each.KEYWORD_ONLY or not may_be_string:
             raise ConfigurationError(
                 f"{cls.__name__}.__init__ takes the key, a str by position, or nothing: give"
                 f" {each.name!r} a default"

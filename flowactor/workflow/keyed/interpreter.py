@@ -79,7 +79,7 @@ class ActorInterpreter:
         self._rows: Final = rows
         self._call_user_code: Final = call_user_code
         self._strict: Final = strict
-        self._message: MessageInterpreter | None = None
+        self._message: MessageInterpreter | None = None  # the message in progress, if any
 
     @property
     def unfinished(self) -> bool:
@@ -104,18 +104,19 @@ class ActorInterpreter:
         # ``offered`` has each event as the history records it: itself, or its number in the inbox.
         # Events other than messages, such as step results, belong to the current message.
         pairs = list(zip(offered, events, strict=True))
-        others = [pair for pair in pairs if not is_actor_message(pair[1])]
+        others = [(item, event) for item, event in pairs if not is_actor_message(event)]
         consumed = [item for item, _ in others]
         commands = list[Command]()
         if self._message is not None:
             commands += yield from self._go_on(self._message, now_ns, [e for _, e in others])
-        size = counted = 0
+        size = counted = 0  # ``size`` is the encoded size of the first ``counted`` commands
         for item, event in pairs:
             if not is_actor_message(event):
                 continue
             size += sum(len(records.encode(command)) for command in commands[counted:])
             counted = len(commands)
-            if self._message or size >= ACTIVATION_BYTES_MAX or counted >= ACTIVATION_COMMANDS_MAX:
+            is_full = size >= ACTIVATION_BYTES_MAX or counted >= ACTIVATION_COMMANDS_MAX
+            if self._message or is_full:
                 break
             assert isinstance(item, InboxRef), "messages come through the inbox"
             identity = self.identity if level >= STABLE_KEYS else b""
@@ -148,10 +149,12 @@ class ActorInterpreter:
                 self._follow(record, inbox)
 
     def _follow(self, advance: Advance, inbox: dict[int, RunEvent]) -> None:
+        """Replay one recorded activation of the unfinished message, and compare its commands."""
         recorded = advance.commands
         events = list[RunEvent]()
         message = self._message
         if message is None:
+            # The commands before ``BeginMessage`` belong to messages that have ended.
             (begin,) = (command for command in recorded if isinstance(command, BeginMessage))
             recorded = recorded[recorded.index(begin) + 1 :]
             message = self._begin(begin, validates=False)
@@ -183,6 +186,7 @@ class ActorInterpreter:
     def _go_on(
         self, message: MessageInterpreter, now_ns: int, events: Sequence[RunEvent]
     ) -> Generator[None, None, tuple[Command, ...]]:
+        """Run a message until it waits, ends or fills the activation, and return its commands."""
         message.live, message.searchable = self.live, self.searchable
         try:
             activation = yield from message.activate_in_slices(now_ns, events)

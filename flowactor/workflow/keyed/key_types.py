@@ -68,7 +68,8 @@ def key_type_of(hint: Any) -> KeyType | None:
     if origin in _UNIONS:
         return next(filter(None, map(key_type_of, arguments)), None)
     if isinstance(origin, type) and issubclass(origin, Mapping) and len(arguments) == 2:
-        return None if arguments[0] is Any else KeyType(arguments[0], _is_plain(arguments[0]))
+        key_hint, _ = arguments
+        return None if key_hint is Any else KeyType(key_hint, _is_plain(key_hint))
     return None
 
 
@@ -111,11 +112,14 @@ def _typed(key: Any, hint: Any) -> Any:
                 return _typed(key, option)
     elif origin is Literal:
         if key in arguments:
+            # Return the literal itself, which may be an enum member that equals the key.
             return arguments[arguments.index(key)]
     elif origin is tuple and arguments:
-        hints = arguments[:1] * len(key) if _is_tuple(key) and ... in arguments else arguments
-        if _is_tuple(key) and len(key) == len(hints):
-            return tuple(map(_typed, key, hints))
+        if _is_tuple(key):
+            has_any_length = ... in arguments  # as in ``tuple[int, ...]``
+            hints = arguments[:1] * len(key) if has_any_length else arguments
+            if len(key) == len(hints):
+                return tuple(map(_typed, key, hints))
     else:
         return _instance(key, origin or hint)
     raise ValueError(f"{key!r:.80} is not a valid {hint}")
@@ -190,6 +194,7 @@ def _hint_of(shape: Any, where: str) -> Any:
 
 @lru_cache(256)
 def _warn_of_class(where: str, name: str) -> None:
+    """Warn about a missing key class. The cache suppresses repeated warnings."""
     _LOGGER.warning(
         "The keys of %s come back as plain values, because the source code of the actor is missing"
         " and their class %s cannot be found. Annotate the attribute in the class body",

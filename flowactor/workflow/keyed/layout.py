@@ -74,25 +74,29 @@ def layout_in(rows: StateRows, cls: type, keys: KeyHints) -> ActorLayout:
         place = stored["places"].get(name, name).encode()
         return bool(rows.get(ATTRIBUTE + place) or rows.get(HEAD + place))
 
+    # A rename is only in question if the old name has data and the new name has none.
     match = match.only(has_rows, lambda name: not has_rows(name))
     if match.is_ambiguous:
         if row:
             raise InvalidInput(match.question(cls.__qualname__, "attribute"))
+        # Without a layout row, the old names were inferred from the keys, so only report it.
         doubt(match.question(cls.__qualname__, "attribute"))
-    earlier = {name: name for name, _ in keys} | {new: old for old, new in match.renamed.items()}
+    stored_names = {name: name for name, _ in keys} | {
+        new: old for old, new in match.renamed.items()
+    }
     places = {}
     moved = {}
     for name, hint in keys:
-        place = stored["places"].get(earlier[name], earlier[name])
+        place = stored["places"].get(stored_names[name], stored_names[name])
         # Only a stored collection has a HEAD row.
         if not rows.get(HEAD + place.encode()):
             moved[name] = place
-        elif (problem := changed_keys(stored["keys"].get(earlier[name], b""), hint)) and any(
-            rows.keys(ENTRY + place.encode() + b"\x00")
-        ):
+            continue
+        problem = changed_keys(stored["keys"].get(stored_names[name], b""), hint)
+        # An empty collection may change the type of its keys.
+        if problem and any(rows.keys(ENTRY + place.encode() + b"\x00")):
             raise InvalidInput(f"the keys of {cls.__qualname__}.{name} cannot be read: {problem}")
-        else:
-            places[name] = place
+        places[name] = place
     for name in [name for name in moved if name in places.values()]:
         # It is new, and a renamed collection still uses its name.
         places[name] = moved[name] = f"{name}'"
@@ -109,6 +113,11 @@ def _usual_layout(cls: type, keys: KeyHints, level: int) -> ActorLayout:
 
 
 def _encoded(cls: type, keys: KeyHints, places: Mapping[str, str], level: int) -> bytes:
+    """Encode the layout row.
+
+    ``keys`` describes the key classes of each ``Map``. ``names``, ``other`` and ``removed`` are the
+    fields of ``Names``, from which later code detects renames. For ``places`` see ``ActorLayout``.
+    """
     if not keys:
         return b""  # any row would make the actor exist
     names = names_of(cls, dict(keys))

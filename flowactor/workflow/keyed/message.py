@@ -98,10 +98,11 @@ class MessageInterpreter(Interpreter):
         self._identity = message.identity
         self._rows = rows
         self._validates = validates
-        self._refusal: Failure | None = None
-        self._is_accepted = False
-        self._result = b""
-        self._used: dict[bytes, bytes] = {}  # the row of its reminder goes, whatever the outcome
+        self._refusal: Failure | None = None  # the error of the update's validator
+        self._is_accepted = False  # the arguments were decoded, and no validator has refused them
+        self._result = b""  # the encoded result of an update
+        # Deletes the row of the reminder that has fired. Unlike ``_writes``, it survives a failure.
+        self._used: dict[bytes, bytes] = {}
         # New values by row key. An empty value deletes the row.
         self._writes: dict[bytes, bytes] = {}
         # Prefixes of the rows to delete first. The empty prefix deletes the whole state.
@@ -120,10 +121,11 @@ class MessageInterpreter(Interpreter):
         """Identify the message, for the idempotency keys and the random values of its handler."""
         event = self._event
         assert isinstance(event, Message), "an actor handles nothing else"
-        is_known = bool(event.cause) or bool(
-            getattr(event, "id", None)
-        )  # unless it arrived at a lower level
-        return cause_of(event, 1, 0 if is_known else (self.info.run_id, self._number))
+        # A message that arrived at a lower level may have neither a cause nor an id. Its number in
+        # this run then tells it apart.
+        is_identified = bool(event.cause) or bool(getattr(event, "id", None))
+        depth = 1  # the length of the main task's path
+        return cause_of(event, depth, 0 if is_identified else (self.info.run_id, self._number))
 
     async def _run(self) -> None:
         event = self._event
@@ -158,7 +160,8 @@ class MessageInterpreter(Interpreter):
             sent = SentMessage(None, has_reply=True)
             sent.answer = Done()
             sent.reply = end
-            returns, *_ = get_args(next(iter(handler.signature.hints.values()), Any)) or (Any,)
+            handle_hint = next(iter(handler.signature.hints.values()), Any)
+            returns, *_ = get_args(handle_hint) or (Any,)
             return (RunHandle(end.workflow_id, end.run_id, returns, sent),), {}
         assert isinstance(self._event, SignalReceived | UpdateReceived | Reminder)
         return recorded_arguments(
@@ -186,8 +189,10 @@ class MessageInterpreter(Interpreter):
     async def _call(
         self, handler: HandlerDefinition, args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> None:
+        """Call the handler on a new object, and collect its result and the changed rows."""
         actor = _object_of(self._actor, self.info, self._rows)
-        HANDLING.set(handling := Handling(self._actor, self._number, self._rows.has_any))
+        handling = Handling(self._actor, self._number, self._rows.has_any)
+        HANDLING.set(handling)
         result = handler.call(self._actor.around, actor.instance, args, kwargs)
         if handler.is_async:
             result = await result
@@ -206,6 +211,7 @@ class MessageInterpreter(Interpreter):
             self._writes |= handling.reminders
 
     def _last_command(self) -> Command:
+        """Answer an update, apply the changes to the cached rows, and return the ``EndMessage``."""
         if marks := self._scheduler.marks:  # a message that has ended is never replayed
             self._scheduler.marks = tuple(x for x in marks if not isinstance(x, MarkReading))
         error = self._root.error
@@ -292,17 +298,19 @@ def object_at_rest(definition: ActorDefinition, info: RunInfo, rows: StateRows) 
 def _attributes(actor: ActorObject) -> dict[bytes, bytes] | None:
     """The changed rows, without the entries of collections. None if they cannot be encoded."""
     try:
-        return {key: value for key, value in actor.changes()[0].items() if key < ENTRY}
+        writes, _ = actor.changes()
+        return {key: value for key, value in writes.items() if key < ENTRY}
     except InvalidInput:
         return None
 
 
 def _object_of(definition: ActorDefinition, info: RunInfo, rows: StateRows) -> ActorObject:
-    return ActorObject(definition, actor_of(info.workflow_id)[1], rows)
+    _, key = actor_of(info.workflow_id)
+    return ActorObject(definition, key, rows)
 
 
 def _observer(info: RunInfo, now_ns: int, level: int = LEVEL) -> Scheduler:
-    """A scheduler for code that only looks."""
+    """Return a temporary scheduler, for code that reads an actor and records nothing."""
     scheduler = Scheduler(info)
     scheduler.level = level
     scheduler.now_ns = now_ns

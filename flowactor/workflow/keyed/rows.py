@@ -48,12 +48,12 @@ class StateRows:
     def _forget(self) -> None:
         self.decoded: dict[bytes, object] = {}
         self._values: dict[bytes, bytes] = {}
-        self._keys: list[bytes] = []
-        # Disjoint ranges of keys whose rows are all known, sorted.
+        self._keys: list[bytes] = []  # the keys of ``_values``, sorted
+        # Disjoint ranges of keys whose rows are all known, sorted. Their ends are exclusive.
         self._starts: list[bytes] = []
         self._ends: list[bytes] = []
-        self._cleared: set[bytes] = set()
-        self._bytes = 0
+        self._cleared: set[bytes] = set()  # the prefixes under which messages have deleted all rows
+        self._bytes = 0  # the estimated memory of the cache
 
     def shrink(self, bytes_max: int = ACTOR_CACHE_BYTES_MAX) -> None:
         """Drop all rows if they take too much memory. All changes must be committed."""

@@ -102,8 +102,9 @@ def _attribute(definition: ActorDefinition, name: str, initial: object = None) -
     declared = annotation or type(initial)
     declared = getattr(declared, "__origin__", declared)
     types = typing.get_args(hint) if declared in (Map, Log, dict, list) else ()
-    key_type, in_init = key_type_of(hint), key_type_of(definition.init_hints.get(name))
-    depends = not in_init.is_plain if in_init else not has_source_of_init(definition.cls)
+    key_type = key_type_of(hint)
+    in_init = key_type_of(definition.init_hints.get(name))
+    init_may_convert = not in_init.is_plain if in_init else not has_source_of_init(definition.cls)
     plain: type[Any] | None = None
     if declared is Map:
         plain = dict
@@ -116,7 +117,7 @@ def _attribute(definition: ActorDefinition, name: str, initial: object = None) -
         hint=hint,
         key_hint=types[0] if len(types) == 2 else Any,
         key_type=key_type or in_init,
-        needs_source=key_type is None and depends,
+        needs_source=key_type is None and init_may_convert,
         entry_hint=types[-1] if types else Any,
         declared=declared,
         plain=plain,
@@ -139,8 +140,10 @@ class ActorObject:
     def __init__(self, definition: ActorDefinition, key: str, rows: StateRows) -> None:
         self._definition: Final = definition
         self._rows: Final = rows
-        self._as_stored: Final[dict[str, Any]] = {}  # loaded values that cannot change unnoticed
-        self._doing = f"{definition.name}.__init__"
+        # The loaded immutable values and collections. ``changes`` need not encode an attribute that
+        # still has this object, unless entries of the collection were used.
+        self._as_stored: Final[dict[str, Any]] = {}
+        self._doing = f"{definition.name}.__init__"  # the current phase, for the error message
         try:
             self._construct(key)
         except (Exception, SystemExit) as error:
@@ -165,6 +168,7 @@ class ActorObject:
             else _attribute(definition, name, initial[name])
             for name in sorted({*initial, *definition.hints})
         }
+        # The annotated attributes whose initial value is None (see ``_hint``).
         self._optional = {
             name for name in definition.hints if getattr(self.instance, name, _MISSING) is None
         }
@@ -178,6 +182,7 @@ class ActorObject:
             self._as_stored.pop(name, None)  # it must be written under its new name
 
     def _find_layout(self) -> ActorLayout:
+        """Find out under which names the attributes are stored, in case any were renamed."""
         if self._definition.name in BUILT_IN_TYPES:
             return _NO_LAYOUT
         keys = tuple(
@@ -246,6 +251,7 @@ class ActorObject:
             )
         writes: dict[bytes, bytes] = {}
         cleared: list[bytes] = []
+        # ``kept`` has the stored fields that their classes now lack. No write may lose them.
         if kept := ACTIVE.scheduler and ACTIVE.scheduler.kept:
             kept.begin()
         for name, attribute in self._attributes.items():
@@ -253,7 +259,8 @@ class ActorObject:
             is_same = name in self._as_stored and value is self._as_stored[name]
             if is_same and (type(value) in _IMMUTABLE or is_unused(value)):
                 continue
-            if self._store(attribute, value, writes) and self._rows.get(attribute.head):
+            replaces_entries = self._store(attribute, value, writes)
+            if replaces_entries and self._rows.get(attribute.head):
                 cleared.append(attribute.prefix)
         if kept:
             kept.check(self._definition.name)
@@ -276,12 +283,13 @@ class ActorObject:
         """Add the changed rows of an attribute. Return True if its old entries are obsolete."""
         if attribute.plain and isinstance(value, attribute.plain):
             value = attribute.declared(value)
+        # An attribute has either a plain row or a head. The other stays empty, which deletes it.
         plain = b""
         head = b""
         replaces = True
         if isinstance(value, Map | Log):
-            sizes, replaces = attribute.entries(self._rows).store(value, writes)
-            head = _write_head(*sizes.items())
+            head_fields, replaces = attribute.entries(self._rows).store(value, writes)
+            head = _write_head(*head_fields.items())
         elif value is not _MISSING:
             hint = attribute.hint
             if value is None and attribute.name in self._optional and has_level(NONE_ATTRIBUTES):

@@ -129,6 +129,9 @@ async def execute_child(workflow: Any, /, *args: Any, **options: Any) -> Any:
 async def _child(
     what: str, workflow: Any, args: tuple[Any, ...], options: dict[str, Any], *, to_end: bool
 ) -> Any:
+    """Start a child, and return its handle, or with ``to_end`` its result. ``what`` is the name of
+    the public function, for error messages.
+    """
     if not inside():
         raise WorkflowMisuse(f"fa.{what} works only in workflow code: use client.start")
     scheduler, task = await sender(what)
@@ -139,23 +142,24 @@ async def _child(
     returns = workflow.result_type if is_typed else call.returns
     keeps_type = call.signature is not None
     outbox = scheduler.outbox
-    given = options.get("id")
+    explicit_id = options.get("id")
     key = outbox.key(task, f"start {call.name}")
     run_id = id_of_message(scheduler.info.run_id, key)
-    if given is None:
-        name = f"{call.name:.200}-{scheduler.identity_of(task, key).hex() or run_id:.20}"
+    if explicit_id is None:
+        suffix = scheduler.identity_of(task, key).hex() or run_id
+        child_id = f"{call.name:.200}-{suffix:.20}"
     else:
-        name = checked_name(given, "child (its id)")
+        child_id = checked_name(explicit_id, "child (its id)")
     sent = SentMessage(call.signature, has_reply=not start.on_end)
     # In the retry of a failed run, look for the same start in that run, and reuse its child. A
     # generated id differs between the two runs, so it matches any target.
-    outbox.claim(task, key, ANY_TARGET if given is None else name, start, sent)
+    outbox.claim(task, key, ANY_TARGET if explicit_id is None else child_id, start, sent)
     if sent.earlier is not None and sent.earlier.is_reused:
-        name = sent.earlier.target
+        child_id = sent.earlier.target
         arguments = sent.earlier.arguments
         digest = digest_in_advance(arguments, scheduler.level)
         start = evolve(start, arguments=arguments, digest=digest)
-    to = (name, run_id)
+    to = (child_id, run_id)
     await outbox.send(task, key, to, start, sent, Wanted.REFUSAL if to_end else Wanted.ANY)
     try:
         if to_end:
@@ -169,12 +173,15 @@ async def _child(
         raise
     if start.if_closed is not IfTaken.BY_INPUT:  # it may be an earlier run, whose reply came first
         run_id = sent.reply.run_id if sent.reply else RunId(answer.run_id or run_id)
-    return RunHandle(name, run_id, returns, None if start.on_end else sent, keeps_type=keeps_type)
+    return RunHandle(
+        child_id, run_id, returns, None if start.on_end else sent, keeps_type=keeps_type
+    )
 
 
 def _start_of(
     what: str, workflow: Any, args: tuple[Any, ...], options: dict[str, Any], level: int
 ) -> tuple[EncodedMessage, StartChild]:
+    """Validate the options, and return the encoded call and the message that starts the child."""
     known = ChildOptions.__annotations__
     if unknown := [name for name in options if name not in known]:
         # Replays compare this message, so older runs keep their list.

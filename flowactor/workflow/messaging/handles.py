@@ -83,6 +83,8 @@ class RunHandle(Generic[R]):
         self._to: Final = (workflow_id, run_id)
         self._result_type: Final = result_type
         self._keeps_type: Final = keeps_type
+        # The message that started this child, if its reply brings the outcome. Without it,
+        # ``result`` must ask for the outcome.
         self._start: Final = start
 
     def __repr__(self) -> str:
@@ -192,7 +194,7 @@ class RunHandle(Generic[R]):
         scheduler, _ = await sender("result")
         if self.id == scheduler.info.workflow_id:
             raise WorkflowMisuse(f"{self.id!r} waits for its own result, so it could never end")
-        # A loop with a time limit asks once, not once per turn.
+        # Reuse a pending request, so that a loop that waits with a timeout sends only one message.
         ends = scheduler.outbox.ends
         sent = self._start or ends.get(self._to)
         if sent is None or isinstance(sent.answer, Rejected):
@@ -210,7 +212,8 @@ async def call_handler(
 ) -> Any:
     """Send an update to (workflow id, run id), or a query to an actor, and return its result."""
     scheduler, _ = await sender(kind.value)
-    if to[0] == scheduler.info.workflow_id:
+    workflow_id, _ = to
+    if workflow_id == scheduler.info.workflow_id:
         scheduler.check_not_actor(
             "waiting for a message to itself", "call the method, or fa.remind"
         )

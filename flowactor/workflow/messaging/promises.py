@@ -56,7 +56,7 @@ class Promise(Generic[T]):
             await scheduler.count_turn()
         assert self._answer is not None, "only the answer wakes the task"
         if self._answer.failure is not None:
-            _failed_call = promise_call(self._answer.key)  # for ``error_sources``
+            _failed_call = promise_call(self._answer.key)  # ``error_sources`` reads this local
             raise recorded_error(self._answer.failure)
         value: T = recorded_result(
             self._answer.value,
@@ -109,6 +109,7 @@ def promise(type: Any) -> Promise[Any]:  # noqa: A002 - the name in the public A
     expects = check_type("fa.promise", type)
     task = scheduler.task
     info = scheduler.info
+    # ``__init__`` and plain handlers have no task, so they use the number of open promises.
     place = len(scheduler.promises) if task is None else task.next_key("", "promise ")
     # The run id is the secret. The rest tells the promises of a run apart.
     drawn = scheduler.random.getrandbits(128)

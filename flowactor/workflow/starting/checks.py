@@ -8,6 +8,8 @@ from flowactor.codec.old_wording import worded
 from flowactor.errors import InvalidInput
 
 _LABEL: Final = re.compile(r"\w[\w.:-]{0,63}")
+_COUNT_MAX: Final = 10**15
+"""The default upper bound of a count. Error messages do not mention it."""
 _SECONDS_MAX: Final = 100 * 365 * 24 * 3600
 
 
@@ -21,9 +23,9 @@ def checked_label(what: str, name: object) -> str:
     return name
 
 
-def checked_count(what: str, count: object, least: int = 1, most: int = 10**15) -> int:
+def checked_count(what: str, count: object, least: int = 1, most: int = _COUNT_MAX) -> int:
     if isinstance(count, bool) or not isinstance(count, int) or not least <= count <= most:
-        limits = f"from {least} up" if most == 10**15 else f"from {least} to {most}"
+        limits = f"from {least} up" if most == _COUNT_MAX else f"from {least} to {most}"
         raise InvalidInput(
             f"{what} is {count!r:.80}, {worded('but it must be')} a whole number {limits}"
         )

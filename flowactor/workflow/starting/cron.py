@@ -79,21 +79,32 @@ class Cron:
         """
         moment = moment.astimezone(dt.UTC)
         zone = zone_named(self.timezone)
+        # Fields are counted from the end, because the seconds in front are optional.
         minute, hour = self.fields[-5:-3]
         is_fixed = not minute.startswith("*") and not hour.startswith("*")
         times = self._fixed(moment, zone) if is_fixed else self._on_the_clock(moment, zone)
         return (time for time, _ in groupby(times) if time > moment)
 
     def _fixed(self, moment: dt.datetime, zone: dt.tzinfo) -> Iterator[dt.datetime]:
+        """Yield one UTC time for each matching wall-clock time.
+
+        If the clocks jump from 02:00 to 03:00, then 02:30 becomes 03:00. Several times can thus
+        become equal, and the caller removes the duplicates.
+        """
         for wall in self._matches(moment.astimezone(zone).replace(tzinfo=None)):
             first, second = _in_utc(wall, zone)
             minute = wall.replace(second=0)
-            while first > second:
+            while first > second:  # the clocks skip this time
                 minute += dt.timedelta(minutes=1)
                 first, second = _in_utc(minute, zone)
             yield first
 
     def _on_the_clock(self, moment: dt.datetime, zone: dt.tzinfo) -> Iterator[dt.datetime]:
+        """Yield, in order, each UTC time at which the clock shows a matching time.
+
+        If the clocks go back from 03:00 to 02:00, a half-hourly expression gives 02:00, 02:30, and
+        then both again. Second occurrences wait in ``repeated`` until it is their turn.
+        """
         start = moment.astimezone(zone).replace(tzinfo=None, fold=0)
         first, second = _in_utc(start, zone)
         if moment < second:  # the clocks are about to go back, so earlier times come again
@@ -101,7 +112,7 @@ class Cron:
         repeated: deque[dt.datetime] = deque()
         for wall in self._matches(start):
             first, second = _in_utc(wall, zone)
-            if first > second:
+            if first > second:  # the clocks skip this time
                 continue
             while repeated and repeated[0] < first:
                 yield repeated.popleft()
@@ -135,7 +146,9 @@ class Cron:
         walls = self._matches(midnight - dt.timedelta(seconds=1))
         walls = takewhile(lambda wall: wall - midnight < _OLD_TIMER_HORIZON, walls)
         for _, day in groupby(walls, dt.datetime.date):
-            if times := [time for wall in day if (time := _in_utc(wall, zone)[0]) > moment]:
+            occurrences = (_in_utc(wall, zone) for wall in day)
+            times = [first for first, _ in occurrences if first > moment]
+            if times:
                 return min(times)
         return None
 

@@ -98,12 +98,16 @@ def oversized_step(expression: str) -> str:
 
 
 def _named_fields(parts: list[str]) -> dict[str, str]:
+    """Return the fields by name. A seventh field, the year, is dropped if it is a wildcard."""
     has_year = len(parts) == 7 and re.fullmatch(r"[*?]|\d{4}\S*", parts[6]) is not None
     if has_year and parts[6] not in "*?":
         raise InvalidInput("a field for the year is not supported: write only the first six fields")
     if len(parts) not in (5, 6) and not has_year:
         raise InvalidInput(f"it has {len(parts)} fields; {FIELDS}")
-    fields = dict(zip(list(_RANGES)[len(parts) == 5 :], parts, strict=False))
+    names = list(_RANGES)
+    if len(parts) == 5:
+        names.remove("second")
+    fields = dict(zip(names, parts, strict=False))
     may_be_quartz = has_year or (len(parts) == 6 and "?" in parts)
     if may_be_quartz and re.search(r"(^|[,-])L?\d", fields[_WEEKDAY], re.IGNORECASE):
         raise InvalidInput(
@@ -121,12 +125,14 @@ def _field(name: str, field: str) -> str:
 
 
 def _term(name: str, term: str) -> str:
+    """Translate one comma-separated term of the field ``name``, such as ``MONDAY-FRIDAY``."""
     for pattern, advice in _TERMS:
         if re.fullmatch(pattern, term, re.IGNORECASE):
             raise InvalidInput(f"{term}: {advice}")
     if name == _WEEKDAY:
         if term.upper() == "L":
             raise InvalidInput("write SAT for the last day of the week, or FRIL for a last Friday")
+        # The last Friday of a month may be written FRIL or L5. Both become 5L.
         last = re.fullmatch(r"([A-Z]+)L|L(\d)", term, re.IGNORECASE)
         if last and (day := _number(name, last[1] or last[2])) is not None:
             return f"{day}L"
@@ -134,17 +140,18 @@ def _term(name: str, term: str) -> str:
     span = re.fullmatch(r"(\w+)-(\w+)(/.*)?", term)
     if span is None:
         return term
-    first, end = _number(name, span[1]), _number(name, span[2])
+    first_text, end_text, step = span.groups("")
+    first, end = _number(name, first_text), _number(name, end_text)
     if first is None or end is None or first <= end:
         return term
-    return _wrapped(name, term, (first, end), span[3] or "")
+    return _wrapped(name, term, (first, end), step)
 
 
 def _wrapped(name: str, term: str, ends: tuple[int, int], step: str) -> str:
     """Translate a range that passes the end of its field, such as ``FRI-MON``."""
     (first, last) = ends
     values = _RANGES[name]
-    if name == _WEEKDAY and first == 7:
+    if name == _WEEKDAY and first == 7:  # Sunday is both 0 and 7
         return f"0-{last}{step}"
     if first not in values or last not in values:
         return term  # cronsim refuses it

@@ -51,7 +51,7 @@ def check_keywords(
     """Warn about each option whose name is also a parameter that would take its default.
 
     Raises:
-        TypeError: see above.
+        TypeError: the workflow would get no argument at all, although the value fits its parameter.
     """
     if isinstance(workflow, Call):
         return
@@ -60,8 +60,12 @@ def check_keywords(
         signature = definition.run
         for name in signature.names[len(args) :]:
             value = options.get(name, OMITTED_NONE)
-            if isinstance(value, _Omitted) or signature.defaults.get(name, value) is value:
-                continue  # nothing is lost, or the missing argument is an error anyway
+            if isinstance(value, _Omitted):
+                continue
+            if name not in signature.defaults:
+                continue  # the missing argument is an error anyway
+            if signature.defaults[name] is value:
+                continue  # the parameter gets this value all the same
             text = (
                 f"{name!r} is both a parameter of {definition.name} and an option of the start, so"
                 " the parameter does not get this value. Pass the argument by position, or rename"

@@ -109,15 +109,17 @@ def _completed(signature: Signature, arguments: list[_Part], count: int) -> Iter
 
 
 def _is_same(a: _Part, b: _Part, *, is_default: bool = False) -> bool:
-    """``is_default`` says that neither caller sent this part. A mutable default may have been
-    changed afterwards, so its content still counts.
+    """Compare the corresponding parts of two inputs, recursively.
+
+    ``is_default`` says that neither caller sent this part. A mutable default may have been changed
+    afterwards, so its content still counts.
     """
     kind = type(a.value)
     if a.value is b.value:
         return True
     if _is_immutable(a.value) and _is_immutable(b.value):
-        # ``_is_equal(*a)`` compares the two decodings of one input.
-        is_filled_in = not (_is_equal(*a) and _is_equal(*b))
+        # If two decodings of one input differ, a default factory has made the value.
+        is_filled_in = not (_is_equal(a.value, a.again) and _is_equal(b.value, b.again))
         return is_default or is_filled_in or _is_equal(a.value, b.value)
     if kind is not type(b.value):
         return False
@@ -143,10 +145,11 @@ def _is_same_model(a: _Part, b: _Part) -> bool:
     for name in type(a.value).model_fields:
         left = a.attribute(name)
         right = b.attribute(name)
-        was_sent = [name in each.value.model_fields_set for each in (a, b)]
-        if was_sent[0] != was_sent[1]:  # a new field, which was sent and must equal its default
+        sent_in_a = name in a.value.model_fields_set
+        sent_in_b = name in b.value.model_fields_set
+        if sent_in_a != sent_in_b:  # a new field, which was sent and must equal its default
             left, right = _Part(left.again, left.again), _Part(right.again, right.again)
-        if not _is_same(left, right, is_default=not any(was_sent)):
+        if not _is_same(left, right, is_default=not (sent_in_a or sent_in_b)):
             return False
     others = ("__pydantic_extra__", "__pydantic_private__")
     return all(_is_same(a.attribute(name), b.attribute(name)) for name in others)
@@ -155,9 +158,12 @@ def _is_same_model(a: _Part, b: _Part) -> bool:
 def _fields(cls: Any, *, is_default: bool) -> Iterator[tuple[str, bool]]:
     """The name of each field, and whether its value counts as a default that was not sent."""
     if attrs.has(cls):
-        for own in attrs.fields(cls):
-            has_factory = hasattr(own.default, "factory")
-            yield own.name, has_factory and (is_default or not (own.eq and own.init))
+        for attribute in attrs.fields(cls):
+            has_factory = hasattr(attribute.default, "factory")
+            yield (
+                attribute.name,
+                has_factory and (is_default or not (attribute.eq and attribute.init)),
+            )
     else:
         for field in dataclasses.fields(cls):
             has_factory = field.default_factory is not dataclasses.MISSING
@@ -188,12 +194,14 @@ def _is_complete(signature: Signature, data: bytes, values: tuple[Any, ...]) -> 
     """False if decoding has dropped a field that the class lacks on this node. The inputs may
     differ in that field.
     """
-    if (tail := split_description(data)[1]) and _has_changed(signature, tail):
-        with noting_differences() as found:
+    description = split_description(data)[1]  # of the classes with which the input was written
+    if description and _has_changed(signature, description):
+        with noting_differences() as differences:
             _values(signature, data)
-        return not found.has_dropped
-    kept = payloads.encode_arguments(values, signature.hints, _WHERE)
-    before, after = (Counter(_atoms(payloads.payload_to_json(each))) for each in (data, kept))
+        return not differences.has_dropped
+    # No rename is known, so every name and scalar of the input must survive a round trip.
+    encoded = payloads.encode_arguments(values, signature.hints, _WHERE)
+    before, after = (Counter(_atoms(payloads.payload_to_json(each))) for each in (data, encoded))
     return before <= after
 
 

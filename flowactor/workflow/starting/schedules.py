@@ -169,7 +169,7 @@ class Schedule(_Unstored):
 
     def __attrs_post_init__(self) -> None:
         where = f"schedule {checked_label('schedule', self.name)}"
-        Call.from_bytes(self.start)
+        Call.from_bytes(self.start)  # raises if the call is invalid
         if isinstance(self.timezone, _DefaultZone):
             object.__setattr__(self, "timezone", "UTC")
             object.__setattr__(self, "_is_zone_omitted", True)
@@ -241,16 +241,20 @@ class Schedule(_Unstored):
             moment = max(moment, self.since - dt.timedelta.resolution)
         zone = zone_named(self.timezone)
         times = self._all_times_after(moment)
-        while (time := next(times, None)) and not (self.until and time > self.until):
+        while time := next(times, None):
+            if self.until and time > self.until:
+                return
             if not self.skip or (day := time.astimezone(zone).date()) not in self.skip:
                 yield time
             else:  # a short interval has too many times to try them all
                 times = self._all_times_after(max(time, last_moment(day, zone)))
 
     def _all_times_after(self, moment: dt.datetime) -> Iterator[dt.datetime]:
+        """Like ``times_after``, but ignores ``since``, ``until`` and ``skip``."""
         if self.every:
             step = dt.timedelta(seconds=self.every)
-            return (_EPOCH + step * number for number in count((moment - _EPOCH) // step + 1))
+            first = (moment - _EPOCH) // step + 1
+            return (_EPOCH + step * number for number in count(first))
         rule = Cron.times_after if has_level(ONE_CRON) else Cron.old_schedule_times
         times = merge(*(rule(Cron(each, self.timezone), moment) for each in self.cron))
         return (time for time, _ in groupby(times) if time > moment)

@@ -98,8 +98,15 @@ def _hashed(data: bytes, kind: bytes) -> bytes:
 
 
 class _Walk:
-    """Visits the parts of a value, until it has no room for more. ``nesting`` is how deep it
-    follows objects that are only partly data.
+    """Hashes a value by visiting its parts.
+
+    Args:
+        room: how many more parts it may visit. It is infinite for arguments, whereas each captured
+            value gets its own walk with ``CAPTURED_PARTS_MAX``.
+        seen: the digests of the objects that were already visited.
+        seen_captured: the same for the walks of captured values. Their digests may cover only the
+            beginning of an object, so they must not be used for arguments.
+        nesting: how deep it follows objects that are only partly data (``_public_data``).
     """
 
     def __init__(
@@ -111,6 +118,7 @@ class _Walk:
         self._seen_captured: Final = seen_captured  # these digests may be incomplete
 
     def digest(self, value: Any, depth: int) -> bytes:
+        """Return the digest of a value. It is empty if the value is ignored or cannot be read."""
         self._room -= 1
         try:
             if found := _scalar_digest(value):
@@ -123,6 +131,7 @@ class _Walk:
         return self._seen.get(id(value), (None, b""))[1]
 
     def _of_parts(self, value: Any, depth: int) -> bytes:
+        """Hash a value that is not a scalar, by the first rule that applies to its class."""
         cls = type(value)  # ``isinstance`` would evaluate a lazy object
         if cls in (list, dict) and len(value) <= self._room and (found := _flat_digest(value)):
             self._room -= len(value)
@@ -139,6 +148,7 @@ class _Walk:
         if fields is None and issubclass(cls, BaseException):
             return self.digest((cls, value.args), depth)
         if fields is None and _has_equality(cls):
+            # It is compared by value, but its fields are unknown, as for an array.
             with suppress(Exception):
                 return _Pickled(self._room * _PART_BYTES).digest(value)
             fields = value if issubclass(cls, Mapping) else _public(_attributes_of(value))
@@ -156,17 +166,20 @@ class _Walk:
 
     def _each(self, values: Iterable[Any], depth: int) -> list[bytes]:
         digests = []
-        for value in list(islice(values, None if self._room == math.inf else CAPTURED_PARTS_MAX)):
+        limit = None if self._room == math.inf else CAPTURED_PARTS_MAX
+        for value in list(islice(values, limit)):
             if self._room <= 0:
                 break
             digests.append(self.digest(value, depth))
         return digests
 
     def _of_function(self, function: Any, depth: int) -> bytes:
+        """Hash the data that a function has captured. Its code does not count."""
         if isinstance(function, partial):
             parts = function.func, function.args, function.keywords
             return _joined(self.digest(part, depth) for part in parts)
-        captured = [*inputs_of(function, ())[1], *(function.__kwdefaults__ or {}).values()]
+        _, bound_values = inputs_of(function, ())
+        captured = [*bound_values, *(function.__kwdefaults__ or {}).values()]
         seen = self._seen_captured
         walk = partial(_Walk, CAPTURED_PARTS_MAX, seen, seen, self._nesting)
         return _joined(walk().digest(each, depth) for each in captured)
@@ -184,6 +197,7 @@ def _flat_digest(value: list[Any] | dict[Any, Any]) -> bytes:
 
 
 def _scalar_digest(value: Any) -> bytes:
+    """The digest of a value without parts, or no bytes for any other value."""
     cls = type(value)
     if cls in (list, dict, tuple):
         return b""
@@ -248,9 +262,13 @@ def _public_data(value: object) -> dict[str, Any]:
     public = _public(attributes)
     if any(hasattr(type(each), "acquire") for each in public.values()):
         return {}
-    names = {name: name.rpartition("__")[2].lstrip("_") for name in attributes.keys() - public}
-    behind = (x for x, shown in names.items() if isinstance(getattr(cls, shown, None), property))
-    return public | {name: attributes[name] for name in behind}
+    behind_properties = {}
+    for name in attributes.keys() - public:
+        # Both ``_total`` and the mangled ``_Order__total`` belong to a property ``total``.
+        public_name = name.rpartition("__")[2].lstrip("_")
+        if isinstance(getattr(cls, public_name, None), property):
+            behind_properties[name] = attributes[name]
+    return public | behind_properties
 
 
 def _public(attributes: dict[str, Any]) -> dict[str, Any]:
@@ -289,4 +307,4 @@ class _Pickled:
 
 
 class _Full(Exception):
-    pass
+    """Stops the pickler once enough bytes have been hashed."""

@@ -316,7 +316,7 @@ def step_context(info: StepInfo) -> contextlib.AbstractContextManager[None]:
 
 
 class _InStep:
-    """A class costs half as much as a generator."""
+    """The block of ``step_context``. It is a class because a generator costs twice as much."""
 
     __slots__ = ("_info", "_own", "_token")
 
@@ -347,6 +347,7 @@ def _in_span(
 
 IS_UNDOING: Final = ContextVar("is_undoing", default=False)
 _UNFINISHED: Final = 2**62
+"""The end position of a ``covering`` block that is still open. It lies beyond every command."""
 
 
 @contextmanager
@@ -412,7 +413,8 @@ class SagaMarks:
             place = (self._scope, self._spawned, self._first, self._unexplained)
             self._mark = MarkUndo(*place, (failure.error_type, failure.message), is_finished=False)
             is_exact = scheduler.level >= REUSED_CALLS and not self._covers_block
-            scheduler.marks += (evolve(self._mark, covered=tuple(self._covered) * is_exact),)
+            covered = tuple(self._covered) if is_exact else ()
+            scheduler.marks += (evolve(self._mark, covered=covered),)
 
     def compensated(self) -> None:
         """Record that the compensations have ended."""

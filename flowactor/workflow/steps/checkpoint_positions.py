@@ -36,6 +36,7 @@ POSITION_BYTES_MAX: Final = 16 * 1024
 
 _HEAD: Final = b"\xd8\x1b\x83" + cbor2.dumps("fa.position")
 _TAIL_BYTES: Final = 3
+"""The bytes after a note: one byte of CBOR header, and two for the size of the note."""
 _PARTS_MAX: Final = 1000
 """How many parts of a call's arguments go into their digest."""
 _COMPARABLE: Final = (str, bytes, int, Decimal, UUID, PurePath, date, Enum)
@@ -73,6 +74,7 @@ def with_note(payload: bytes, note: tuple[Any, ...]) -> bytes:
     """Add a note to a payload. The result has the shape of an annotation (``payloads.forms``), so
     views and older clients show only the value. It ends with the size of the note.
     """
+    # A note always has its first two fields. An empty ``CheckpointOrigin.data`` is left out.
     encoded = cbor2.dumps(list(note if note[-1] else note[:2]))
     # In CBOR, 0x82 begins an array of two items, and 0x42 a string of two bytes.
     return b"".join((_HEAD, payload, b"\x82", encoded, b"\x42", len(encoded).to_bytes(2)))
@@ -122,30 +124,34 @@ def resumed_index(
     Args:
         saved: the position of that heartbeat.
         name: the name of the call, with the keys of the enclosing calls.
-        count: the number that the call has if the attempt skips nothing.
+        count: the number that the call has if the attempt skips nothing. It must be an index of
+            ``recorded``.
         recorded: the checkpoints with this name, in order.
         digest: the digest of the call's arguments.
     """
+    # First check whether the arguments fit the next checkpoint, and not the previous one.
     if count and recorded[count - 1].digest != recorded[count].digest == digest:
         is_past_setup = count > 1 or recorded[0].beat < recorded[1].beat
         if is_past_setup:
             return count  # the body is repeating its calls one by one
     # The number of calls before the heartbeat, which is where a resumed loop continues.
-    passed = saved.counts.get(name) or sum(each.beat < saved.beat for each in recorded)
-    if count >= passed:
+    resume_at = saved.counts.get(name) or sum(each.beat < saved.beat for each in recorded)
+    if count >= resume_at:
         return count
     # The numbers of the recorded calls that had the same arguments as this call.
-    same = [index for index, each in enumerate(recorded) if digest and each.digest == digest]
-    if passed in same:
-        return passed
-    if count in same and len({each.digest for each in recorded}) > 1:
+    matching = [index for index, each in enumerate(recorded) if digest and each.digest == digest]
+    if resume_at in matching:
+        return resume_at  # an earlier attempt made this call right after the heartbeat
+    if count in matching and len({each.digest for each in recorded}) > 1:
         return count  # the arguments tell the calls apart, and this call is a repetition
     is_in_loop = name in saved.counts
-    if same == [count] or (not is_in_loop and recorded[count].digest in (b"", digest)):
-        return count
-    if same and passed < len(recorded):
-        return same[-1]  # the body goes back further than the heartbeat
-    return passed
+    if matching == [count]:
+        return count  # no other checkpoint has these arguments
+    if not is_in_loop and recorded[count].digest in (b"", digest):
+        return count  # a setup call, which every attempt repeats
+    if matching and resume_at < len(recorded):
+        return matching[-1]  # the body goes back further than the heartbeat
+    return resume_at
 
 
 def is_ambiguous(

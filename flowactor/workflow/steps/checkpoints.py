@@ -71,7 +71,11 @@ def checkpoint_bytes(key: str, value: bytes) -> int:
 
 
 class _Results:
-    """The results that all attempts of a step have recorded so far."""
+    """The results that all attempts of a step have recorded so far.
+
+    ``values`` has the payloads by key. A key is ``uncommitted`` until the store confirms it. If a
+    call is cancelled while saving, its repetition saves again without calling the function.
+    """
 
     def __init__(self, store: CheckpointStore, values: dict[str, bytes]) -> None:
         self.values: Final = values
@@ -103,6 +107,7 @@ class _Name:
         count: the number of the next call. All calls before it have returned or were skipped.
         failed: the inputs of the last call, if it failed or was cancelled.
         first_beat, last_beat: the heartbeats after which the first and the last call returned.
+            Both are -1 until a call has returned.
         recorded: the checkpoints of earlier attempts, once a resumed attempt has looked them up.
     """
 
@@ -134,9 +139,10 @@ class _Attempt:
         self.saved: positions.Position | None = None
         self.beat = 0
         self.recent: Final[dict[str, _Name]] = {}
+        # The position and the details of the latest heartbeat, which may be an earlier attempt's.
         self._position: positions.Position | None = None
         self._details = b""
-        self._mismatches = 0
+        self._mismatches = 0  # how many calls got a result that was recorded for other data
 
     async def load(self, store: CheckpointStore) -> _Results:
         values = await store.load_checkpoints()
@@ -145,6 +151,7 @@ class _Attempt:
         return self.results
 
     def use_heartbeats(self, last_details: bytes) -> None:
+        """On the first call, continue from the last heartbeat of earlier attempts."""
         if not self.uses_heartbeats:
             self.uses_heartbeats = True
             self._details = positions.without_note(last_details)
@@ -152,6 +159,7 @@ class _Attempt:
             self.beat = self._position.beat if self._position else 0
 
     def with_origin(self, payload: bytes, digest: bytes, data: bytes) -> bytes:
+        """Attach the origin to a checkpoint, unless it is not needed or would not fit."""
         if not (self.uses_heartbeats or data):
             return payload
         noted = positions.with_note(payload, positions.CheckpointOrigin(self.beat, digest, data))
@@ -187,7 +195,8 @@ class _Attempt:
         """
         if details != self._details:
             has_calls = self.beat or self.results is not None
-            self._details, self._position = details, self._next_position() if has_calls else None
+            position = self._next_position() if has_calls else None
+            self._details, self._position = details, position
         return details if self._position is None else positions.with_note(details, self._position)
 
     def _next_position(self) -> positions.Position:
@@ -196,24 +205,22 @@ class _Attempt:
         """
         counts = dict(self.saved.counts) if self.saved else {}
         for name, calls in list(self.recent.items()):  # heartbeats may come from another thread
-            if (
-                calls.first_beat < calls.last_beat
-                or calls.last_beat == self.beat
-                or calls.is_running
-            ):
+            spans_beats = calls.first_beat < calls.last_beat
+            if spans_beats or calls.last_beat == self.beat or calls.is_running:
+                # ``pop`` moves the name to the end, among the newest.
                 counts[name] = max(calls.count, counts.pop(name, 0))
             else:
                 self.recent.pop(name, None)
         room = positions.POSITION_BYTES_MAX - _NAME_BYTES * 2
-        kept = {}
+        fitting = {}
         for name in reversed(counts):
             room -= len(name.encode()) + _NAME_BYTES
             if room >= 0:
-                kept[name] = counts[name]
+                fitting[name] = counts[name]
             else:
                 self.recent.pop(name, None)
         self.beat += 1
-        return positions.Position(self.beat, dict(reversed(kept.items())))
+        return positions.Position(self.beat, dict(reversed(fitting.items())))
 
 
 class Checkpoints:
@@ -236,6 +243,8 @@ class Checkpoints:
         self.prefix: Final = prefix
         self._shared = attempt
         self._names: Final[dict[str, _Name]] = {}
+        # The graph task whose calls this object numbers (empty outside graphs), and the objects
+        # that ``here`` has created for the tasks inside it.
         self._task: Final = task
         self._tasks: dict[str, Checkpoints] | None = None
 
@@ -413,7 +422,8 @@ def _idempotency_key(outer: str, key: str) -> str:
     """
     step, _, rest = outer.rpartition("#")
     digest = blake2b(key.encode(), digest_size=12).hexdigest()
-    return f"{step}#{rest.partition(':')[0]}:{digest}"
+    number, _, _ = rest.partition(":")  # drop the digest of an enclosing call
+    return f"{step}#{number}:{digest}"
 
 
 def _inputs(function: object, args: tuple[Any, ...]) -> tuple[Any, ...]:

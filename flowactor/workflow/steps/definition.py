@@ -207,6 +207,7 @@ _DEFAULT_RETRY: Final = RetryPolicy()
 
 
 def _limit_ns(where: str, name: str, seconds: Span | None) -> int:
+    """Validate a timeout and convert it to nanoseconds. None and infinity become 0: no limit."""
     if seconds is None:
         return 0
     try:
@@ -233,6 +234,9 @@ def _slots(where: str, slots: object) -> int:
 
 
 def _cleanup_ns(where: str, on_cancel: object, timeout: Span | None, before_ns: int = 0) -> int:
+    """Return how long to wait for a cancelled body, or 0 to abandon it. ``before_ns`` is the step's
+    current value, which ``Step.options`` keeps unless it gets a ``timeout``.
+    """
     if on_cancel not in get_args(OnCancel):
         raise ConfigurationError(
             f'{where}: on_cancel is {on_cancel!r:.80}, but it must be "abandon" or "wait"'
@@ -257,6 +261,7 @@ def _after_repair(where: str, choice: AfterRepair | None) -> AfterRepair | None:
 def _place(
     where: str, before: QueuePlace | None, queue: object, key: object, priority: object
 ) -> QueuePlace | None:
+    """Return a step's queue, key and priority. An option that is None keeps its earlier value."""
     if before is None and queue is None:
         raise InvalidInput(f"{where}: key and priority need a queue, so also give queue=")
     before = before or QueuePlace("")
@@ -418,9 +423,10 @@ class Step(Generic[P, R]):
         if on is not None:
             STEPS_WITH_LABELS.add(self.name)
         functools.update_wrapper(self, function)
+        # The copies that ``options`` makes share these three, so a test's fake reaches them all.
         self._origin = self
         self._declared = (function, process)
-        self._replacements: list[Callable[..., Any]] = []
+        self._replacements: list[Callable[..., Any]] = []  # the active fakes; the last one applies
         vars(self)["function"] = function  # where ``mock.patch`` looks for the value to restore
 
     @property
@@ -507,7 +513,7 @@ class Step(Generic[P, R]):
         if (queue, key, priority) != (None, None, None):
             changes["place"] = _place(where, plan.place, queue, key, priority)
         variant = copy.copy(self)
-        vars(variant).pop("run", None)
+        vars(variant).pop("run", None)  # the cached workflow would ignore the options
         variant._plan = evolve(plan, **changes)  # noqa: SLF001  # the same class
         return variant
 
@@ -540,7 +546,8 @@ class Step(Generic[P, R]):
                     f"step {self.name} cannot wait in the queue {place.queue!r}, because another"
                     " step calls it. Await it in the workflow, or put the calling step in the queue"
                 )
-            is_plain = not looks_async(function := self.function)
+            function = self.function
+            is_plain = not looks_async(function)
             direct: Any = self._directly(args, kwargs) if is_plain else function(*args, **kwargs)
             if is_plain:  # Python shows this name if it is never awaited, and in failed assertions
                 direct.__qualname__ = (
@@ -845,7 +852,7 @@ class AwaitedStep(Wait):
     ) -> None:
         self._scheduler = scheduler
         self._identity = identity
-        self._first_arguments = arguments
+        self._first_arguments = arguments  # as in the history, for the idempotency key
         self.task = task
         self.key = key
         self.plan = plan
@@ -855,6 +862,7 @@ class AwaitedStep(Wait):
         self.is_undo = IS_UNDOING.get()
         self.cancellation: Cancelled | None = None
         # No body can run during the activation that schedules it, so there is nothing to wait for.
+        # A threshold for ``abort``: infinity never waits for a cancelled body, and -1 always does.
         self._waits_after = scheduler.issued if plan.cleanup_ns else math.inf
 
     def abort(self) -> bool:
@@ -971,7 +979,7 @@ async def _perform(
             logger.warning("%s may still be running: %s", plan.where, outcome.message)
         raise pending.cancellation
     if isinstance(outcome, Failure):
-        _failed_call = key  # for ``error_sources``
+        _failed_call = key  # ``error_sources`` reads this local from the traceback
         raise recorded_error(outcome)
     return recorded_result(
         outcome,

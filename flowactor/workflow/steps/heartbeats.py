@@ -32,6 +32,7 @@ def heartbeat(details: object = None) -> None:
     reporter = reporter_for("fa.heartbeat works only")
     data = b"" if details is None else payloads.encode_exact(details, None, _WHERE)
     if len(data) > HEARTBEAT_BYTES_MAX:
+        # The description of the value's classes is optional, so try without it.
         data = without_description(data)
     if len(data) > HEARTBEAT_BYTES_MAX:
         raise InvalidInput(

@@ -61,6 +61,7 @@ def checked_hooks(given: object) -> tuple[Hook, ...]:
 
 
 def _problem_of(hook: Any) -> str:
+    """Say why an object cannot be a hook. Returns an empty string if it can."""
     if not callable(hook) or (not isinstance(hook, type) and hasattr(hook, "__enter__")):
         return "is not a function"
     kinds = (inspect.isgeneratorfunction, inspect.isasyncgenfunction, inspect.iscoroutinefunction)
@@ -87,6 +88,7 @@ def call_in_hooks(hooks: Sequence[Hook], call: Invocation, function: Callable[[]
     try:
         with _plain_manager(hooks[0], call, hooks[0](call)), _Noting(errors):
             return call_in_hooks(hooks[1:], call, function)
+        # This is reached only if the hook has suppressed an exception.
         raise _swallowed(hooks[0], call, errors[0]) from errors[0]
     finally:
         errors.clear()  # the traceback of the error refers to this frame
