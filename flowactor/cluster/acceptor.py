@@ -75,6 +75,7 @@ class ConnectionAcceptor:
         tokens: TokenFile | None = None,
         audits_all: bool = False,
     ) -> None:
+        # The account of clients without a certificate or token. None skips checks and audits.
         self._anonymous: Final = EVERYTHING if audits_all else None
         self._tokens: Final = None if tokens is None else TokenConnections(tokens)
         self._workers: Final = workers
@@ -110,7 +111,8 @@ class ConnectionAcceptor:
             await self._serve_token(connection, theirs)
         elif theirs.role == CLIENT:
             is_worker = WORKER_FACT in facts_of(theirs)
-            account = None if is_own_program and not is_worker else certified or self._anonymous
+            is_own_client = is_own_program and not is_worker
+            account = None if is_own_client else (certified or self._anonymous)
             await self._serve_account(connection, theirs, account)
 
     async def watch_tokens(self) -> None:
@@ -158,12 +160,15 @@ class ConnectionAcceptor:
         await connection.aclose(reason)
 
     def _refusal_for(self, remote: str, certified: Account | None, theirs: Hello) -> str | None:
+        """Return why a connection must be refused, or None to accept it. A refusal of a client, a
+        worker or a certificate is also reported for the audit log.
+        """
         if theirs.role == CLIENT:
             account = self._account_of(certified, theirs)
             if account is None:
                 reason = "this node does not know the token"
             elif reason := _why_no_worker(account, theirs):
-                certified = account
+                certified = account  # so that the event below names the refused account
             else:
                 return None
         elif certified is not None and certified.role is not Role.NODE:

@@ -249,9 +249,12 @@ class Bootstrap:
         self.done: Final[Promise[None]] = Promise()
         self._membership: Final = membership
         self._remember: Final = remember
+        # The directory id of each node. A hello with a different id is refused.
         self._disks: Final = dict(membership.disks) or {membership.node: membership.disk}
         self._greeted: Final = {membership.node}
+        # The ``digest`` from the hello of each peer that has finished founding.
         self._digests_heard: Final[set[str]] = set()
+        # The founders' directories as each other founder has reported them.
         self._reports: Final[dict[NodeId, Mapping[NodeId, str]]] = {}
         self.digest = ""
         if membership.disks:  # founded by an earlier process; some founders may have left since
@@ -293,7 +296,8 @@ class Bootstrap:
         known = {founder: disks[founder] for founder in founders if founder in disks}
         self._reports[node] = known
         agreed = sum(each == known for each in self._reports.values())
-        if 2 * agreed > len(founders) - 1:
+        other_founders = len(founders) - 1
+        if 2 * agreed > other_founders:
             self._disks.update(known)
             self._finish(known)
 
@@ -316,6 +320,7 @@ class Bootstrap:
         self._finish(directories)
 
     def _finish(self, directories: Mapping[NodeId, str]) -> None:
+        """Let this node take part, but only once the founders' directories are stored durably."""
         if not self._membership.disks and not self._remember(directories):
             return
         self.digest = self._digest_of(directories)

@@ -132,7 +132,7 @@ class NodeController:
         self._disconnected_ns: Final[dict[NodeId, int]] = {}
         self._clock: Final = clock
         self.leaders: Final = LeaderBalance(lambda: self.topology, clock)
-        self._feature_level = 0
+        self._feature_level = 0  # the cluster's level at the last change of the topology
         self._connections_changed = False
         self._busy_groups: Final[set[GroupId]] = {MANAGEMENT_GROUP}
         self._proposed_ns: Final[dict[object, int]] = {}
@@ -244,28 +244,31 @@ class NodeController:
             if founding := self._founding():
                 self._propose(founding)
             return
-        known = topology.nodes.get(self._node)
-        if known is None or known.disk != self._disk or known.state.is_gone:
+        record = topology.nodes.get(self._node)
+        if record is None or record.disk != self._disk or record.state.is_gone:
             return
         may_rise = topology.common_level > topology.feature_level
-        level, hold = to_announce(topology, self._level)
-        admitted = (label for label in known.labels if label[0] in {CORE_LABEL, MACHINE_LABEL})
-        labels = tuple(sorted((*hold, *admitted, *self._labels.items())))
-        announced = (known.incarnation, known.feature_level, known.labels)
+        level, hold_labels = to_announce(topology, self._level)
+        # Keep the labels that this process got when it was admitted.
+        admitted = (
+            (key, text) for key, text in record.labels if key in {CORE_LABEL, MACHINE_LABEL}
+        )
+        labels = tuple(sorted((*hold_labels, *admitted, *self._labels.items())))
+        announced = (record.incarnation, record.feature_level, record.labels)
         is_news = announced != (self._incarnation, level, labels)
         if is_news or (self._management.is_leader and may_rise):
             self._busy_groups.add(MANAGEMENT_GROUP)
-            is_new = known.state is NodeState.JOINING and RETIRED_LABEL not in self._labels
-            if is_new and not all(map(self._connected, peers_to_reach(topology, known))):
+            is_new = record.state is NodeState.JOINING and RETIRED_LABEL not in self._labels
+            if is_new and not all(map(self._connected, peers_to_reach(topology, record))):
                 return  # as a member, it would get votes that some of its peers cannot count
-            is_upgrade = known.announcements and level > known.feature_level
+            is_upgrade = record.announcements and level > record.feature_level
             if is_upgrade and self._management.applied < self._management.progress().last_index:
-                return  # the rest of the log may hold the level
+                return  # an entry that is not applied yet may forbid raising the level
             self._propose(
                 AnnounceMember(
                     self._node,
                     self._disk,
-                    known.announcements,
+                    record.announcements,
                     self._incarnation,
                     self._address,
                     level,
@@ -284,17 +287,17 @@ class NodeController:
             self._run_counts.pop(group.group, None)
             return None
         configuration = status.configuration
-        awake = {
+        within_lease = {
             peer: known for peer, known in status.peers if known.ticks_silent < self._lease_ticks
         }
-        heard = {peer for peer, known in awake.items() if known.heard}
+        heard = {peer for peer, known in within_lease.items() if known.heard}
         # A new leader must hear from its members first, to know which ones the quorum needs.
         changing = (
             configuration.is_joint
             or status.configuration_index > group.applied
-            or len(heard) < len(awake)
+            or len(heard) < len(within_lease)
         )
-        others = set(self.topology.nodes).difference(configuration.members)
+        non_members = set(self.topology.nodes).difference(configuration.members)
         runs = group.machine.open_by_type.total() if isinstance(group.machine, Machine) else 0
         return LocalGroup(
             node=self._node,
@@ -306,7 +309,7 @@ class NodeController:
             ),
             configuration_index=status.configuration_index,
             changing=changing,
-            reachable=frozenset({self._node, *heard, *filter(self._connected, others)}),
+            reachable=frozenset({self._node, *heard, *filter(self._connected, non_members)}),
             caught_up=frozenset(_caught_up(self._node, status)),
             stages=self._migration_phases(group),
             runs=runs,
@@ -316,8 +319,8 @@ class NodeController:
     def _is_run_count_stable(self, group: GroupId, runs: int) -> bool:
         """True if the group has had this number of runs for ``SETTLED_SECONDS``."""
         now_ns = self._clock.monotonic_ns()
-        known, since_ns = self._run_counts.get(group, (-1, now_ns))
-        if known != runs:
+        previous_runs, since_ns = self._run_counts.get(group, (-1, now_ns))
+        if previous_runs != runs:
             self._run_counts[group] = (runs, now_ns)
             return False
         return now_ns - since_ns >= SETTLED_SECONDS * NANOSECONDS

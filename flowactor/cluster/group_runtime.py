@@ -183,6 +183,7 @@ class GroupRuntime:
         self.run_actors.open_all()
 
     def _notify(self, applied: Sequence[Notice]) -> None:
+        # This comes first: crash suspects must be marked as reported before any run continues.
         self.leases.applied()
         if self._suspects.waiting:
             self._suspects.report(self.group.machine)

@@ -30,6 +30,7 @@ class LeaderBalance:
         # For each group, the ``presence`` (see ``check``) with which its preferred node last led
         # it.
         self._has_led: Final[dict[GroupId, tuple[NodeId, str, int]]] = {}
+        # For each group, the monotonic time before which no further transfer is attempted.
         self._retry_ns: Final[dict[GroupId, int]] = {}
 
     def preferred(self) -> Mapping[GroupId, NodeId]:
@@ -63,7 +64,8 @@ class LeaderBalance:
             return False
         now_ns = self._clock.monotonic_ns()
         is_due = now_ns >= self._retry_ns.get(group.group, now_ns)
-        is_occupied = local.changing or local.stages or group.kept_logs  # the last is a backup
+        # Do not interrupt a change of membership, a move of hash slots or a backup.
+        is_occupied = local.changing or local.stages or group.kept_logs
         if node in local.caught_up and not is_occupied and is_due:
             self._retry_ns[group.group] = now_ns + _RETRY_NS
             group.transfer_leadership(node)

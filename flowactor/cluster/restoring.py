@@ -211,7 +211,11 @@ def _new_addresses(directories: Sequence[Directory], given: Sequence[str]) -> di
 
 
 def old_copies(directories: Sequence[Directory]) -> list[Directory]:
-    """Return the directories whose node is known to have run on after they were copied."""
+    """Return the directories whose node is known to have kept running after they were copied.
+
+    A running node keeps raising a counter in its directory, its *mark*, and its peers store the
+    latest value (``peers.disk_marks``).
+    """
 
     def is_old(directory: Directory) -> bool:
         own = directory.marks.own
@@ -228,17 +232,16 @@ def behind(directories: Sequence[Directory]) -> list[Directory]:
     which another knows to be committed. The second kind may also be of a node that stopped first.
     """
     old = old_copies(directories)
-    return [
-        directory
-        for directory in directories
-        if directory in old
-        or any(
+
+    def lacks_commits(directory: Directory) -> bool:
+        return any(
             replica.last_index < other.replicas[group].commit
             for group, replica in directory.replicas.items()
             for other in directories
             if group in other.replicas
         )
-    ]
+
+    return [directory for directory in directories if directory in old or lacks_commits(directory)]
 
 
 def _source(directories: Iterable[Directory], group: GroupId) -> NodeId:
@@ -248,7 +251,8 @@ def _source(directories: Iterable[Directory], group: GroupId) -> NodeId:
         for directory in directories
         if (replica := directory.replicas.get(group)) and replica.has_data
     ]
-    return NodeId(-max(ends)[2])
+    _, _, negated_id = max(ends)
+    return NodeId(-negated_id)
 
 
 def _interrupted_plan(directories: Sequence[Directory], plans: Iterable[str]) -> Plan | None:
@@ -260,11 +264,14 @@ def _interrupted_plan(directories: Sequence[Directory], plans: Iterable[str]) ->
         raise ConfigurationError(
             f"a restore of the directories of nodes {wanted} was interrupted: give exactly those"
         )
-    waiting = [d for d in directories if d.identity.cluster != plan.cluster]
-    unplanned = [d.where for d in waiting if RESTORING not in d.identity.facts]
+    # A restore stores its plan in all directories before it changes any, and gives each the new
+    # cluster id last. An unfinished directory without the plan therefore means that nothing has
+    # changed yet, or, if another is finished, that it was not part of that restore.
+    unfinished = [d for d in directories if d.identity.cluster != plan.cluster]
+    unplanned = [d.where for d in unfinished if RESTORING not in d.identity.facts]
     if not unplanned:
         return plan
-    if len(waiting) < len(directories):
+    if len(unfinished) < len(directories):
         raise ConfigurationError(
             f"the interrupted restore did not include {', '.join(unplanned)}: give the directory"
             " that it did include, or omit it and let the node join as a new one"
@@ -336,15 +343,15 @@ def restore(disks: Mapping[NodeId, Disk], plan: Plan, done: Callable[[NodeId], N
         node: plan.addresses.get(node, each.addresses[node]) for node, each in identities.items()
     }
     disk_ids = {node: each.disk for node, each in identities.items()}
-    waiting = [node for node, each in identities.items() if each.cluster != plan.cluster]
+    unfinished = [node for node, each in identities.items() if each.cluster != plan.cluster]
     lost_slots = 0
-    if len(waiting) == len(disks):  # otherwise an earlier run has finished the groups
+    if len(unfinished) == len(disks):  # otherwise an earlier run has finished the groups
         for disk in disks.values():
             remember(disk, {RESTORING: str(plan)})
         nodes = [NodeRecord(node, disk_ids[node], addresses[node]) for node in plan.nodes]
         lost_slots = _change_groups(disks, plan, nodes)
     for node, disk in disks.items():
-        if node in waiting:
+        if node in unfinished:
             disk.remove(MARKS_FILE)
             restored = evolve(identities[node], addresses=addresses, disks=disk_ids)
             remember(disk, identity_facts(restored))
@@ -360,7 +367,9 @@ def _identity_of(disk: Disk) -> NodeIdentity:
 
 
 def _change_groups(disks: Mapping[NodeId, Disk], plan: Plan, nodes: Sequence[NodeRecord]) -> int:
-    """Leave each group on its source alone, and rewrite the topology to match."""
+    """Make each group's source its only member, and rewrite the topology to match. Return the
+    number of hash slots whose data is lost.
+    """
     with ExitStack() as stack:
         logs = {node: stack.enter_context(closing(open_log(disk))) for node, disk in disks.items()}
         groups = {}

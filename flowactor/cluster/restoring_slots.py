@@ -43,25 +43,26 @@ def settle_slots(topology: Topology, groups: Mapping[GroupId, StoredGroup]) -> i
     """
     machines: dict[GroupId, Machine] = {key: each.machine for key, each in groups.items()}
     owners = [_newest_copy(machines, slot) for slot in ALL_SLOTS]
-    known = (each.placement(slot).move for each in machines.values() for slot in ALL_SLOTS)
+    seen_move_ids = (each.placement(slot).move for each in machines.values() for slot in ALL_SLOTS)
     # New moves need ids above all that the topology or any group has seen.
-    numbers = count(max(topology.last_move, max(known, default=0)) + 1)
+    new_move_ids = count(max(topology.last_move, max(seen_move_ids, default=0)) + 1)
     for key, group in groups.items():
-        if operations := list(_end_moves(key, machines[key], owners, numbers)):
+        if operations := list(_end_moves(key, machines[key], owners, new_move_ids)):
             group.append(operations)
         while machines[key].moves:
             group.append([ForgetSlots(move) for move in sorted(machines[key].moves)])
     lost = tuple(slot for slot in ALL_SLOTS if owners[slot] == NOBODY)
     if lost and groups:
         fallback = min(groups)
-        groups[fallback].append(_serve_empty(next(numbers), lost, fallback))
+        groups[fallback].append(_serve_empty(next(new_move_ids), lost, fallback))
         owners = [owner or fallback for owner in owners]
     for owner in sorted(set(owners)):
-        changed = [slot for slot in ALL_SLOTS if owners[slot] == owner != topology.slots[slot]]
+        owned = [slot for slot in ALL_SLOTS if owners[slot] == owner]
+        changed = [slot for slot in owned if topology.slots[slot] != owner]
         if changed:
             assign_slots(topology, changed, owner)
     topology.moves.clear()
-    topology.last_move = next(numbers) - 1
+    topology.last_move = next(new_move_ids) - 1
     return len(lost)
 
 
@@ -69,12 +70,17 @@ def _newest_copy(machines: Mapping[GroupId, Machine], slot: Slot) -> GroupId:
     """Return the group with the newest complete copy of a slot, or ``NOBODY``."""
     copies = []
     for group, machine in machines.items():
-        known = machine.placement(slot)
-        if known.state is SlotState.AWAY:
+        placement = machine.placement(slot)
+        if placement.state is SlotState.AWAY:
             continue
-        if machine.migration_phase(known.move, (slot,)) is not MigrationPhase.ARRIVING:
-            copies.append((known.move, _PREFERENCE[known.state], group))
-    return max(copies)[2] if copies else NOBODY
+        # In the phase ``ARRIVING``, rows are still missing. The slot's state of the same name lasts
+        # longer, until the complete copy is activated.
+        if machine.migration_phase(placement.move, (slot,)) is not MigrationPhase.ARRIVING:
+            copies.append((placement.move, _PREFERENCE[placement.state], group))
+    if not copies:
+        return NOBODY
+    _, _, newest = max(copies)
+    return newest
 
 
 def _end_moves(

@@ -105,6 +105,7 @@ def group(view: GroupView, health: GroupHealth) -> Json:
 
 
 def unknown_group(health: GroupHealth) -> Json:
+    """A group that no node has reported. It must have the same keys as the result of ``group``."""
     unknown = dict.fromkeys(("term", "leader", "last_index", "commit_index", "applied_index"))
     voters = {"voters": list(health.voters), "learners": None}
     return {

@@ -102,6 +102,7 @@ def run(view: RunView) -> Json:
         document["fork_status"] = view.fork_status
     if view.fork_id:
         document |= {"fork_id": view.fork_id, "fork_run_id": view.fork_run_id}
+    # The filing holds the run's search attributes and its retention.
     if view.filing is None:
         return document
     attributes = {
@@ -146,7 +147,8 @@ def sequel(view: RunView) -> str:
 
 def failed_count(view: RunView) -> str:
     """The number of an actor's failed messages in words."""
-    return f"{view.failed_messages:,} failed message{'s' * (view.failed_messages != 1)}"
+    plural = "" if view.failed_messages == 1 else "s"
+    return f"{view.failed_messages:,} failed message{plural}"
 
 
 def failed_message(message: FailedMessage) -> Json:

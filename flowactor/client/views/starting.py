@@ -86,6 +86,7 @@ def backfill_span(given: Schedule, start: date, end: date) -> tuple[datetime, da
 def backfilled(given: Schedule, start: date, count: int) -> tuple[str | None, str | None]:
     """The first and the last of the ``count`` times of a backfill, in the schedule's time zone."""
     zone = zone_named(given.timezone)
+    # Step back a microsecond, so that a time exactly at the start is included.
     after = first_moment(start, zone).astimezone(UTC) - timedelta.resolution
     times = [time.astimezone(zone) for time in islice(given.times_after(after), count)]
     return (time_text(times[0]), time_text(times[-1])) if times else (None, None)
@@ -97,6 +98,7 @@ def parse_limits(**texts: str | None) -> dict[str, Any]:
 
 
 def _limit(name: str, text: str) -> int | Rate | None:
+    """Parse a count such as ``20``, or for a rate limit ``100/60s``. ``100/s`` means ``100/1s``."""
     if text.lower() in ("", "none"):
         return None
     (count, _, per) = text.partition("/")

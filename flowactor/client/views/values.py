@@ -62,7 +62,8 @@ def without_outer_type(value: Any) -> tuple[Any, str]:
         return without_declared_types(value, Any), ""
     items = value.values() if isinstance(value, dict) else value
     names = set(map(_name_in, items))
-    if len(names) != 1 or not (name := names.pop()):
+    name = names.pop() if len(names) == 1 else ""
+    if not name:
         return without_declared_types(value, Any), ""
     if isinstance(value, list):
         return [without_outer_type(item)[0] for item in value], f"list of {name}"
@@ -82,14 +83,18 @@ def brief(value: Any) -> str:
     body = _body_of(value)
     fields = body.items() if isinstance(body, dict) else None
     inner = brief(body) if fields is None else ", ".join(f"{k}={brief(v)}" for k, v in fields)
-    return f"{name.partition('[')[0].rpartition('.')[2]}({inner})"
+    qualified_name, _, _ = name.partition("[")  # "shop.Page[int]" is shown as "Page"
+    _, _, class_name = qualified_name.rpartition(".")
+    return f"{class_name}({inner})"
 
 
 def size(count: int) -> str:
     """Bytes in the largest unit that fits: ``3.4 GB``."""
-    power = min(4, (len(str(count)) - 1) // 3)
+    units = ("B", "kB", "MB", "GB", "TB")
+    power = min(len(units) - 1, (len(str(count)) - 1) // 3)
     number = count / 1000**power
-    return f"{number:.{1 if power and number < 10 else 0}f} {('B', 'kB', 'MB', 'GB', 'TB')[power]}"
+    decimals = 1 if power and number < 10 else 0
+    return f"{number:.{decimals}f} {units[power]}"
 
 
 def _blob_text(blob: Any) -> str:
@@ -102,6 +107,7 @@ def _name_in(value: Any) -> str:
 
 
 def _body_of(value: Any) -> Any:
+    """Return a typed value without its ``"$type"``: its fields, or the one value that it wraps."""
     body = {key: item for key, item in value.items() if key != _TYPE_KEY}
     return body[VALUE_KEY] if body.keys() == {VALUE_KEY} else body
 
@@ -113,14 +119,19 @@ def _inside(value: Any, hint: Any) -> Any:
     fields = _fields_of(hint)
     arguments = typing.get_args(hint)
     if isinstance(value, dict):
-        other = arguments[-1] if arguments and not fields else Any
+        item_hint = arguments[-1] if arguments and not fields else Any
         return {
-            key: without_declared_types(item, fields.get(key, other)) for key, item in value.items()
+            key: without_declared_types(item, fields.get(key, item_hint))
+            for key, item in value.items()
         }
+    # ``tuple[int, str]`` and named tuples have a hint for each position, unlike ``list[int]``.
     is_fixed = origin_of(hint) is tuple and ... not in arguments
-    places = dict(enumerate(arguments if is_fixed else fields.values()))
-    other = arguments[0] if arguments and not places else Any
-    return [without_declared_types(item, places.get(at, other)) for at, item in enumerate(value)]
+    hints_by_index = dict(enumerate(arguments if is_fixed else fields.values()))
+    item_hint = arguments[0] if arguments and not hints_by_index else Any
+    return [
+        without_declared_types(item, hints_by_index.get(index, item_hint))
+        for index, item in enumerate(value)
+    ]
 
 
 def _fields_of(hint: Any) -> Mapping[str, Any]:

@@ -76,6 +76,7 @@ class Access:
         account = self._account
         serve = self._serve
         what = _name_of(type(body).__name__)
+        # Each restriction wraps ``serve``, so types are checked before built-in workflows.
         if body.needs is Role.OPERATOR and not account.may(Role.ADMIN):
             serve = self._serve_operator
         if account.types:
@@ -98,6 +99,7 @@ class Access:
             and answer.code == Forbidden.__name__
             and request.hides_values
         ):
+            # The node has refused to show encrypted values, in an answer rather than by raising.
             self._tell(AccountRefused, body, answer.message)
         self._acted(body, _outcome_of(answer))
         return answer
@@ -115,6 +117,7 @@ class Access:
         return await self._serve(request)
 
     def _acted(self, body: Body, outcome: str) -> None:
+        """Report a request for the audit log, if it is a change that is audited."""
         if isinstance(body, SettlePromiseJson) and not body.arguments:
             return  # it cannot change anything, and a webhook's token is tested that way
         if body.needs is not Role.READER and not isinstance(body, _NOT_AUDITED):

@@ -83,6 +83,7 @@ class Admission:
     def __init__(self, observer: Observer, why_stuck: Callable[[GroupId], str]) -> None:
         self._observer: Final = observer
         self._why_stuck: Final = why_stuck
+        # By group, and by whether the window is for large changes.
         self._windows: Final[dict[tuple[GroupId, bool], Window]] = {}
         self._reported_at = -math.inf
         self.refused: Final = Counter(dict.fromkeys(REASONS, 0))
@@ -107,6 +108,7 @@ class Admission:
             self._windows[group, is_large] = window
         key = object()
         weight = size if is_large else 1
+        # Through this variable, the handler of a small change can leave the window early.
         token = ADMITTED.set(None if is_large else (window, key))
         try:
             if not window.try_enter(key, weight):
@@ -118,8 +120,8 @@ class Admission:
                 seconds = request.timeout_ms / 1000
                 if not await window.wait_to_enter(key, weight, began + seconds * _WAIT_SHARE):
                     return self._refusal(group, "timeout")
-                left = max(seconds - (trio.current_time() - began), 0)
-                request = evolve(request, timeout_ms=math.ceil(left * 1000))
+                seconds_left = max(seconds - (trio.current_time() - began), 0)
+                request = evolve(request, timeout_ms=math.ceil(seconds_left * 1000))
             return await ask(request, group)
         finally:
             window.leave(key)
@@ -129,6 +131,7 @@ class Admission:
         return sum(each.waiting_size for (_, is_large), each in self._windows.items() if is_large)
 
     def _refusal(self, group: GroupId, reason: str) -> Rejected:
+        """Count and return a refusal. A group without a leader is unavailable, not overloaded."""
         if stuck := self._why_stuck(group):
             return Rejected(Unavailable.__name__, stuck)
         self.refused[reason] += 1

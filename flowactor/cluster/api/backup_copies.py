@@ -128,6 +128,7 @@ class _Copy:
         self._states: Final = replica.states
         self._log: Final = log
         self._copied: Final[Promise[Copied]] = Promise()
+        # None until the file is complete, and again once it is deleted.
         self._file: SnapshotFile | None = None
         self.scope: Final = trio.CancelScope()
         self.renew()
@@ -145,6 +146,7 @@ class _Copy:
                 except (WorldError, NotFound) as error:
                     self._delete()
                     self._copied.fail(error)
+                # A failed copy also stays registered, so that ``keep`` can report its error.
                 await trio.sleep_forever()
         finally:
             self._copied.fail(self._lost("it was dropped"))
@@ -187,7 +189,9 @@ class _Copy:
             self._file = None
 
     async def keep(self, body: KeepCopy) -> Copied | Done:
-        """See ``KeepCopy``."""
+        """Wait up to ``wait_ms`` for the copy, and describe it. Return ``Done(False)`` if it is not
+        complete yet. Stop keeping the log if the backup no longer needs it.
+        """
         if not self._copied.done:
             with trio.move_on_after(body.wait_ms / 1000):
                 await self._copied.wait()

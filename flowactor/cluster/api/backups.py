@@ -79,6 +79,7 @@ class BackupService:
         if group is None:
             with trio.move_on_after(seconds):
                 if key not in management.machine.topology.groups:
+                    # The group may be new, so catch up with the topology before denying it.
                     await self._confirm_leader(management, seconds / 2)
                 if key not in management.machine.topology.groups:
                     raise NotFound(f"group {key} no longer exists")
@@ -131,6 +132,7 @@ class BackupService:
     async def _at_node(
         self, request: Request, body: HoldWrites | ReleaseWrites | CopyRequest
     ) -> Answer:
+        """Answer a request for one particular node, or relay it there if that is not this node."""
         seconds = request.timeout_ms / 1000
         with trio.move_on_after(seconds):
             if body.node != self._node:
@@ -148,6 +150,7 @@ class BackupService:
         )
 
     async def _relay(self, request: Request, node: NodeId, group: GroupId) -> Answer:
+        """Relay a request, after waiting for a connection for at most half of its timeout."""
         if request.hops:
             raise Refused(f"a request for node {node} was relayed to node {self._node}")
         deadline = trio.current_time() + min(_RECONNECT_SECONDS, request.timeout_ms / 2000)

@@ -76,20 +76,22 @@ def _type_of_id(workflow_id: str) -> str:
     """The type for which an id is reserved, or which its actor starts. Any run with the id of a
     scheduled backup would make the schedule skip that time.
     """
-    if _schedule_of(workflow_id) == BACKUP_SCHEDULE or workflow_id.startswith(
-        f"{BACKUP_SCHEDULE}@"
-    ):
+    is_backup_schedule = _schedule_of(workflow_id) == BACKUP_SCHEDULE
+    if is_backup_schedule or workflow_id.startswith(f"{BACKUP_SCHEDULE}@"):
         return BACKUP_TYPE
     return debounced_type(workflow_id)
 
 
 def _schedule_of(workflow_id: str) -> str:
+    """Return the name of the schedule whose actor has this id, or "" for any other id."""
     actor_type, key = actor_of(workflow_id)
     return key if actor_type == SCHEDULE_TYPE else ""
 
 
 def _needs_lookup(body: Any) -> bool:
-    """False for most starts, signals and updates, which therefore cost no further request."""
+    """True if the check must read the target run: for a control such as a cancellation, and for a
+    message that has only a run id or goes to a schedule. Other changes cost no further request.
+    """
     if isinstance(body, (*CONTROLS, CancelOnce)):
         return True
     is_message = hasattr(body, "run_id") and hasattr(body, "name") and hasattr(body, "arguments")
@@ -102,26 +104,29 @@ async def _stored_types(request: Request, serve: Serve) -> list[str]:
     """
     body: Any = request.body
     workflow_id = body.workflow_id
-    found = []
+    types = []
 
     async def read(asked: DescribeRun | Query) -> Answer:
         sent = Request.without_session(asked, timeout_ms=request.timeout_ms, group=request.group)
-        answer = await serve(evolve(sent, hides_values=True))  # their key may be lost
+        # Do not ask for decrypted values, so that the check works even if their key is lost.
+        answer = await serve(evolve(sent, hides_values=True))
         if isinstance(answer, Rejected) and answer.code != NotFound.__name__:
             raise by_code(answer.code, answer.message)
         return answer
 
-    if isinstance(run := await read(DescribeRun(workflow_id, body.run_id)), RunView):
+    run = await read(DescribeRun(workflow_id, body.run_id))
+    if isinstance(run, RunView):
         workflow_id = run.workflow_id
-        found += [run.workflow_type, _type_of_id(workflow_id)]
-        if run.workflow_type == SCHEDULE_TYPE and isinstance(
-            answer := await read(Query(workflow_id, "", "view", records.join([]))), PayloadAnswer
-        ):
-            view = decode_payload(answer.payload, ScheduleView | None, "the view of a schedule")
-            found += [view.schedule.call.name] if view else []
+        types += [run.workflow_type, _type_of_id(workflow_id)]
+        if run.workflow_type == SCHEDULE_TYPE:
+            answer = await read(Query(workflow_id, "", "view", records.join([])))
+            if isinstance(answer, PayloadAnswer):
+                view = decode_payload(answer.payload, ScheduleView | None, "the view of a schedule")
+                if view:
+                    types.append(view.schedule.call.name)
     if _schedule_of(workflow_id) and hasattr(body, "arguments"):
-        found += _scheduled_by(body.name, body.arguments)
-    return found
+        types += _scheduled_by(body.name, body.arguments)
+    return types
 
 
 def _scheduled_by(handler_name: str, arguments: bytes | str) -> list[str]:

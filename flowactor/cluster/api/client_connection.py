@@ -132,8 +132,8 @@ class ClientConnection:
         self._observer: Final = observer
         self._level: Final = level
         self._unsent_bytes = 0
-        self._waits = 0
-        self._waiting: Final = trio.lowlevel.ParkingLot()
+        self._waits = 0  # how many long polls are waiting without ``capacity``
+        self._waiting: Final = trio.lowlevel.ParkingLot()  # the tasks in ``wait_for_room``
         self._retry_lock: Final = trio.Lock()
 
     def begin_wait(self, request: Request) -> bool:
@@ -141,7 +141,8 @@ class ClientConnection:
         must then call ``wait_and_answer``.
         """
         is_wait = getattr(request.body, "wait_ms", 0) > 0 and self._waits < CLIENT_WAITS_MAX
-        self._waits += is_wait
+        if is_wait:
+            self._waits += 1
         return is_wait
 
     async def wait_and_answer(self, request: Request) -> None:
@@ -227,6 +228,7 @@ class _RetriesOfOldClient:
 
     def __init__(self, serve: Serve) -> None:
         self._serve: Final = serve
+        # The longest timeout so far among requests with a sequence number.
         self._usual_ms = 0
 
     async def __call__(self, request: Request) -> Answer:

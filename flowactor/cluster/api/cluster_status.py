@@ -88,6 +88,7 @@ class ClusterStatus:
                 workflows.setdefault(node, set()).update(state.workflows)
         is_stalled = _stalled_seconds(max(group.write_ticks for group in groups))
         space = DiskSpace(*self._disk_space())
+        # The disk counts as being in trouble only once a write has been waiting for a while.
         return ReplicasView(
             self._node,
             tuple(_group_view(group, self._hidden) for group in groups),
@@ -104,17 +105,17 @@ class ClusterStatus:
             others: the reports of other nodes. With None, no nodes were asked: the view has only
                 the groups with a replica here, and no group counts as missing.
         """
-        own = self.replicas()
+        own_report = self.replicas()
         management = self._groups()[MANAGEMENT_GROUP]
         topology: Topology = management.machine.topology
-        reports = [own] if others is None else [own, *others]
-        groups = own.groups if others is None else merge_groups(own, reports)
-        missing = set() if others is None else topology.groups.keys() - reported_groups(reports)
+        reports = [own_report] if others is None else [own_report, *others]
+        groups = own_report.groups if others is None else merge_groups(own_report, reports)
+        unreported = set() if others is None else topology.groups.keys() - reported_groups(reports)
         roles = _roles(management.progress().configuration)
         addresses, disks = self._nodes()
         tolerance = tolerance_of(topology)
         settings = attrs.asdict(topology.settings) | {"failures": tolerance.wanted}
-        told = {each.node: each for each in reports}
+        report_of = {each.node: each for each in reports}
         nodes = tuple(
             _with_topology(
                 NodeView(
@@ -125,11 +126,11 @@ class ClusterStatus:
                         f"{name} {describe_version(version)}"
                         for name, version in workflows_of(node, reports)
                     ),
-                    runs_owned=_runs_owned(topology, node, groups, missing),
+                    runs_owned=_runs_owned(topology, node, groups, unreported),
                     disk=disks.get(node, ""),
-                    disk_trouble=told[node].disk_trouble if node in told else "",
-                    low_space=told[node].low_space if node in told else None,
-                    missing=told[node].missing if node in told else (),
+                    disk_trouble=report_of[node].disk_trouble if node in report_of else "",
+                    low_space=report_of[node].low_space if node in report_of else None,
+                    missing=report_of[node].missing if node in report_of else (),
                 ),
                 topology,
                 roles,
@@ -142,7 +143,7 @@ class ClusterStatus:
             self._version,
             nodes,
             groups,
-            None if missing else sum(group.runs for group in groups),
+            None if unreported else sum(group.runs for group in groups),
             tuple(
                 with_current_members(_placement_view(topology, group), groups)
                 for group in topology.groups_in_order()
@@ -159,6 +160,7 @@ class ClusterStatus:
 
 
 def _stalled_seconds(ticks: int) -> int:
+    """Convert a stall from ticks to seconds. Return 0 if it is too short to be reported."""
     seconds = ticks * TICK_SECONDS
     return int(seconds) if seconds >= STALLED_SECONDS else 0
 
@@ -210,6 +212,7 @@ def _open_runs(machine: Machine, hidden: Collection[str]) -> int:
 
 def _group_view(group: GroupActor[Any], hidden: Collection[str]) -> GroupView:
     status = group.progress()
+    # Only execution groups have an outbox, so ``if outbox`` below excludes the management group.
     outbox = group.machine.outbox if isinstance(group.machine, Machine) else None
     return GroupView(
         group.group,

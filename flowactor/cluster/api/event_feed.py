@@ -101,7 +101,8 @@ def _events(answer: Answer) -> tuple[EventView, ...]:
 def _must_wait(answers: dict[GroupId, Answer]) -> bool:
     """True if there are no events yet, and a group can be asked to wait for them."""
     followed = [answer for answer in answers.values() if isinstance(answer, FollowedEvents)]
-    return not any(map(_events, followed)) and (bool(followed) or not answers)
+    all_refused = bool(answers) and not followed
+    return not any(map(_events, followed)) and not all_refused
 
 
 def _merged(asked: FollowEvents, answers: dict[GroupId, Answer]) -> Answer:
@@ -112,14 +113,14 @@ def _merged(asked: FollowEvents, answers: dict[GroupId, Answer]) -> Answer:
         return rejected[0]
     places = {place.group: place for place in asked.places}
     pages: list[tuple[EventView, ...]] = []
-    room = PAGE_BYTES_MAX
-    left = asked.limit
+    bytes_left = PAGE_BYTES_MAX
+    events_left = asked.limit
     for answer in sorted(followed, key=_first_stamp):
-        room -= sum(map(event_bytes, answer.events))
-        left -= len(answer.events)
+        bytes_left -= sum(map(event_bytes, answer.events))
+        events_left -= len(answer.events)
         # A group's page is taken whole or not at all, because its place refers to its end. The
         # first page with events is always taken, so that the client makes progress.
-        if not any(pages) or (room >= 0 and left >= 0):
+        if not any(pages) or (bytes_left >= 0 and events_left >= 0):
             pages.append(answer.events)
             places.update((place.group, place) for place in answer.places)
     events = merge(*pages, key=lambda event: event.stamp_ns)

@@ -90,15 +90,18 @@ class Inspector:
                 async with trio.open_nursery() as nursery:
                     for node in to_ask:
                         nursery.start_soon(ask, node)
-        found = [(node, answers.get(node)) for node in asked]
+        by_node = [(node, answers.get(node)) for node in asked]
         if isinstance(body, ReadLogs):
-            return _joined_logs(found)
+            return _joined_logs(by_node)
         if isinstance(body, DescribeWorkers):
-            views = [each for _, each in found if isinstance(each, WorkersView)]
-            return joined(views, tuple(n for n, each in found if not isinstance(each, WorkersView)))
+            views = [each for _, each in by_node if isinstance(each, WorkersView)]
+            silent = tuple(node for node, each in by_node if not isinstance(each, WorkersView))
+            return joined(views, silent)
         if isinstance(body, DescribeKeys):
-            return KeysView(tuple(k for _, a in found if isinstance(a, KeysView) for k in a.nodes))
-        return Hosts(tuple(h for _, each in found if isinstance(each, Hosts) for h in each.hosts))
+            key_views = [each for _, each in by_node if isinstance(each, KeysView)]
+            return KeysView(tuple(keys for view in key_views for keys in view.nodes))
+        host_views = [each for _, each in by_node if isinstance(each, Hosts)]
+        return Hosts(tuple(host for view in host_views for host in view.hosts))
 
     async def _own(self, body: ReadLogs | DescribeHosts | DescribeWorkers | DescribeKeys) -> Answer:
         if isinstance(body, DescribeKeys):

@@ -59,8 +59,9 @@ class NodeChecks:
         self._node: Final = node
         self._groups: Final = groups
         self._peers: Final = peers
+        # When a check last found each replica up to date, in Trio's time.
         self._caught_up_at: Final[dict[GroupId, float]] = {}
-        self._was_ready = False
+        self._was_ready = False  # once set, the stricter checks after a start no longer apply
         self.is_stopping = False
 
     @property
@@ -162,9 +163,8 @@ class NodeChecks:
             return
         try:
             # A group becomes quiet only when its members have everything. A probe must not wake it.
-            if not (
-                status.quiet and key in self._caught_up_at and group.applied >= status.last_index
-            ):
+            is_up_to_date = key in self._caught_up_at and group.applied >= status.last_index
+            if not (status.quiet and is_up_to_date):
                 await group.barrier(CATCH_UP_SECONDS)
         except Unavailable:
             if not group.leader:
@@ -183,17 +183,19 @@ class NodeChecks:
         """
         assigned = set(self._assigned())
         groups = self._groups()
-        electorates = {
-            key: [{*voters, self._node} for voters in (known.voters, known.outgoing) if voters]
-            for key, group in groups.items()
-            for known in (group.status.configuration,)
-            if key in assigned or self._node in (*known.voters, *known.outgoing)
-        }
+        electorates: dict[GroupId, list[set[NodeId]]] = {}
+        for key, group in groups.items():
+            configuration = group.status.configuration
+            new, old = configuration.voters, configuration.outgoing
+            if key in assigned or self._node in (*new, *old):
+                electorates[key] = [{*voters, self._node} for voters in (new, old) if voters]
         committed = {key: groups[key].progress().commit_index for key in electorates}
         return await self._safe_without(self._node, electorates, committed)
 
     async def _safe_without_silent(self, node: NodeId) -> NodeCheck:
-        """Its groups already run without it, so it is enough that their voters have a leader."""
+        """Check on behalf of a silent process of this machine. Its groups already run without it,
+        so their other voters need a leader, but no particular log index.
+        """
         topology = self._topology
         electorates = {
             group.id: [{*topology.actual_members(group).voters, node}]
@@ -208,7 +210,15 @@ class NodeChecks:
         electorates: Mapping[GroupId, list[set[NodeId]]],
         committed: Mapping[GroupId, int],
     ) -> NodeCheck:
-        others = {voter for sets in electorates.values() for voters in sets for voter in voters}
+        """Ask the other voters whether each group would keep a majority without ``node``.
+
+        ``electorates`` has the sets of voters in which each group needs a majority: normally one,
+        and two while its membership changes. ``committed`` has the index that a voter must have
+        applied to count.
+        """
+        all_voters = {voter for sets in electorates.values() for voters in sets for voter in voters}
+        # ``obstacles[peer][group]`` says why the group cannot rely on the peer. It begins as "does
+        # not answer", and ``_check_peer`` rewords or removes it.
         obstacles: dict[NodeId, dict[GroupId, str]] = {}
         unreached: dict[NodeId, Collection[NodeId]] = {}
 
@@ -218,7 +228,7 @@ class NodeChecks:
             unreached[peer] = await self._check_peer(peer, question, committed, obstacles[peer])
 
         async with trio.open_nursery() as nursery:
-            for peer in sorted(others - {node}):
+            for peer in sorted(all_voters - {node}):
                 shared = [key for key, sets in electorates.items() if peer in set().union(*sets)]
                 obstacles[peer] = dict.fromkeys(shared, "does not answer")
                 nursery.start_soon(check, peer, shared)
@@ -296,11 +306,13 @@ def _without(
     """
     others = sorted(voters - {node})
     fit = [peer for peer in others if group not in obstacles[peer]]
-    cut = [(a, b) for a, b in combinations(fit, 2) if b in unreached[a] or a in unreached[b]]
+    broken_links = [
+        (a, b) for a, b in combinations(fit, 2) if b in unreached[a] or a in unreached[b]
+    ]
     for majority in combinations(fit, len(voters) // 2 + 1):
-        if not any(a in majority and b in majority for a, b in cut):
+        if not any(a in majority and b in majority for a, b in broken_links):
             return ""
     unfit = [f"node {peer} {obstacles[peer][group]}" for peer in others if peer not in fit]
-    unfit += [f"nodes {a} and {b} cannot reach each other" for a, b in cut]
-    few = f"it has only {len(voters)} of the 3 voters that it needs to tolerate a stop"
-    return f"would lose its majority: {', '.join(unfit) if len(voters) > 2 else few}"
+    unfit += [f"nodes {a} and {b} cannot reach each other" for a, b in broken_links]
+    too_few = f"it has only {len(voters)} of the 3 voters that it needs to tolerate a stop"
+    return f"would lose its majority: {', '.join(unfit) if len(voters) > 2 else too_few}"

@@ -50,6 +50,7 @@ class Reachability:
     def is_up(self, node: NodeId) -> bool:
         """True unless there is no connection to the node, or the cluster finds it silent."""
         known = self.topology.nodes.get(node)
+        # Without a leader in the management group, the recorded liveness may be outdated.
         is_silent = known and known.liveness is not Liveness.ALIVE and self._management.leader
         return node == self._node or (self._peers.connected(node) and not is_silent)
 
@@ -63,7 +64,9 @@ class Reachability:
         topology = self.topology
         known = topology.groups.get(group)
         report = topology.reports.get(group)
-        return report.configuration.voters if report else known.founders if known else ()
+        if report:
+            return report.configuration.voters
+        return known.founders if known else ()
 
     def relay_order(self, group: GroupId) -> Iterable[NodeId]:
         """The connected members. The preferred leader comes first, because that saves a hop."""
@@ -87,7 +90,10 @@ class Reachability:
         """True if this node cannot reach a majority of the group, and there are other groups."""
         voters = self._voters(group)
         is_one_of_many = len(self.topology.groups) > 1
-        return is_one_of_many and 0 < len(voters) >= 2 * sum(map(self.is_up, voters))
+        if not is_one_of_many or not voters:
+            return False
+        voters_up = sum(map(self.is_up, voters))
+        return 2 * voters_up <= len(voters)
 
     def refusal_for(self, name: str) -> Rejected | None:
         """The answer to a request that waits for a workflow id, if its group seems stopped."""

@@ -170,7 +170,11 @@ class Router:
     def begin(
         self, request: Request, done: Callable[[Answer | None], None]
     ) -> Callable[[], None] | None:
-        """See ``client.connection.request_sender.DirectChannel``."""
+        """Begin a change of a variable without a task, as a shortcut for clients in this process.
+
+        Return a function that stops waiting, or None if the caller must use ``request`` instead.
+        See ``client.connection.request_sender.DirectChannel``.
+        """
         body = request.body
         if not isinstance(body, VariableChange) or not self._founded.done:
             return None
@@ -190,6 +194,9 @@ class Router:
         return rejection_of(error)
 
     async def _answer(self, request: Request) -> Answer:
+        """Route a validated request. Lists, statistics, events and lookups by run id involve all
+        groups, unless ``request.group`` names one.
+        """
         body = request.body
         if handler := self._CLUSTER_HANDLERS.get(type(body)):
             return await handler(self, request, body)
@@ -236,10 +243,12 @@ class Router:
         if isinstance(request.body, ListVariables) and request.body.slot < len(topology.slots):
             return topology.slots[request.body.slot]
         # Any group can answer. Prefer one with a leader, as another may have lost its majority.
-        led = [key for key, service in self._services().items() if service.group.leader]
+        with_leader = [key for key, service in self._services().items() if service.group.leader]
+        if with_leader:
+            return min(with_leader)
         return min(
-            led or topology.groups,
-            key=lambda group: (not led and self._reachability.seems_stopped(group), group),
+            topology.groups,
+            key=lambda group: (self._reachability.seems_stopped(group), group),
             default=FIRST_GROUP,
         )
 
@@ -255,8 +264,8 @@ class Router:
                     return refusal
                 if service is None:
                     return await self._relay(request, group)
-            full = service.group.machine.disks.blocking()
-            if full and (refusal := refusal_for_space(request.body, full)):
+            full_disks = service.group.machine.disks.blocking()
+            if full_disks and (refusal := refusal_for_space(request.body, full_disks)):
                 return refusal
             try:
                 return await service.answer(request)
@@ -268,10 +277,13 @@ class Router:
                     " retry later"
                 )
             await trio.sleep(LOOK_SECONDS)
-            known = self._group_of(request)
+            by_topology = self._group_of(request)
             # Follow the old group's redirect only if the move is complete, and this node's topology
             # still points to the old group.
-            group = known if known != group or not moved.group or moved.under_way else moved.group
+            if by_topology == group and moved.group and not moved.under_way:
+                group = moved.group
+            else:
+                group = by_topology
 
     def _groups(self) -> list[GroupId]:
         return sorted(self._topology().groups) or [FIRST_GROUP]
@@ -294,7 +306,9 @@ class Router:
         """Refuse an import whose run id exists under another workflow id. All groups are searched,
         because two runs with the same id would collide when a hash slot moves.
         """
-        if request.hops or not piece.run_id or (piece.after and not piece.is_last):
+        # An import arrives in pieces. The client's node checks the first and the last one.
+        is_middle_piece = piece.after and not piece.is_last
+        if request.hops or not piece.run_id or is_middle_piece:
             return None
         found = await self._find(evolve(request, body=requests.DescribeRun("", piece.run_id)))
         if isinstance(found, RunView) and found.workflow_id != piece.workflow_id:
@@ -426,7 +440,9 @@ class Router:
         asked_ns = self._management.clock.now_ns()
         reply: Answer = await self._management.submit(operation, seconds)
         if is_expired(reply):
-            # With the earlier time, the group refuses a session that can have expired meanwhile.
+            # The session is new here, or has expired. If the change may already have been applied,
+            # a fresh session could apply it twice. So use the time of the first attempt, with which
+            # the group refuses a session that may have expired since.
             opened_ns = asked_ns if reply.outcome_unknown else self._management.clock.now_ns()
             opened = await self._management.submit(OpenSession(request.session, opened_ns), seconds)
             if not isinstance(opened, Rejected):
@@ -489,7 +505,9 @@ def check_reader(body: requests.Body) -> None:
 
 
 def _describes_queue_or_schedule(query: requests.Query) -> bool:
-    """The handler of the query removes the arguments of a schedule."""
+    """True for the built-in queries that show a queue or a schedule. Readers may send them, because
+    ``service.actors.query`` hides a schedule's arguments.
+    """
     actor_type, key = actor_of(query.workflow_id)
     is_view = query.name in ("view", "view_keys", "view_limits")
     return bool(key) and actor_type in (QUEUE_TYPE, SCHEDULE_TYPE) and is_view

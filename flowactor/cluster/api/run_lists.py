@@ -43,8 +43,12 @@ async def select_everywhere(
 def has_each_slot_once(groups: Iterable[Iterable[tuple[int, int]]]) -> bool:
     """Whether the slot ranges that the groups have named cover all slots without overlapping."""
     ranges = sorted(each for slots in groups for each in slots)
-    # The first range must begin at 0, each next one right after it, and the last end the slots.
-    return [*(first for first, _ in ranges), SLOTS] == [0, *(last + 1 for _, last in ranges)]
+    next_slot = 0
+    for first, last in ranges:
+        if first != next_slot:
+            return False
+        next_slot = last + 1
+    return next_slot == SLOTS
 
 
 def _joined(body: SelectRuns, answers: Sequence[SelectedRuns]) -> SelectedRuns:
@@ -72,23 +76,23 @@ async def list_everywhere(
 
 async def join_pages(body: ListRuns, parts: Sequence[Request], serve: Serve) -> Answer:
     """Return the page that ``body`` selects from the lists of ``parts`` together."""
-    wanted = body.offset + body.limit
+    page_end = body.offset + body.limit
     total = 0
-    found: dict[RunId, RunView] = {}
+    runs_by_id: dict[RunId, RunView] = {}
     for part in parts:
         assert isinstance(part.body, ListRuns)
         offset = 0
         is_last = False
         while not is_last:
-            limit = min(PAGE_ITEMS_MAX, wanted - offset)
+            limit = min(PAGE_ITEMS_MAX, page_end - offset)
             page = evolve(part.body, offset=offset, limit=limit)
             answer = await serve(evolve(part, body=page))
             if not isinstance(answer, RunPage):
                 return answer
-            found.update((run.run_id, run) for run in answer.runs)
+            runs_by_id.update((run.run_id, run) for run in answer.runs)
             offset += len(answer.runs)
-            is_last = len(answer.runs) < limit or offset >= wanted
+            is_last = len(answer.runs) < limit or offset >= page_end
             if is_last:  # every page repeats the total of its list
                 total += answer.total
-    runs = sorted(found.values(), key=Criteria().order)
-    return RunPage(tuple(runs[body.offset : wanted]), total)
+    runs = sorted(runs_by_id.values(), key=Criteria().order)
+    return RunPage(tuple(runs[body.offset : page_end]), total)

@@ -35,6 +35,7 @@ class TokenConnection:
         self._file: Final = tokens
         self._token: Final = token
         self._account: Final = account
+        # The contents of the token file at the last check. Only new contents need another lookup.
         self._checked: Tokens | None = None
         self.refusal = ""
         self.scope: Final = trio.CancelScope()

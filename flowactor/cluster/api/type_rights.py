@@ -168,7 +168,9 @@ class TypeRights:
             self._account.check(request.body.needs, self._what, name)
 
     def _check_fork(self, request: Request, fork: ForkRun) -> None:
-        """Its history comes from the client, who so has a say in the messages that it repeats."""
+        """Check a fork's type, and the messages that it would send again. The client supplies the
+        fork's history, so it could otherwise forge messages to runs of any type.
+        """
         self._check(request, fork.start.workflow_type)
         again = dict(fork.plan.again)
         for send in fork.plan.commands:
@@ -181,27 +183,32 @@ class TypeRights:
                 self._check(request, send.message.workflow_type)
 
     async def _about_a_run(self, request: Request, body: Any) -> Answer:
-        found = await self._describe(request, body.workflow_id, body.run_id)
-        is_new = isinstance(found, Rejected) and found.code == NotFound.__name__
+        """Look up the type of the request's run, check it, and serve the request.
+
+        A message may also create its target, if it carries a ``start`` or goes to a new keyed
+        actor. The type that it would create is then checked.
+        """
+        target = await self._describe(request, body.workflow_id, body.run_id)
+        is_new = isinstance(target, Rejected) and target.code == NotFound.__name__
         if start := getattr(body, "start", None):
             self._check(request, start.workflow_type)
             if is_new:
                 return await self._serve(request)  # refused if another type takes the id first
-        elif is_new and not body.run_id and (actor_type := _actor_type(body.workflow_id, found)):
+        elif is_new and not body.run_id and (actor_type := _actor_type(body.workflow_id, target)):
             self._check(request, actor_type)
             return await self._serve(request)  # the first message creates a keyed actor
-        if not isinstance(found, RunView):
-            return found
-        if found.workflow_type != BULK_TYPE:
-            self._check(request, found.workflow_type)
-        elif failed := await self._check_bulk(request, found):
+        if not isinstance(target, RunView):
+            return target
+        if target.workflow_type != BULK_TYPE:
+            self._check(request, target.workflow_type)
+        elif failed := await self._check_bulk(request, target):
             return failed
         if isinstance(body, ReadLogs):
-            body = evolve(body, workflow_type=found.workflow_type)
+            body = evolve(body, workflow_type=target.workflow_type)
         if start:
             return await self._serve(request)
         # The id may belong to another run by the time the request is applied.
-        return await self._serve(evolve(request, body=evolve(body, run_id=found.run_id)))
+        return await self._serve(evolve(request, body=evolve(body, run_id=target.run_id)))
 
     async def _check_bulk(self, request: Request, run: RunView) -> Answer | None:
         """An operation needs the right to all types that it selects, which its input names. Returns
@@ -220,7 +227,9 @@ class TypeRights:
         return None
 
     async def _events(self, request: Request) -> Answer:
-        """A page of events without the events of other types. Its places pass over them."""
+        """Return a page of events without the events of other types. The page's cursors
+        (``places``) are unchanged, so the client continues after the hidden events.
+        """
         page = await self._serve(request)
         if not isinstance(page, FollowedEvents):
             return page
@@ -256,7 +265,9 @@ def _with_own_run_id(body: Any) -> Any:
 
 
 def _actor_type(workflow_id: str, missing: Answer) -> str:
-    """The type of actors for which an unused id is kept, or "" if a run of any type may take it."""
+    """Return the type of keyed actors for which an unused id is reserved, or "" if any run may take
+    it. ``missing`` is the ``NotFound`` answer for the id. Its wording tells the two cases apart.
+    """
     name, key = actor_of(workflow_id)
     assert isinstance(missing, Rejected)
     return name if key and not missing.message.endswith(NO_ACTOR_TYPE.format(name)) else ""
@@ -265,4 +276,7 @@ def _actor_type(workflow_id: str, missing: Answer) -> str:
 def debounced_type(workflow_id: str) -> str:
     """The only type that the actor of a debounce starts. Empty for any other id."""
     actor_type, key = actor_of(workflow_id)
-    return unquote(actor_of(key)[0]) if actor_type == DEBOUNCE_TYPE else ""
+    if actor_type != DEBOUNCE_TYPE:
+        return ""
+    quoted_type, _ = actor_of(key)  # the key itself has the form "<workflow type>/<key>"
+    return unquote(quoted_type)

@@ -80,10 +80,15 @@ class Trials:
         self._polling: Final = trio.Lock()
         # The deadline of ``wait_for_replays``: inf before its first call, and -inf once it is over.
         self._wait_ends_at = inf
+        # True once a repeatedly suspected run has called ``wait_for_replays``.
         self._one_needs_a_trial = False
+        # The trial that began last. None if no trial was waiting when the previous turn ended.
         self._current: IsolationTrial | None = None
+        # All trials that have unfinished bodies: waiting, in progress or passed.
         self._trials: Final[dict[RunId, IsolationTrial]] = {}
+        # The highest retrial number since ``_trials`` was empty. Each retrial doubles a turn.
         self._retrial = 0
+        # When the next trial may begin even if the current one has not ended, in Trio's time.
         self._next_turn_at = inf
         self._changed = trio.Event()
 
@@ -137,6 +142,9 @@ class Trials:
                     self._begin_next()
 
     async def _wait_for_turn(self, trial: IsolationTrial) -> None:
+        """Wait until the trial has begun. There is no timer task: when a turn expires, the first
+        waiter to notice begins the next trial, which need not be its own.
+        """
         await trio.lowlevel.checkpoint()
         while not trial.has_begun:
             changed = self._changed
@@ -146,6 +154,7 @@ class Trials:
                 self._begin_next()
 
     def _begin_next(self) -> None:
+        """End the current turn, give the next one to the highest rank, and wake all waiters."""
         if self._current is not None:  # even after its end, an abandoned thread may be running
             self._current.state = IsolationTrial.PASSED
             self._passed(self._current.entries)

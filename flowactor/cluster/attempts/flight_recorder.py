@@ -53,6 +53,9 @@ _ENTRY: Final = Struct("<BBB?I40s80s")
 """The layout of an entry. Bytes 0 to 3 are the ``Work``, the state of the trial, the retrial (see
 ``crash_isolation``) and ``Suspect.is_shared``. The group, the run id and the step's name follow.
 """
+_TRIAL_OFFSET: Final = 1
+_RETRIAL_OFFSET: Final = 2
+_IS_SHARED_OFFSET: Final = 3
 _ENTRIES: Final = 2048
 """Twice the number of step bodies that run at once by default. Further ones are not noted."""
 _SCRATCH: Final = 0
@@ -123,23 +126,28 @@ def blame(notes: Sequence[Note]) -> list[int]:
     - If no thread was at work, something killed the process from outside, or a body left a task or
       thread in the background.
     """
-    works = {note.work for note in notes}
-    trials = {note.trial for note in notes if note.work == Work.BLOCKING}
-    if Work.RUNNING in works:
-        running = PERHAPS if IsolationTrial.IN_PROGRESS in trials else PROBABLY
-        others = {(Work.BLOCKING, IsolationTrial.NONE): HARDLY}
-        return [
-            running if note.work == Work.RUNNING else others.get((note.work, note.trial), NOT)
-            for note in notes
-        ]
-    if Work.BLOCKING not in works:
+    activities = {note.work for note in notes}
+    thread_trials = {note.trial for note in notes if note.work == Work.BLOCKING}
+    if Work.RUNNING in activities:
+        verdicts = []
+        for note in notes:
+            if note.work == Work.RUNNING:
+                verdicts.append(
+                    PERHAPS if IsolationTrial.IN_PROGRESS in thread_trials else PROBABLY
+                )
+            elif note.work == Work.BLOCKING and note.trial == IsolationTrial.NONE:
+                verdicts.append(HARDLY)
+            else:
+                verdicts.append(NOT)
+        return verdicts
+    if Work.BLOCKING not in activities:
         return [HARDLY for _ in notes]
-    weights = {
+    weight_by_trial = {
         IsolationTrial.NONE: PROBABLY,
-        IsolationTrial.IN_PROGRESS: PERHAPS if IsolationTrial.NONE in trials else PROBABLY,
-        IsolationTrial.PASSED: NOT if IsolationTrial.IN_PROGRESS in trials else PERHAPS,
+        IsolationTrial.IN_PROGRESS: PERHAPS if IsolationTrial.NONE in thread_trials else PROBABLY,
+        IsolationTrial.PASSED: NOT if IsolationTrial.IN_PROGRESS in thread_trials else PERHAPS,
     }
-    return [weights[note.trial] if note.work == Work.BLOCKING else NOT for note in notes]
+    return [weight_by_trial[note.trial] if note.work == Work.BLOCKING else NOT for note in notes]
 
 
 def suspects_among(notes: Sequence[Note]) -> list[Suspect]:
@@ -157,6 +165,8 @@ def suspects_among(notes: Sequence[Note]) -> list[Suspect]:
         rivals = executing if note.trial == IsolationTrial.NONE else on_trial
         is_shared = bool(note.step) and len(rivals) > 1
         if is_shared and note.run_id in on_trial and _joined_last(note, active):
+            # The retrial number lets this run go first next time. It is reported only with a
+            # weight.
             suspects.append(Suspect(note.run_id, note.step, weight or HARDLY, is_shared, retrial))
         else:
             suspects.append(Suspect(note.run_id, note.step, weight, is_shared))
@@ -185,7 +195,10 @@ class FlightRecorder:
     def __init__(self, memory: memoryview | None = None) -> None:
         self.memory: Final = memory or memoryview(bytearray(_ENTRY.size))
         self.trials: Final = Trials(self._passed, self._is_code_running)
+        # The offsets of the unused entries.
         self._free: Final[list[int]] = []
+        # The unreported suspects of earlier processes, by the offset of the entry that each
+        # occupies.
         self._suspects: Final[dict[int, tuple[GroupId, Suspect]]] = {}
         self._is_open = True
         self._read()
@@ -200,13 +213,15 @@ class FlightRecorder:
         return entry
 
     def end(self, entry: int) -> None:
-        """Note that it has ended."""
+        """Note that the user code has ended, and free its entry."""
         self.memory[entry] = _NO_CODE
         if entry != _SCRATCH:
             self._free.append(entry)
 
     def close(self) -> None:
-        """Forget what is at work: the end of this process is not a crash."""
+        """Erase the notes about running code, because this process is ending without a crash.
+        Unreported suspects stay in the file.
+        """
         self._is_open = False
         used = set(range(_ENTRY.size, len(self.memory), _ENTRY.size)) - {*self._free}
         for entry in used - self._suspects.keys():
@@ -216,25 +231,27 @@ class FlightRecorder:
         """The suspected runs of a group that were not reported yet. Each appears once."""
         if not self._suspects:
             return ()
-        found = {
-            suspect.run_id: suspect
-            for of, suspect in sorted(self._suspects.values(), key=lambda item: item[1].weight)
-            if of == group
-        }
-        return tuple(suspect for _, suspect in sorted(found.items()))
+        in_group = [suspect for its_group, suspect in self._suspects.values() if its_group == group]
+        # A run can have several entries. The heaviest comes last, so it replaces the others.
+        in_group.sort(key=lambda suspect: suspect.weight)
+        by_run = {suspect.run_id: suspect for suspect in in_group}
+        return tuple(by_run[run_id] for run_id in sorted(by_run))
 
     def reported(self, group: GroupId) -> None:
         """The group has counted its suspects."""
-        for entry in [entry for entry, (of, _) in self._suspects.items() if of == group]:
+        for entry in [
+            entry for entry, (its_group, _) in self._suspects.items() if its_group == group
+        ]:
             del self._suspects[entry]
             self.end(entry)
 
     def _is_code_running(self) -> bool:
+        """True if the first byte of any entry except the scratch entry says ``RUNNING``."""
         return Work.RUNNING in self.memory[_ENTRY.size :: _ENTRY.size].tobytes()
 
     def _passed(self, entries: Iterable[int]) -> None:
         for entry in entries:
-            self.memory[entry + 1] = IsolationTrial.PASSED
+            self.memory[entry + _TRIAL_OFFSET] = IsolationTrial.PASSED
 
     def _read(self) -> None:
         """Turn the entries that the previous process has left into suspects, and free the others.
@@ -249,14 +266,15 @@ class FlightRecorder:
                 self._free.append(entry)
             elif note.work > _SUSPECT:
                 weight = note.work - _SUSPECT
-                is_shared = bool(self.memory[entry + 3])
+                is_shared = bool(self.memory[entry + _IS_SHARED_OFFSET])
                 suspect = Suspect(note.run_id, note.step, weight, is_shared, note.retrial)
                 self._suspects[entry] = note.group, suspect
             else:
                 notes[entry] = note
         for entry, suspect in zip(notes, suspects_among([*notes.values()]), strict=True):
             if suspect.weight:
-                self.memory[entry + 2 : entry + 4] = bytes((suspect.retrial, suspect.is_shared))
+                details = bytes((suspect.retrial, suspect.is_shared))
+                self.memory[entry + _RETRIAL_OFFSET : entry + _IS_SHARED_OFFSET + 1] = details
                 self.memory[entry] = _SUSPECT + suspect.weight
                 self._suspects[entry] = notes[entry].group, suspect
             else:

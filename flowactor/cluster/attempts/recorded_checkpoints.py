@@ -37,12 +37,14 @@ class RecordedCheckpoints:
         self, group: ExecutionGroup, run: RunState, pending: PendingStep, run_by_size: RunBySize
     ) -> None:
         self._run_by_size: Final = run_by_size
+        # The digest of the step's arguments. It stays empty until an inherited checkpoint needs it.
         self._digest = b""
         self._group: Final = group
         self._run_id: Final = run.run_id
         self._call: Final = pending.command
 
     def __bool__(self) -> bool:
+        """True if the step has any recorded checkpoint."""
         return bool(self._group.machine.checkpoints.last_row(self._run_id, self._call))
 
     def page(
@@ -67,22 +69,25 @@ class RecordedCheckpoints:
         if cursor and not machine.checkpoints.has_row(self._run_id, self._call, cursor):
             raise InvalidInput(f"{cursor} is not a valid cursor for the checkpoints of this step")
         row = machine.checkpoints.last_row(self._run_id, self._call) if cursor is None else cursor
-        found: list[Checkpoint] = []
+        checkpoints: list[Checkpoint] = []
         size = sealed_size = 0
         while row and size < _PAGE_BYTES:
             checkpoint = machine.checkpoints.read(self._run_id, row)
-            found.append(checkpoint)
+            checkpoints.append(checkpoint)
             row, value_size = checkpoint.previous, plain_size(checkpoint.value)
             size += checkpoint_bytes(checkpoint.key, b"") + value_size
             sealed_size += value_size if is_sealed(checkpoint.value) else 0
             if checkpoint.arguments and not self._digest:
+                # The step's arguments must be opened too, to compute their digest.
                 sealed_size += plain_size(self._call.arguments)
         # Opening large values takes time, so their size decides where that is done.
-        self._run_by_size(sealed_size, lambda: self._opened(found, row), done)
+        self._run_by_size(sealed_size, lambda: self._opened(checkpoints, row), done)
 
     def _opened(self, found: list[Checkpoint], cursor: int) -> CheckpointPage | UnsealError:
-        """Leave out the checkpoints that a fork has inherited for other arguments. The state
-        machine cannot do that if the arguments are sealed.
+        """Decrypt and decompress the checkpoints, and return their values with the next cursor.
+
+        A checkpoint that a fork has inherited carries a digest in ``arguments``, and is left out if
+        the step now has other arguments. The state machine cannot compare sealed arguments itself.
         """
         sealer = self._group.sealer
         values = dict[str, bytes]()

@@ -84,9 +84,14 @@ class StepReports:
     def __init__(self, runner: StepRunner, proposals: PendingProposals, side: UserCode) -> None:
         self._side: Final = side
         self.runner: Final = runner
+        # Shared with the run's actor. The key of a report is its ``AttemptReports``, and the key of
+        # an outcome is the tuple ``(step, attempt)``.
         self._proposals: Final = proposals
+        # The attempts that have reported something, until ``close`` is called for them.
         self._active: Final[dict[AttemptReports, _Reporting]] = {}
-        self._awaited: Final[dict[StepKey, AttemptReports]] = {}  # see ``wait_for_cleanup``
+        # The latest attempt of each step that gets time to clean up; see ``wait_for_cleanup``.
+        self._awaited: Final[dict[StepKey, AttemptReports]] = {}
+        # The attempts that are inside ``execute``, by step and attempt number.
         self._executing: Final[dict[tuple[StepKey, int], AttemptReports]] = {}
         self._starts: StartRecords | None = None  # few runs need them
         self._earlier: EarlierValues | None = None
@@ -118,8 +123,9 @@ class StepReports:
         unless attempts ``may_overlap``.
         """
         reports = self._executing[attempt] = self.open(call, attempt, wake)
+        step, _ = attempt
         if cleanup_ns:
-            self._awaited[attempt[0]] = reports
+            self._awaited[step] = reports
         try:
             try:
                 outcome = await self.runner.execute(call, due, reports, self._start_records)
@@ -130,7 +136,7 @@ class StepReports:
                 self.close(reports)
             if cleanup_ns:
                 with trio.move_on_after(cleanup_ns / NANOSECONDS) as waiting:
-                    await self.wait_for_cleanup(attempt[0])
+                    await self.wait_for_cleanup(step)
                 if waiting.cancelled_caught and not may_overlap and isinstance(outcome, Failure):
                     outcome = evolve(
                         outcome, retryable=False, notes=(*outcome.notes, _STILL_RUNNING)
@@ -173,12 +179,13 @@ class StepReports:
                 del self._awaited[step]
 
     def _start_records(self) -> StartRecords:
+        """Return the object that records the start of at-most-once steps before they run."""
         if self._starts is None:
             self._starts = StartRecords(self._proposals)
         return self._starts
 
     def earlier_values(self, run_id: RunId) -> EarlierValues:
-        """Return what records the large values of the run."""
+        """Return the object that stores the run's large values as deltas of earlier values."""
         if self._earlier is None:
             self._earlier = self.runner.earlier_values(run_id, self._side)
         return self._earlier
@@ -206,13 +213,14 @@ class StepReports:
         """
         reports.is_over = True
         if isinstance(outcome, bytes):
+            # The step has succeeded, so no retry will need its last heartbeat.
             reports.drop_details()
         if reports.has_news or reports in self._proposals:
             return self._active.setdefault(reports, _Reporting(*attempt)).recorded
         return None
 
     def close(self, reports: AttemptReports) -> None:
-        """Forget an attempt, with all that is not recorded."""
+        """Forget an attempt, and discard its reports that are not recorded yet."""
         reports.close()
         if self._active.pop(reports, None):
             self._proposals.settle(reports)
@@ -222,11 +230,11 @@ class StepReports:
         if self._starts is not None:
             self._starts.follow(run, progress)
         for reports, sent in self._active.items():
-            last = progress.of(run.run_id, sent.step)
-            if not sent.number and last.attempt == sent.attempt:
-                sent.number = last.number  # the record of its start was the first report
+            applied = progress.of(run.run_id, sent.step)
+            if not sent.number and applied.attempt == sent.attempt:
+                sent.number = applied.number  # the record of its start was the first report
             # Wait while the previous report is still on its way to the log.
-            if sent.number and (last.attempt, last.number) != (sent.attempt, sent.number):
+            if sent.number and (applied.attempt, applied.number) != (sent.attempt, sent.number):
                 continue
             self._proposals.settle(reports)
             reports.confirm()
@@ -236,9 +244,9 @@ class StepReports:
             has_begun = reports.take_begin()
             if details or values or checkpoints or holder or has_begun:
                 sent.number += 1
-                place = (run.run_id, run.epoch, sent.step, sent.attempt, sent.number)
+                report_id = (run.run_id, run.epoch, sent.step, sent.attempt, sent.number)
                 report = ReportProgress(
-                    *place, details, values, checkpoints, holder, has_begun=has_begun
+                    *report_id, details, values, checkpoints, holder, has_begun=has_begun
                 )
                 self.record(reports, report)
             elif reports.is_over and not sent.recorded.done:
@@ -247,7 +255,11 @@ class StepReports:
     def record(
         self, key: Hashable, operation: ReportProgress | FailAttempt | KeepResult | ReturnSlot
     ) -> None:
-        """Seal and propose what a step has produced outside an activation."""
+        """Seal (encrypt or compress) and propose a step's report or outcome.
+
+        It is repeated until ``key`` is settled. Large values may be sealed in another thread, so
+        the key is reserved first, and the operation already counts as pending in the meantime.
+        """
         sealer = self.runner.sealer
         if self.runner.level < DESCRIBED_VALUES:
             operation = with_payloads(operation, without_descriptions)
@@ -285,12 +297,14 @@ class StepReports:
         """Stop repeating the reports and failures that are applied, without proposing new ones."""
         self.settle_failures(run)
         for reports, sent in self._active.items():
-            last = progress.of(run.run_id, sent.step)
-            if sent.number and (last.attempt, last.number) == (sent.attempt, sent.number):
+            applied = progress.of(run.run_id, sent.step)
+            if sent.number and (applied.attempt, applied.number) == (sent.attempt, sent.number):
                 self._proposals.settle(reports)
 
     def settle_failures(self, run: RunState) -> None:
-        """Drop proposals of failed attempts that the machine has applied."""
+        """Stop repeating each ``FailAttempt``, ``KeepResult`` and ``ReturnSlot`` whose attempt is
+        no longer running according to the applied state.
+        """
         for key in self._proposals.pending():
             if isinstance(key, tuple):
                 step, attempt = key

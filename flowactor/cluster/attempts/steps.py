@@ -90,7 +90,9 @@ class Attempt:
     body_end: trio.Event | None = None
 
     def ended(self) -> None:
-        """The body has really ended."""
+        """Free the attempt's resources once its body has ended. After a timeout or a cancellation,
+        that can be long after ``StepRunner.finish``.
+        """
         self.forget()
         self.taken.release()
         if self.body_end is not None:
@@ -185,25 +187,26 @@ class StepRunner:
             return await self._in_engine(call, due(), self._serve)
         if self._workers is not None and self._workers.is_remote(call):
             return await self._execute_on_worker(self._workers, call, due, reports, starts)
-        begun = await self._take_slots(call, due)
+        with_slots = await self._take_slots(call, due)
         takes_turns = False
         # This run may have crashed the previous process. Its step waits for the replays, and may
         # have to take turns with other suspects, so that another crash identifies the culprit. Such
         # a turn is a trial; see ``crash_isolation``.
-        if begun is not None and _may_kill_in_a_thread(call, begun[0]):
-            run, _, taken = begun
-            taken.release()
-            takes_turns = await self._calls.trials.wait_for_replays(run)
-            begun = await self._take_slots(call, due)
-        if begun is None:
+        if with_slots is not None:
+            run, _, taken = with_slots
+            if _may_kill_in_a_thread(call, run):
+                taken.release()
+                takes_turns = await self._calls.trials.wait_for_replays(run)
+                with_slots = await self._take_slots(call, due)
+        if with_slots is None:
             return None
-        run, pending, taken = begun
+        run, pending, taken = with_slots
         execute: Callable[..., Awaitable[bytes | Failure | None]] = self._execute
         if _is_at_most_once(call, pending):
             execute = partial(self._execute_once, starts(), due)
         takes_turns = takes_turns or self._calls.trials.concerns(run)
         if not takes_turns or run.workflow_type in self.housekeeping:
-            return await execute(call, *begun, None, reports)
+            return await execute(call, *with_slots, None, reports)
         taken.release()  # others may have them until it is this run's turn
         left_ns = max(0, pending.deadline_ns - self._group.clock.now_ns())
         seconds = left_ns / NANOSECONDS if pending.deadline_ns else math.inf
@@ -211,9 +214,11 @@ class StepRunner:
             run, self._group.machine.retrial_of(run), seconds
         ) as trial:
             if trial is None:
-                return due() and self._gave_up_waiting(run, pending, "its turn after a crash")
-            begun = await self._take_slots(call, due)
-            return None if begun is None else await execute(call, *begun, trial, reports)
+                if due() is None:
+                    return None
+                return self._gave_up_waiting(run, pending, "its turn after a crash")
+            with_slots = await self._take_slots(call, due)
+            return None if with_slots is None else await execute(call, *with_slots, trial, reports)
 
     def take_at_once(
         self, call: StepCall, run: RunState, pending: PendingStep
@@ -326,6 +331,7 @@ class StepRunner:
         )
         reports.recorded = RecordedCheckpoints(self._group, run, pending, self.run_by_size)
         reports.is_recorded = level >= UPDATES
+        # A step has a ``place`` if it goes through a queue.
         if pending.command.place is not None:
             reports.reports_begin = self._group.machine.queued_steps.must_report(run, key)
         if attempt > 1:
@@ -357,7 +363,11 @@ class StepRunner:
         trial: IsolationTrial | None,
         reports: AttemptReports,
     ) -> bytes | Failure | None:
-        """Like ``_execute``, unless the body may have started before."""
+        """Run an attempt of an at-most-once step, after recording its start in the log.
+
+        If the body may have started before, it is not run, and the attempt fails with an unknown
+        outcome. Return None if the attempt is no longer due once the start is recorded.
+        """
         key = pending.command.step
         may_start = False
         reports.is_claimed = True
@@ -366,7 +376,8 @@ class StepRunner:
                 await starts.record(run, pending, self._group.machine.progress)
                 if (current := due()) is None:
                     return None
-                (run, pending), may_start = current, starts.use(key)
+                may_start = starts.use(key)
+                run, pending = current
             else:  # the workflow called the step before a deploy made it at-most-once
                 may_start = pending.attempt == 1
         finally:
@@ -387,7 +398,7 @@ class StepRunner:
     ) -> bytes | Failure:
         """Run an attempt that has its slots, and enforce its timeouts."""
         outcome: bytes | Failure | None = None
-        kind, seconds = self._limit(pending)
+        timeout_kind, seconds = self._limit(pending)
         attempt = self._prepare(call, run, pending, taken, trial, reports)
         info = attempt.info
         try:
@@ -402,10 +413,10 @@ class StepRunner:
             else:
                 outcome, was_silent = await _until_silent(body, reports, call.heartbeat)
                 if was_silent:
-                    kind = "heartbeat"
+                    timeout_kind = "heartbeat"
                     seconds = call.heartbeat
             if outcome is None:
-                outcome = _timed_out(pending, info, kind, seconds)
+                outcome = _timed_out(pending, info, timeout_kind, seconds)
             if isinstance(outcome, Failure) and _is_at_most_once(call, pending):
                 outcome = final_failure(info.step, outcome)
         finally:
@@ -449,6 +460,7 @@ class StepRunner:
         return partial(self._spans.run_step, executor, attempt.run)
 
     def _report(self, run: RunState, pending: PendingStep, attempt: int, failure: Failure) -> None:
+        """Tell the observer that an attempt has failed, and when it will be retried."""
         if pending.attempt != attempt:
             return  # it no longer counts
         wait_ns = wait_after_ns(pending, failure, self._group.clock.now_ns())
@@ -493,7 +505,13 @@ class StepRunner:
         reports: AttemptReports,
         starts: Callable[[], StartRecords],
     ) -> bytes | Failure | None:
-        """Like ``execute``, for a body that a worker runs. Waiting for one takes no slot here."""
+        """Like ``execute``, for a body that a worker runs. Waiting for one takes no slot here.
+
+        If a worker (the *holder*) was running the body for an earlier owner, this node may *adopt*
+        that body instead of starting another. The loop asks for a worker again if the chosen worker
+        did not begin the attempt (``NotHeld``), or if there is no room for a result once a worker
+        is free.
+        """
         while (current := due()) is not None:
             if not self.large_values.has_room_for_results:
                 await self.large_values.wait_for_room()
@@ -512,7 +530,7 @@ class StepRunner:
             try:
                 if not await self._is_granted_in_time(remote, pending):
                     awaited = f"a worker with the label {call.on}"
-                    return due() and self._gave_up_waiting(run, pending, awaited)
+                    return None if due() is None else self._gave_up_waiting(run, pending, awaited)
                 if (current := due()) is None:
                     return None
                 if remote.is_adoption or self.large_values.has_room_for_results:
@@ -530,6 +548,8 @@ class StepRunner:
             finally:
                 if self._remote_attempts.get((run.run_id, step)) is remote:
                     del self._remote_attempts[run.run_id, step]
+                # If only the run's owner is changing, the body keeps running so that it can be
+                # adopted.
                 workers.end(remote, cancels=outcome is not None or self._has_ended(run, step))
         return None
 
@@ -545,6 +565,7 @@ class StepRunner:
         return False
 
     def _gave_up_waiting(self, run: RunState, pending: PendingStep, awaited: str) -> Failure:
+        """Report and return the final failure of a step whose deadline passed while it waited."""
         seconds = pending.command.schedule_to_close_ns / NANOSECONDS
         text = (
             f"step {pending.command.name} exceeded schedule_to_close of {seconds:g} s while it"

@@ -118,6 +118,8 @@ constant is enough. Reads number their tokens from 1.
 """
 _ASIDE_TOKEN: Final = -1
 """For requests whose outcome the caller checks in the status."""
+_ASK_AGAIN: Final = -1
+"""Sent to a peer in place of a read index that this node cannot provide."""
 
 
 class GroupActor(Generic[M]):
@@ -148,7 +150,9 @@ class GroupActor(Generic[M]):
         is_leader: derived from ``status``, stored because it is read very often.
         ticking: the schedule of the group's next wake-up.
         sealer: seals the values that this node proposes, and opens those that it reads.
-        known: what this node has encoded since the last tick; see ``decode_batch``.
+        applied: the index of the last log entry that the machine has applied.
+        known: the activations that this node has proposed since the last tick, by their encoding,
+            so that they need not be decoded when they are applied.
         kept_logs: for each backup in progress, the index above which it needs the log.
         stalled_ticks: for how long this replica has had no leader, or has waited for a commit.
     """
@@ -208,13 +212,13 @@ class GroupActor(Generic[M]):
         self._probe: Final = probe
         self._proposals: Final = Proposals()
         self._reads: Final = Reads()
-        self._next = NextEntry(clock)
-        self._large = LargeOperations(clock)
-        self._unstored: Final = UnstoredEntries()
-        self._withheld: Final[list[RaftEvent]] = []
+        self._next = NextEntry(clock)  # operations that the leader holds for its next entry
+        self._large = LargeOperations(clock)  # true while any are queued or in flight
+        self._unstored: Final = UnstoredEntries()  # large entries that the state file still lacks
+        self._withheld: Final[list[RaftEvent]] = []  # see ``_wait_for_state``
         self._deferred_entries: Final = DeferredEntries(partial(self.defer, self._apply_committed))
         self._stamps: Final = BatchStamps(self.clock)
-        self._unwritten_notices = 0
+        self._unwritten_notices = 0  # estimates how much has changed since ``hand_over_rows``
         self._flushes: Final = Flushes(clock)
         self.sealer = _NO_SEALING
         self.known: Final[dict[bytes, Advance]] = {}
@@ -451,9 +455,9 @@ class GroupActor(Generic[M]):
             self._deferred_entries.batch_ended()
         if ticked:
             status = self._driver.core.status()
-            kept = self.kept_logs.values()
+            backup_indexes = self.kept_logs.values()
             self._measure_stall(status)
-            awaits_flush = self._snapshots.tick(status, self.applied, kept)
+            awaits_flush = self._snapshots.tick(status, self.applied, backup_indexes)
             self.known.clear()
             self._callbacks.tick()
             if self._flushes.take_due(for_compaction=awaits_flush):
@@ -464,10 +468,10 @@ class GroupActor(Generic[M]):
         """Count the ticks without progress. Knowing a leader is not enough to count as healthy: a
         learner, or a voter whose disk is stalled, may still name a leader that is long gone.
         """
-        is_heard = status.leader and status.leader_ticks_silent < ELECTION_TICKS_MAX
-        is_idle = (self.is_leader or is_heard) and status.commit_index == status.last_index
-        is_well = is_idle or status.quiet or status.commit_index > self._committed_at_tick
-        self.stalled_ticks = 0 if is_well else self.stalled_ticks + 1
+        hears_leader = status.leader and status.leader_ticks_silent < ELECTION_TICKS_MAX
+        is_idle = (self.is_leader or hears_leader) and status.commit_index == status.last_index
+        is_healthy = is_idle or status.quiet or status.commit_index > self._committed_at_tick
+        self.stalled_ticks = 0 if is_healthy else self.stalled_ticks + 1
         self._committed_at_tick = status.commit_index
 
     def _wait_for_state(self, batch: BatchInput) -> None:
@@ -495,7 +499,7 @@ class GroupActor(Generic[M]):
             case ReadAsk(token=token):
                 self._reads.add_remote(sender, token)
             case ReadAnswer(token=token, index=index):
-                # -1: the peer does not lead. ``_retry_overdue`` asks again.
+                # A negative index is ``_ASK_AGAIN``, which is left to ``_retry_overdue``.
                 if index >= 0:
                     self._answer_reads(self._reads.answer(token, index, self.applied), index)
             case _:
@@ -510,14 +514,14 @@ class GroupActor(Generic[M]):
         age = int(older_than_seconds * NANOSECONDS)
         self._proposals.expire(now)
         batch.operations.extend(self._proposals.stale(now, age, self._leading_term))
-        self._answer_reads(self._reads.refuse_older(now - age), -1)
+        self._answer_reads(self._reads.refuse_older(now - age), _ASK_AGAIN)
 
     def _request_reads(self, batch: BatchInput) -> None:
         """Ask the leader, which may be this node, for the log index that new reads must wait
         for.
         """
         if not self.is_leader:
-            self._answer_reads(self._reads.take_remote(), -1)
+            self._answer_reads(self._reads.take_remote(), _ASK_AGAIN)
         if self._reads.has_new and self.leader:
             token = self._reads.take(self._clock.monotonic_ns())
             if self.is_leader:
@@ -531,9 +535,13 @@ class GroupActor(Generic[M]):
         Without a known leader they are dropped: the pending requests propose them again once there
         is one. A node that does not lead drops operations of other nodes, which will retry.
         """
+        # A node that lacks the cluster's encryption key must not add values to the log.
         if self.sealer.peer_keys and self.sealer.lacks_key:
             batch.operations = [each for each in batch.operations if not has_new_values(each)]
         if self.is_leader:
+            # A backlog means that so many timers are due that operations must wait for them. Below,
+            # each ``exchange`` edits ``batch``: it removes operations that must wait, and adds
+            # operations whose turn has come.
             has_backlog = self.machine.has_backlog(self.clock.now_ns())
             if batch.operations or batch.forwarded or self._large:
                 self._large.exchange(batch, may_send=not (self._unstored.is_full or has_backlog))
@@ -544,6 +552,7 @@ class GroupActor(Generic[M]):
             elif batch.operations or batch.forwarded or self._next.is_holding:
                 self._next.exchange(batch, self.applied)
             operations = batch.operations + batch.forwarded
+            # Timers fire only when an entry is applied, so a due timer gets an empty entry.
             if operations or self._stamps.is_due(
                 self._stamps.next_due_ns(self.machine, self.applied)
             ):
@@ -558,10 +567,10 @@ class GroupActor(Generic[M]):
     # -- consequences -----------------------------------------------------------------------------
 
     def _handle_effects(self, effects: Effects, batch: BatchInput) -> None:
-        for token, _, _, last in effects.accepted:
+        for token, _, _, last_index in effects.accepted:
             if token == _PROPOSAL_TOKEN:
-                self._next.appended(last, batch)
-                self._large.appended(last)
+                self._next.appended(last_index, batch)
+                self._large.appended(last_index)
         for token, reason in effects.refused:
             self._refused(token, reason, batch)
         for token, index in effects.reads:
@@ -571,18 +580,26 @@ class GroupActor(Generic[M]):
         self._snapshots.on_effects(effects)
         if effects.restored is not None:
             self._switch_to(effects.restored)
-        if (effects.committed and not self._try_to_defer(effects)) or effects.status_changed:
+        must_apply_now = effects.committed and not self._try_to_defer(effects)
+        if must_apply_now or effects.status_changed:
             self._apply_committed(effects.committed, status_changed=effects.status_changed)
 
     def _try_to_defer(self, effects: Effects) -> bool:
-        """Put the committed entries off, and return True, if a message should leave first."""
+        """Postpone applying the committed entries, and return True, if a message should go first.
+
+        A leader first announces the commit of a large entry to the peers that have operations in
+        it. A follower first acknowledges the entries that it is writing, unless one of its own
+        operations or reads may be waiting for this commit.
+        """
         if effects.status_changed or self._deferred_entries.entries:
             return False
         if self.is_leader:
-            if peers := self._next.waiting_for(effects.committed[-1].index):
-                self._deferred_entries.keep(effects.committed, batches=1)
-                self._handle_effects(self._driver.step([ShareCommit(peers)]), BatchInput())
-            return bool(peers)
+            peers = self._next.waiting_for(effects.committed[-1].index)
+            if not peers:
+                return False
+            self._deferred_entries.keep(effects.committed, batches=1)
+            self._handle_effects(self._driver.step([ShareCommit(peers)]), BatchInput())
+            return True
         if effects.write is None or self.known or len(self._proposals) or self._reads.is_waiting:
             return False
         self._deferred_entries.keep(effects.committed, batches=2)
@@ -593,26 +610,27 @@ class GroupActor(Generic[M]):
     ) -> None:
         """Apply the deferred entries and then ``committed``, and act on the outcome."""
         entries = [*self._deferred_entries.take(), *committed]
-        waiting = self._apply(entries) if entries else ()
+        waiting_peers = self._apply(entries) if entries else ()
         if status_changed:
             self._status_changed()
-        if self.is_leader and entries and (waiting or self._next.is_holding):
+        if self.is_leader and entries and (waiting_peers or self._next.is_holding):
             # One step, so that the next entry carries the news of the commit.
-            batch = BatchInput([ShareCommit(waiting)] if waiting else [])
+            batch = BatchInput([ShareCommit(waiting_peers)] if waiting_peers else [])
             if self._next.is_holding:
                 self._propose_or_forward(batch)
             self._handle_effects(self._driver.step(batch.events), batch)
 
     def _refused(self, token: int, reason: RefusalReason, batch: BatchInput) -> None:
+        """Handle a read or a proposal that the core has refused. The token says which it was."""
         if token > _PROPOSAL_TOKEN:
-            self._answer_reads(self._reads.refuse(token), -1)
+            self._answer_reads(self._reads.refuse(token), _ASK_AGAIN)
         elif token == _PROPOSAL_TOKEN:
             self._stamps.forget()
             self._large.refused()
             self._proposals.refused(reason, frozenset(batch.operations))
 
     def _answer_reads(self, remote: list[RemoteRead], index: int) -> None:
-        """Send peers the index for their reads. -1 tells them to ask again."""
+        """Send peers the index for their reads, or ``_ASK_AGAIN``."""
         for peer, token in remote:
             self._send(peer, ReadAnswer(self.group, token, index))
 
@@ -640,7 +658,7 @@ class GroupActor(Generic[M]):
         """Apply committed entries. Return the peers that should learn of this commit at once,
         because they wait for a reply or now have work to do.
         """
-        share: dict[NodeId, None] = {}
+        peers_to_tell: dict[NodeId, None] = {}
         for entry in entries:
             if entry.index != self.applied + 1:
                 raise AssertionError("entries are applied in order, each once")
@@ -655,19 +673,19 @@ class GroupActor(Generic[M]):
                     self._unwritten_notices += len(outcome.notices)
                     if self.is_leader and self.status.peers:
                         busy = nodes_with_work(self.machine, outcome.notices, self.leader)
-                        share.update(dict.fromkeys(busy))
+                        peers_to_tell.update(dict.fromkeys(busy))
             self.applied = entry.index
             if len(entry.data) >= LARGE_BYTES_MIN or self._large:
                 self._applied_large(entry)
             for sender in self._next.applied(entry.index):
-                share[sender] = None
+                peers_to_tell[sender] = None
         if self._unwritten_notices > NOTICES_UNWRITTEN_MAX:
             self.hand_over_rows()
         self._reads.applied(self.applied)
         # A new leader may still be applying entries of its predecessor, with later stamps.
         if not self.is_leader or self.clock.now_ns() < self.machine.clock_ns:
             self.clock.follow_entry(self.applied, self.machine.clock_ns)
-        return tuple(share)
+        return tuple(peers_to_tell)
 
     def _applied_large(self, entry: Entry) -> None:
         """Update the limits on large operations, and flush early if many bytes are only in

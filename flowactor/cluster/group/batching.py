@@ -37,6 +37,7 @@ from flowactor.ports import Clock
 from flowactor.raft import Entry
 
 _HELD_NS_MAX: Final = round(HELD_SECONDS_MAX * NANOSECONDS)
+_RESUMED: Final = -1
 
 
 class NextEntry:
@@ -53,16 +54,19 @@ class NextEntry:
     Attributes:
         is_holding: True while operations are being held back.
         paused_until_ns: while a backup cuts the log, the time until which no entry is appended,
-            whatever its size. Otherwise 0.
+            whatever its size. ``_RESUMED`` from ``resume`` until the next batch, and otherwise 0.
     """
 
     def __init__(self, clock: Clock) -> None:
         self._clock: Final = clock
         self._held = BatchInput()
-        self._bytes = 0
-        self._last_index = self._last_count = self._until_ns = 0  # of the latest entry
-        self._awaited = 0.0  # while the leader lingers: operations for the next entry
-        self._waiting: Final[dict[int, tuple[NodeId, ...]]] = {}  # by index of their entry
+        self._bytes = 0  # the size of the held operations
+        self._last_index = 0  # the entry that was appended last
+        self._last_count = 0  # how many operations were appended with it
+        self._until_ns = 0  # when held operations stop waiting, in monotonic time
+        self._awaited = 0.0  # how many operations end the lingering; 0 when not lingering
+        # For each entry that is not applied yet, the peers that have forwarded operations in it.
+        self._waiting: Final[dict[int, tuple[NodeId, ...]]] = {}
         self.is_holding = False
         self.paused_until_ns = 0
 
@@ -74,7 +78,7 @@ class NextEntry:
     def resume(self) -> None:
         """End the pause with the next batch."""
         if self.paused_until_ns:
-            self.paused_until_ns = -1
+            self.paused_until_ns = _RESUMED
 
     def pauses(self, batch: BatchInput) -> bool:
         """While the pause lasts, take the operations out of ``batch`` and return True."""
@@ -111,7 +115,8 @@ class NextEntry:
         if _count(held) + _count(batch) > PORTION_OPERATIONS_MAX:
             self._release_portion(batch, applied)
             return
-        must_wait = (lingers or applied < self._last_index) and self.left_ns() > 0
+        has_entry_in_flight = applied < self._last_index
+        must_wait = (lingers or has_entry_in_flight) and self.left_ns() > 0
         if not must_wait and not self.is_holding:
             return
         self._take(batch)
@@ -132,12 +137,12 @@ class NextEntry:
             # Own and forwarded operations get half each, plus whatever the others leave unused.
             held = self._held
             half = PORTION_OPERATIONS_MAX // 2
-            own = min(len(held.operations), max(half, 2 * half - len(held.forwarded)))
-            batch.operations, batch.forwarded = (
-                held.operations[:own],
-                held.forwarded[: 2 * half - own],
-            )
-            del held.operations[:own], held.forwarded[: 2 * half - own]
+            portion = 2 * half
+            own_count = min(len(held.operations), max(half, portion - len(held.forwarded)))
+            forwarded_count = portion - own_count
+            batch.operations = held.operations[:own_count]
+            batch.forwarded = held.forwarded[:forwarded_count]
+            del held.operations[:own_count], held.forwarded[:forwarded_count]
             batch.senders = dict(held.senders)
             self._bytes -= sum(map(len, batch.operations)) + sum(map(len, batch.forwarded))
 
@@ -161,6 +166,7 @@ class NextEntry:
     def applied(self, index: int) -> tuple[NodeId, ...]:
         """Record that an entry was applied. Return the peers that have operations in it."""
         if self.waiting_for(index):
+            # Begin to linger for the follow-ups of this entry's operations.
             count = self._last_count
             self._awaited = _count(self._held) + count * LINGER_SHARE
             seconds = min(count * LINGER_SECONDS_EACH, LINGER_SECONDS_MAX)
@@ -187,9 +193,11 @@ class BatchStamps:
 
     def next_due_ns(self, machine: StateMachine, applied: int) -> int | None:
         """Return when the machine's next timer is due. The result is cached per applied index."""
-        if self._due[0] != applied:
-            self._due = applied, machine.next_due_ns
-        return self._due[1]
+        cached_index, due_ns = self._due
+        if cached_index != applied:
+            due_ns = machine.next_due_ns
+            self._due = applied, due_ns
+        return due_ns
 
     def encode(self, operations: Sequence[bytes], machine_ns: int) -> tuple[bytes, ...]:
         """Return the operations as stamped batches; without operations, one empty batch.

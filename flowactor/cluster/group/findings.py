@@ -50,6 +50,8 @@ from flowactor.workflow.keyed.map_keys import pack_key, unpack_key
 from flowactor.workflow.starting.declared import declares_the_same, schedule_of
 
 _THROTTLED: Final = f"{RetryAfter.__module__}.{RetryAfter.__qualname__}"
+_run_id_of: Final = itemgetter(0)
+"""Takes the run id from the key of a step in ``machine.failing.by_error``."""
 _DETAIL_BYTES_MAX: Final = 400
 _PARKED_RUNS_MAX: Final = 1000
 """How many parked runs are checked for whether they block a schedule."""
@@ -88,21 +90,26 @@ def failing_of(machine: Machine) -> tuple[FailingRuns, ...]:
     """
     counts = machine.dormant.counts(FailingWith)
     for error, steps in machine.failing.by_error.items():
-        counts[FailingWith(*error)] += len(set(map(itemgetter(0), steps)))
+        counts[FailingWith(*error)] += len(set(map(_run_id_of, steps)))
     labels = (label for label in counts if label.workflow_type not in BUILT_IN_TYPES)
-    found = (
+    most_frequent = (
         _failing_runs(machine, label, counts[label])
         for label in nlargest(FINDINGS_MAX, labels, key=counts.__getitem__)
     )
     # Throttled steps have asked to wait, so at first there is nothing to fix.
     long_ago_ns = machine.clock_ns - THROTTLED_SECONDS * NANOSECONDS
-    return tuple(x for x in found if x.error_type != _THROTTLED or x.since_ns <= long_ago_ns)
+    return tuple(
+        runs
+        for runs in most_frequent
+        if runs.error_type != _THROTTLED or runs.since_ns <= long_ago_ns
+    )
 
 
 def _failing_runs(machine: Machine, label: FailingWith, count: int) -> FailingRuns:
     """Describe an error by the step that has had it for the longest time."""
     steps = machine.failing.by_error.get((label.workflow_type, label.error_type, label.task), {})
-    candidates = list(zip(steps.values(), map(itemgetter(0), steps), strict=True))
+    # Each candidate is the time since which a step has been failing, and its run id.
+    candidates = list(zip(steps.values(), map(_run_id_of, steps), strict=True))
     if label in machine.dormant.totals:
         candidates.append(machine.dormant.oldest(label))
     _, run_id = min(candidates)
@@ -161,13 +168,15 @@ def _ignored_declarations(machine: Machine) -> Iterator[Finding]:
     """The queues and schedules that a node declares with other settings, but the same release."""
     apps = machine.declarations.apps.values()
     ignored = {}
-    for ours in (each for app in apps for each in app.declarations):
-        known = machine.declarations.known.get(ours.actor, ours)
-        is_edited = known.release == ours.release and known.arguments != ours.arguments
-        if is_edited and not (ours.revision or machine.elsewhere(ours.actor)):
+    for declared in (each for app in apps for each in app.declarations):
+        in_force = machine.declarations.known.get(declared.actor, declared)
+        is_edited = (
+            in_force.release == declared.release and in_force.arguments != declared.arguments
+        )
+        if is_edited and not (declared.revision or machine.elsewhere(declared.actor)):
             with suppress(InvalidInput):  # a newer version has written it
-                if not declares_the_same(known, ours):
-                    ignored[ours.actor] = known.release
+                if not declares_the_same(in_force, declared):
+                    ignored[declared.actor] = in_force.release
     for actor, release in sorted(ignored.items()):
         kind, name = actor_of(actor)
         noun = "schedule" if kind == SCHEDULE_TYPE else "queue"
@@ -182,6 +191,7 @@ def _failing_schedules(machine: Machine, sealer: Sealer) -> Iterator[Finding]:
     rows = machine.actors.rows
     watch = machine.actors.watch
     for run_id, name in watch.suspects():
+        # Only the events since the schedule last started a run matter.
         events = list(takewhile(lambda each: each.what != "started", _recent_events(rows, run_id)))
         refused = [event for event in events if event.what == "refused"]
         if not events:
@@ -219,6 +229,7 @@ def _undeclared_schedules(machine: Machine, sealer: Sealer) -> Iterator[Finding]
         if kind == SCHEDULE_TYPE and (run := machine.find(actor, "")):
             next_time = _opened(sealer, rows.get(run.run_id, ATTRIBUTE + b"next"), datetime | None)
             changed_in = _opened(sealer, rows.get(run.run_id, ATTRIBUTE + b"changed_in"), int)
+            # ``changed_in`` is missing or -1 unless an operator has replaced the schedule.
             if next_time and changed_in in (None, -1):
                 yield Finding(Cause.UNDECLARED, name, 1)
 
@@ -226,6 +237,7 @@ def _undeclared_schedules(machine: Machine, sealer: Sealer) -> Iterator[Finding]
 def _blocked_schedules(machine: Machine, sealer: Sealer) -> Iterator[Finding]:
     """The schedules that wait for a parked run. A rollback of the app can leave such runs."""
     parked = (run.workflow_id for run in islice(machine.parked.values(), _PARKED_RUNS_MAX))
+    # The workflow id of a scheduled run has the form "<schedule>@<time>".
     by_schedule = {each.partition("@")[0]: each for each in parked if time_in_id(each)}
     for name, workflow_id in sorted(by_schedule.items()):
         schedule = _active_schedule(machine, f"{SCHEDULE_TYPE}/{name}", sealer)
@@ -266,14 +278,21 @@ def _recent_events(rows: ActorRows, schedule: RunId) -> Iterator[ScheduleEvent]:
 def _stalled_queues(machine: Machine, now_ns: int) -> Iterator[Finding]:
     for name, shard in machine.declarations.served_queues():
         sizes = dict(queue_sizes(machine.actors.rows, shard))
-        if sizes["waiting"] and (cause := _why_stalled(machine, shard, sizes["running"], now_ns)):
-            yield Finding(cause[0], name, sizes["waiting"], shortened(cause[1], _DETAIL_BYTES_MAX))
+        if not sizes["waiting"]:
+            continue
+        if stall := _why_stalled(machine, shard, sizes["running"], now_ns):
+            cause, detail = stall
+            yield Finding(cause, name, sizes["waiting"], shortened(detail, _DETAIL_BYTES_MAX))
 
 
 def _why_stalled(
     machine: Machine, shard: RunId, running: int, now_ns: int
 ) -> tuple[Cause, str] | None:
-    """The reason why the waiting runs of a queue do not begin. None if the queue is only busy."""
+    """Return why the waiting runs of a queue do not begin, or None if the queue is only busy.
+
+    ``shard`` is the run id of the actor that keeps the queue. That actor sets itself an "admit"
+    reminder when it has to wait for a rate limit.
+    """
     rows = machine.actors.rows
     if (note := _read(rows, shard, ATTRIBUTE + b"pause_note", str | None)) is not None:
         return Cause.QUEUE_PAUSED, note
@@ -288,9 +307,11 @@ def _why_stalled(
             return Cause.QUEUE_HELD_BY_PARKED, ""
     if rows.get(shard, reminder_key("admit", "keys")):
         return None  # a key may be waiting for its rate limit
+    # "turns" has the keys whose first run may begin, and "aside" has runs that have stepped aside.
     has_turns = running or _first_entries(rows, shard, _prefix("turns"), 1)
     if not has_turns and _first_entries(rows, shard, _prefix("aside"), 1):
         return Cause.QUEUE_HELD_BY_PARKED, ""  # they count toward the limits of their keys
+    # "arrivals" has the times at which the waiting runs arrived, oldest first.
     _, oldest = _first_entries(rows, shard, _prefix("arrivals"), 1)[0]
     waits_since_ns = decode_payload(oldest, int, "queue")
     since_ns = max(waits_since_ns, machine.actors.watch.last_admission_ns(shard))
@@ -307,6 +328,7 @@ def _deadlocked_parent(rows: ActorRows, shard: RunId) -> str:
             row, tuple[str, list[str], bool], "queue"
         )
         keys = [pack_key(child) for child in children] if is_reported else []
+        # "places" has the waiting runs, and ``ADMITTED`` the running ones.
         is_waiting = any(rows.get(shard, _prefix("places") + key) for key in keys)
         if is_waiting and not any(rows.get(shard, ADMITTED + key) for key in keys):
             return str(workflow_id)
@@ -337,5 +359,6 @@ def _opened(sealer: Sealer, row: bytes, hint: Any) -> Any:
 def _first_entries(
     rows: ActorRows, actor: RunId, prefix: bytes, count: int = ACTOR_PAGE_ROWS
 ) -> list[tuple[Any, bytes]]:
+    """Return the first entries of an actor's collection, as decoded keys with encoded values."""
     entries = islice(rows.between(actor, prefix, prefix + PAST_ALL), count)
     return [(unpack_key(key.removeprefix(prefix)), value) for key, value in entries]

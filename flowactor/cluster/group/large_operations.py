@@ -61,7 +61,10 @@ class LargeOperations:
         self._clock: Final = clock
         self._waiting: Final[deque[_Operation]] = deque()
         self._in_flight: list[_Operation] = []
-        self._by_prefix: Final[dict[bytes, list[bytes]]] = {}  # hashing megabytes would be slow
+        # All operations that wait or are in flight, to recognize repetitions. They are indexed by
+        # their first bytes, because hashing megabytes would be slow.
+        self._by_prefix: Final[dict[bytes, list[bytes]]] = {}
+        # The peers that may have forwarded a waiting operation, and want to hear of its commit.
         self._senders: Final[dict[NodeId, None]] = {}
 
     def __bool__(self) -> bool:
@@ -83,11 +86,14 @@ class LargeOperations:
             if self._in_flight and size > LARGE_IN_FLIGHT_BYTES_MAX:
                 break
             operation = self._waiting.popleft()
+            # The more bytes are in flight, the longer it takes until this one counts as lost.
             seconds = RESEND_SECONDS * (1 + size / RESEND_BYTES)
             operation.expires_ns = now_ns + round(seconds * NANOSECONDS)
             self._in_flight.append(operation)
-            (batch.operations if operation.is_own else batch.forwarded).append(operation.data)
-            if not operation.is_own:
+            if operation.is_own:
+                batch.operations.append(operation.data)
+            else:
+                batch.forwarded.append(operation.data)
                 batch.senders |= self._senders
         if not self._waiting:
             self._senders.clear()
@@ -126,16 +132,18 @@ class LargeOperations:
         for data in operations:
             if len(data) < LARGE_BYTES_MIN:
                 small.append(data)
-            elif data not in (similar := self._by_prefix.setdefault(data[:_PREFIX_BYTES], [])):
-                similar.append(data)
+                continue
+            same_prefix = self._by_prefix.setdefault(data[:_PREFIX_BYTES], [])
+            if data not in same_prefix:
+                same_prefix.append(data)
                 self._waiting.append(_Operation(data, is_own, expires_ns))
         return small
 
     def _expire(self, now_ns: int) -> None:
         """Forget operations that may be lost, and the ones whose clients may have given up."""
-        unsure = (operation for operation in self._in_flight if not operation.index)
+        not_appended = (operation for operation in self._in_flight if not operation.index)
         self._remove_in_flight(
-            [operation for operation in unsure if operation.expires_ns <= now_ns]
+            [operation for operation in not_appended if operation.expires_ns <= now_ns]
         )
         while self._waiting and self._waiting[0].expires_ns <= now_ns:
             self._forget(self._waiting.popleft())
@@ -185,8 +193,12 @@ class UnstoredEntries:
 
     def stored(self, index: int) -> None:
         """The state file has all entries up to ``index``."""
-        while self.entries and self.entries[0][0] <= index:
-            self._bytes -= self.entries.popleft()[1]
+        while self.entries:
+            oldest_index, size = self.entries[0]
+            if oldest_index > index:
+                break
+            self.entries.popleft()
+            self._bytes -= size
 
     @property
     def is_full(self) -> bool:

@@ -61,9 +61,11 @@ class LogClock:
         self._clock: Final = clock
         self._confirmed_ns: Final = confirmed_ns
         self._observer: Final = observer
+        # Log time was ``_stamp_ns`` when the monotonic clock showed ``_stamped_at_ns``.
         self._stamp_ns = stamp_ns
         self._stamped_at_ns = clock.monotonic_ns()
-        self._arrivals: Final[deque[tuple[int, int]]] = deque()  # (last index, monotonic time)
+        # For each range of entries from the leader: its last index and its monotonic arrival time.
+        self._arrivals: Final[deque[tuple[int, int]]] = deque()
 
     @property
     def source(self) -> Clock:
@@ -100,7 +102,9 @@ class LogClock:
         of the entry is added, so that this node does not lose it if it becomes the leader.
         """
         self.follow(stamp_ns)
-        while self._arrivals and self._arrivals[0][0] < index:
+        while self._arrivals:
+            last_index, arrived_ns = self._arrivals[0]
+            if last_index >= index:
+                self._stamped_at_ns = arrived_ns
+                break
             self._arrivals.popleft()
-        if self._arrivals:
-            self._stamped_at_ns = self._arrivals[0][1]

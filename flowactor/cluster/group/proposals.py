@@ -101,8 +101,10 @@ class Proposals:
                 entry.promise.set(evolve(reply, outcome_unknown=True) if is_unknown else reply)
 
     def skipped_entries(self) -> None:
-        """Handle a snapshot. Only its session can tell now whether an operation was applied, so the
-        outcome is unknown if that has expired.
+        """Note that a snapshot has replaced entries, which may have contained pending operations.
+
+        Only the client's session records whether an operation was applied. If the session turns out
+        to have expired, ``settle`` therefore marks the outcome as unknown.
         """
         for entry in self._pending.values():
             entry.maybe_applied = True

@@ -35,6 +35,7 @@ class Reads:
     def __init__(self) -> None:
         self._new = _Round()
         self._asked: dict[int, _Round] = {}
+        # A heap of (read index, token, readers). The unique token breaks ties.
         self._indexed: list[tuple[int, int, list[Promise[None]]]] = []
         self._tokens = 0
 
@@ -98,8 +99,12 @@ class Reads:
 
     def applied(self, index: int) -> None:
         """Release the reads up to ``index``, which this node has applied."""
-        while self._indexed and self._indexed[0][0] <= index:
-            _release(heapq.heappop(self._indexed)[2])
+        while self._indexed:
+            read_index, _, readers = self._indexed[0]
+            if read_index > index:
+                break
+            heapq.heappop(self._indexed)
+            _release(readers)
 
 
 def _release(promises: list[Promise[None]]) -> None:

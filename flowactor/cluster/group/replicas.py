@@ -192,12 +192,13 @@ class Replicas:
         self._replicas: Final[dict[GroupId, Replica]] = {}
         self.replicas: Final[Mapping[GroupId, Replica]] = MappingProxyType(self._replicas)
         self._groups: Mapping[GroupId, ExecutionGroup] = {}  # replaced, never changed
+        # The groups whose data is being created or deleted. ``open`` ignores them meanwhile.
         self._opening: Final[set[GroupId]] = set()
         # The groups whose data this node has deleted. It has forgotten its votes there, so it must
         # never open one of them as a founder again.
         self._left: Final[set[GroupId]] = set()
         self._started = False
-        self._converts_log = False
+        self._converts_log = False  # the log's conversion is tried only once per process
         self._is_closing = False
 
     # -- looking ----------------------------------------------------------------------------------
@@ -242,10 +243,10 @@ class Replicas:
             StorageError: the disk cannot be used.
         """
         store = self._store
-        new = not self._store.groups()
-        if new:
+        is_new_disk = not self._store.groups()
+        if is_new_disk:
             store.found(MANAGEMENT_GROUP, Configuration(founders))
-        if new and founders:
+        if is_new_disk and founders:
             initial = _InitialState(founders, all_slots=True)
             store.found(GroupId(1), Configuration(founders, context=encode(initial)))
         generations = store.generations()
@@ -301,7 +302,7 @@ class Replicas:
         probe = context.make_probe(context.node, group)
         if probe is not None:
             probe.recovered(core, restored, machine)
-        callbacks = GroupCallbacks()
+        callbacks = GroupCallbacks()  # filled in later, so the wrappers below look them up late
 
         def tick() -> None:
             callbacks.tick()
@@ -356,7 +357,12 @@ class Replicas:
             replica.start()
 
     def _convert(self, states: StateFiles) -> None:
-        """Convert the files of older versions in the background. No rollback is possible now."""
+        """Convert the files of older versions to the current format, in the background.
+
+        This waits for the level ``ROWID_TABLES``, after which the node cannot be rolled back to a
+        version that needs the old format. It is then called on every tick, so it must be safe to
+        repeat.
+        """
         states.current.convert(self._converted)
         if not self._converts_log:
             self._converts_log = True

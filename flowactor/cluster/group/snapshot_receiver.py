@@ -74,9 +74,9 @@ class SnapshotReceiver:
         self._leader = NodeId(0)
         self._offer: SnapshotOffer | None = None
         self._incoming: Incoming | None = None
-        self._offset = 0
-        self._attempts = 0  # begun so far: identifies jobs of an abandoned snapshot
-        self._jobs = 0  # running on ``_incoming``
+        self._offset = 0  # how many bytes of the snapshot are in the file
+        self._attempts = 0  # numbers the transfers, so that jobs of an abandoned one are ignored
+        self._jobs = 0  # how many background jobs are using ``_incoming``
 
     # -- consensus --------------------------------------------------------------------------------
 
@@ -107,14 +107,15 @@ class SnapshotReceiver:
         """Handle an offer of the leader, for a new snapshot or again for the same one."""
         if self._phase is _Phase.INSTALLING:
             return
+        # This node already has everything in the snapshot, so the leader can skip the transfer.
         if offer.snapshot.index <= commit_index:
             self._send(leader, SnapshotHeld(self._group, offer.number, whole=True))
             return
         previous = self._offer
         self._offer = offer
         self._leader = leader
-        is_other = previous is None or previous.digest != offer.digest
-        if is_other or self._phase is _Phase.IDLE:
+        is_new_snapshot = previous is None or previous.digest != offer.digest
+        if is_new_snapshot or self._phase is _Phase.IDLE:
             self._phase = _Phase.BEGINNING
             self._attempts += 1
             if not self._jobs:
@@ -202,12 +203,15 @@ class SnapshotReceiver:
             incoming.finish(self._callback(self._finished))
 
     def _finished(self, outcome: WorldError | None) -> None:
+        """Tell the leader whether the complete file is intact or corrupt. After any other error,
+        send nothing: the leader offers the snapshot again, and the file is verified once more.
+        """
         assert self._offer is not None, "what ends was offered"
         if isinstance(outcome, WorldError):
-            is_worthless = isinstance(outcome, MalformedDataError)
-            self._phase = _Phase.IDLE if is_worthless else _Phase.TAKING
+            is_corrupt = isinstance(outcome, MalformedDataError)
+            self._phase = _Phase.IDLE if is_corrupt else _Phase.TAKING
             self._report(outcome)
-            if not is_worthless:
+            if not is_corrupt:
                 return
         else:
             self._phase = _Phase.HELD

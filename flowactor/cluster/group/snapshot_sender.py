@@ -162,14 +162,18 @@ class SnapshotSender:
         self._on_failure: Final = on_failure
         self._observer: Final = observer
         self._transfer_rate: Final = transfer_rate
+        # The peers for which the core has requested a snapshot that has not been offered yet.
         self._requested: Final[dict[NodeId, None]] = {}  # a set in order of insertion
         self._transfers: Final[dict[NodeId, _Transfer]] = {}
+        # After a failure, the monotonic time at which a peer's next transfer may begin.
         self._not_before_ns: Final[dict[NodeId, int]] = {}
-        self._copying_index: int | None = None  # the copy in the making has at least this index
+        # While a copy is being made, ``_copying_index`` is a lower bound of its index. Once it is
+        # ready, ``_prepared`` is set instead. Transfers exist only while there is a prepared copy.
+        self._copying_index: int | None = None
         self._prepared: _PreparedCopy | None = None
-        self._attempts = 0  # to make a copy: identifies results of an abandoned one
-        self._offers = 0
-        self._allowance = transfer_rate().tick_bytes_max
+        self._attempts = 0  # rises when a copy is begun or dropped, to invalidate older callbacks
+        self._offers = 0  # numbers the offers, so that answers to earlier ones are ignored
+        self._allowance = transfer_rate().tick_bytes_max  # bytes left to send in this tick
 
     @property
     def held_index(self) -> int | None:
@@ -212,7 +216,8 @@ class SnapshotSender:
     ) -> None:
         assert self._prepared is not None, "only a copy is sent"
         index = self._prepared.snapshot.index
-        if status is None:
+        silent_ns = now_ns - max(transfer.offered_ns, transfer.progress_ns)
+        if status is None:  # the peer has left the group
             del self._transfers[peer]
         elif status.match_index >= index:
             # If it needs a snapshot again, the log was cut too early, and only a newer copy helps.
@@ -226,9 +231,7 @@ class SnapshotSender:
             self._offer(peer, transfer)
         elif now_ns - transfer.progress_ns >= _PATIENCE_NS:
             self._give_up(peer, "the receiver accepted no data for too long")
-        elif not transfer.held and now_ns - max(transfer.offered_ns, transfer.progress_ns) >= (
-            _RESEND_NS
-        ):
+        elif not transfer.held and silent_ns >= _RESEND_NS:
             self._offer(peer, transfer)
         else:
             self._pump(peer, transfer)
@@ -240,14 +243,17 @@ class SnapshotSender:
             return
         assert self._prepared is not None, "only a copy is sent"
         now_ns = self._clock.monotonic_ns()
-        is_first = not transfer.answered
+        is_first_answer = not transfer.answered
         transfer.answered = True
-        if is_first:
+        if is_first_answer:
             transfer.received = transfer.sent = answer.offset
-        is_all = answer.offset == self._prepared.copy.image.size_bytes
-        if answer.offset > transfer.received or is_first or is_all:
-            if answer.offset > transfer.received or is_all:
-                transfer.progress_ns = now_ns
+        has_all_bytes = answer.offset == self._prepared.copy.image.size_bytes
+        # Merely answering an offer is not progress, or a stuck transfer would never be abandoned.
+        # But a receiver that has all bytes may take long to verify them.
+        is_progress = answer.offset > transfer.received or has_all_bytes
+        if is_progress:
+            transfer.progress_ns = now_ns
+        if is_progress or is_first_answer:
             transfer.received = max(transfer.received, answer.offset)
             transfer.sent = max(transfer.sent, transfer.received)
             self._adjust_window(transfer, now_ns)

@@ -74,7 +74,7 @@ class Snapshots:
         self._states: Final = states
         self._observer: Final = observer
         self._compaction: Final = compaction
-        self._compacted = 0
+        self._compacted = 0  # the highest index up to which a compaction was requested
         self._sender: Final = SnapshotSender(
             group,
             log=log,
@@ -139,6 +139,9 @@ class Snapshots:
         if target is None:
             return False
         state = self._states.current
+        # An entry may be deleted only once its effects are durable in the state file. A flush
+        # writes them there (``applied_index``), and a checkpoint makes them durable
+        # (``durable_index``).
         index = min(target, state.durable_index)
         if index >= size.first_index and index > self._compacted:
             self._compacted = index

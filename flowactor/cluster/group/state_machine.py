@@ -97,7 +97,9 @@ def apply_entry(
 
 
 _OF_OWNERS: Final = frozenset({StepsDue, OwnerChanged, OwnerBalanced, HoldChanged})
+"""Notices on which only the run's owner has to act."""
 _AWAITED: Final = frozenset({AnswerUpdate, SendValue})
+"""Commands for which a client may be waiting on any node."""
 
 
 def nodes_with_work(
@@ -107,12 +109,13 @@ def nodes_with_work(
     commit at once instead of with the next heartbeat.
     """
     if isinstance(machine, Machine):
-        found = _owners(machine, notices)
+        nodes = _owners(machine, notices)
     elif isinstance(machine, ManagementMachine):
-        found = _movers(machine, notices)
+        nodes = _movers(machine, notices)
     else:
         return
-    yield from (node for node in found if node not in (0, leader))
+    # A run without an owner yields the node id 0.
+    yield from (node for node in nodes if node not in (0, leader))
 
 
 def _owners(machine: Machine, notices: Sequence[Any]) -> Iterator[NodeId]:

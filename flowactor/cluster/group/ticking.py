@@ -32,9 +32,11 @@ class Ticking:
 
     def __init__(self, clock: Clock) -> None:
         self._clock: Final = clock
+        # ``pulse`` sleeps in this scope, and ``set_alarm`` moves its deadline.
         self._scope: trio.CancelScope | None = None
         self._armed_ns: int | None = None  # the deadline of that scope
         self.rests = False
+        # When the next tick is due, in monotonic time.
         self._next_ns = clock.monotonic_ns()
         self.wake_ns: int | None = self._next_ns
 

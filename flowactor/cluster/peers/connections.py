@@ -78,6 +78,7 @@ class PeerConnection:
     """The message queue for one peer, and the current connection, if any.
 
     Attributes:
+        scope: cancelling it ends the current connection.
         dialling: the cancel scope of the task that dials or probes the peer.
         disconnected: wakes that task when a connection has ended.
         last_error: the last reported reason for having no connection.
@@ -155,7 +156,9 @@ class PeerConnections:
         self._on_marks: Final = on_marks
         self._observer: Final = observer
         self._links: Final[dict[NodeId, PeerConnection]] = {}
+        # The arguments of ``open``. Until it is called, no peer is dialled.
         self._opened: tuple[trio.Nursery, Serve] | None = None
+        # The relayed requests that wait for a peer's answer, by a number taken from ``_numbers``.
         self._relayed: Final[dict[int, tuple[NodeId, Promise[Answer]]]] = {}
         self._numbers = 0
         self._last_sent: GroupMessage | None = None
@@ -314,7 +317,8 @@ class PeerConnections:
                 bare = _REQUESTING if heartbeat.asks else _ANSWERING
                 link.outbox.add(encode(heartbeat) if heartbeat.wall_ns else bare)
                 link.outbox.flush()
-            link.heartbeats_left -= not link.is_member
+            if not link.is_member:
+                link.heartbeats_left -= 1
             if link.heartbeats_left <= 0:
                 link.scope.cancel()
 
@@ -337,8 +341,9 @@ class PeerConnections:
         """
         link = self._links.get(NodeId(theirs.node))
         # A lower id must come as a peer, and a higher id only to probe.
-        dials = theirs.node < self._node
-        if link is None or not link.is_member or dials is not (theirs.role == PEER):
+        should_dial = theirs.node < self._node
+        comes_as_peer = theirs.role == PEER
+        if link is None or not link.is_member or should_dial != comes_as_peer:
             return f"node {theirs.node} is not a member that connects to node {self._node}"
         return self._refusal(theirs)
 
@@ -392,7 +397,9 @@ class PeerConnections:
             connection, theirs = await dial_and_greet(self._transport, link.address, hello, accept)
         except TakenOut as error:
             self._on_removed(error.state)
-            if error.state.startswith(OLD_COPY):  # older versions word it as a fact
+            # The peer suspects an old copy of this node's directory (``disk_marks``). Older
+            # versions state that as certain, although the hello may only have been delayed.
+            if error.state.startswith(OLD_COPY):
                 mark = error.state.removeprefix(OLD_COPY)
                 raise Unavailable(outdated_hello(self._node, mark)) from None
             raise
@@ -470,6 +477,7 @@ class PeerConnections:
                 error = Unavailable(f"the link to node {peer} broke before it answered")
                 error.outcome_unknown = True
                 promise.fail(error)
+        # Only the side that does not dial needs this. ``_dial_forever`` reports its own losses.
         if link.peer < self._node:
             self._observer(LinkDown(link.peer, "connection lost"))
             link.disconnected.unpark_all()

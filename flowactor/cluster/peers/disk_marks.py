@@ -105,6 +105,8 @@ class DiskMarks:
         self._on_failure: Final = on_failure
         self._marks = self._file.marks
         """All known marks. For this node, the durable one."""
+        # This node's next mark, until it is durable. Peers must not learn of it earlier, or a crash
+        # would make this directory look like an old copy.
         self._next: DirectoryMark | None = DirectoryMark(self._file.next_count, word)
         self._is_writing = False
         try:
@@ -128,13 +130,13 @@ class DiskMarks:
             seconds: the interval between marks.
             synced: returns a count of syncs; an unchanged count needs no new mark.
         """
-        before = 0
+        syncs_before = 0
         while True:
             await clock.sleep(seconds)
-            now = synced()
-            if now != before and self._next is None:
+            syncs = synced()
+            if syncs != syncs_before and self._next is None:
                 self._next = DirectoryMark(self._file.next_count, self._word)
-            before = now
+            syncs_before = syncs
             if self._next is not None:
                 self._write()
 
@@ -188,6 +190,7 @@ class DiskMarks:
         ask(self._worker, lambda: self._file.write(marks), partial(self._written, marks))
 
     def _written(self, marks: Marks, error: StorageError | None) -> None:
+        """Announce this node's mark if it is new, and write again if marks changed meanwhile."""
         self._is_writing = False
         if error is not None:
             self._on_failure(error)  # if the disk is full, the next mark tries again

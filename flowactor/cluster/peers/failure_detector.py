@@ -81,6 +81,7 @@ class FailureDetector:
         self._last_heard_ns: Final[dict[NodeId, int]] = {}  # in terms of ``_awake_time_ns``
         self._last_asked_ns: Final[dict[NodeId, int]] = {}  # likewise
         self._monitored: Collection[NodeId] = ()
+        # The nodes that were reported as failed, and have not been heard from since.
         self._lost: Final[set[NodeId]] = set()
         self._checked_ns = clock.monotonic_ns()
         self._awake_ns = 0  # at the last check
@@ -122,12 +123,12 @@ class FailureDetector:
     def check(self) -> None:
         """Find the nodes that have fallen silent. Must be called every ``BEAT_SECONDS``."""
         self._awake_ns, self._checked_ns = self._awake_time_ns(), self._clock.monotonic_ns()
-        before = self._monitored
+        monitored_before = self._monitored
         self._monitored = self._monitored_now()
         for node, heard_ns in list(self._last_heard_ns.items()):
             if node not in self._monitored or node in self._lost:
                 continue
-            if node not in before:  # it had no reason to send anything until now
+            if node not in monitored_before:  # it had no reason to send anything until now
                 self._last_heard_ns[node] = self._awake_ns
             elif self._awake_ns - heard_ns >= _SILENCE_NS:
                 self._report_lost(node)
@@ -145,6 +146,7 @@ class FailureDetector:
 
     def _report_lost(self, node: NodeId) -> None:
         self._lost.add(node)
+        # A node that is not monitored need not send anything, so its silence does not count.
         silent_ns = (
             self._awake_time_ns() - self._last_heard_ns[node] if node in self._monitored else 0
         )

@@ -66,7 +66,10 @@ class QueryRequest:
     promise: Promise[bytes]
 
     def must_wait(self, run: RunState) -> bool:
-        """True if the code has yet to get earlier items. Continue-as-new gives them new numbers."""
+        """True if the inbox still has events that arrived before the query.
+
+        Continue-as-new renumbers the events, so the query also waits for any ``RunStarted``.
+        """
         items = run.inbox.items()
         return any(
             number <= self.inbox_last or type(event) is RunStarted for number, event in items
@@ -121,12 +124,15 @@ class CodeSession:
         self._client = client
         self._code: RunCode | None = None
         self._generation = 0
-        self._pages: HistoryPages | None = None
+        self._pages: HistoryPages | None = None  # the rows of the latest replay, for its progress
+        # The answer that will make the session ready: ``CaughtUp``, ``StepsFound``, or None.
         self._awaited: type[Answer] | None = None
-        self._has_followed = False  # since it was ready
-        self._is_paused = False
+        # A ``Follow`` was sent since ``open`` or ``find_steps``, so ``continues`` may be outdated.
+        self._has_followed = False
+        self._is_paused = False  # the activation in progress waits for ``proceed``
         self._is_submitting = False
-        self._crash: Exception | None = None
+        self._crash: Exception | None = None  # raised by ``check``
+        # The unanswered queries by number. They outlive the interpreter that received them.
         self._queries: Final[dict[int, Promise[bytes]]] = {}
         self._query_numbers: Final = count(1)
 
@@ -172,7 +178,8 @@ class CodeSession:
         self.open()
         self._awaited = CaughtUp
         self._pages = request.rows if isinstance(request.rows, HistoryPages) else None
-        self.activations_max = self.replay_progress[1]
+        _, total_rows = self.replay_progress
+        self.activations_max = total_rows
         self._submit(request)
 
     def follow(self, committed: Advanced) -> None:
@@ -188,7 +195,11 @@ class CodeSession:
         self._submit(FindSteps(tuple(steps)))
 
     def settle(self) -> None:
-        """Become ready, if the interpreter may still be behind what it was told to follow."""
+        """Make sure that the interpreter has handled every activation passed to ``follow``.
+
+        Requests are handled in order, so the answer to an empty ``FindSteps`` proves it, and also
+        updates ``continues``. The session is not ready until that answer arrives.
+        """
         if self._has_followed:
             self.find_steps()
 
@@ -214,12 +225,12 @@ class CodeSession:
         assert self._code is not None, "only an open session takes requests"
         epoch, position = (0, 0) if run is None else (run.epoch, run.position)
         ticket = Ticket(self._run_id, self._generation, epoch, position)
-        before = self._is_submitting
+        was_submitting = self._is_submitting
         self._is_submitting = True
         try:
             self._code.submit(ticket, request)
         finally:
-            self._is_submitting = before
+            self._is_submitting = was_submitting
 
     def _is_current(self, ticket: Ticket) -> bool:
         """True if the answer comes from the present interpreter."""

@@ -25,6 +25,7 @@ class DiskReports:
         self._node: Final = node
         self._observer: Final = observer
         self.space: Callable[[], tuple[int, int]] = lambda: (0, 0)
+        # The latest measurement. ``machine.disks.full`` has what the group has recorded.
         self._is_full = False
         self._ticks_to_resend = 0
 
@@ -45,7 +46,8 @@ class DiskReports:
             group.flush()  # the rows of a whole second might not fit into the reserve
         if space.is_full:
             group.state.checkpoint()  # only this returns the space of deleted rows
-        if space.is_full == (self._node in group.machine.disks.full):
+        is_recorded_as_full = self._node in group.machine.disks.full
+        if space.is_full == is_recorded_as_full:
             self._ticks_to_resend = 0
         elif self._ticks_to_resend:
             self._ticks_to_resend -= 1

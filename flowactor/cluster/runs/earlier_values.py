@@ -73,6 +73,8 @@ from flowactor.machine.values.shared_values import (
 
 T = TypeVar("T")
 
+_FIRST_BASE_ROW: Final = 2
+"""The first row that an import may refer to. Row 1 only opens the run."""
 _SCAN_ROWS_MAX: Final = 256
 _SCAN_BYTES_MAX: Final = 8 * 1024 * 1024
 """How far an owner looks back in the history for similar values."""
@@ -122,7 +124,9 @@ class EarlierValues:
         self._in_engine: Final = in_engine
         self._scanned = 1  # the newest row that was searched for candidates
         self._candidates: Sequence[CandidateValue] = ()
-        self._sampled: dict[object, bytes] = {}  # of the latest values, to spare opening them
+        # Samples of the values that were just sealed, by ``_hint``. When the next scan finds these
+        # values in the history, it need not open them.
+        self._sampled: dict[object, bytes] = {}
 
     def pack_advance(self, advance: Advance, done: Callable[[Advance, bytes], None]) -> None:
         """Pass the sealed activation, and the bytes that the history keeps of it, to ``done``."""
@@ -137,8 +141,10 @@ class EarlierValues:
         self._run(report, partial(self._report, report, block), done)
 
     def import_packer(self, piece: ImportRun) -> Callable[[], ImportRun]:
-        """Return a function that adds the short forms of its rows to a sealed piece."""
-        return self._work(partial(self._import, piece), 2, piece.after)
+        """Return a function that runs ``_import`` in any thread. Here, ``piece`` is one request of
+        an import, with several sealed rows, and not a ``Piece`` of a value.
+        """
+        return self._work(partial(self._import, piece), _FIRST_BASE_ROW, piece.after)
 
     def _run(
         self, operation: object, pack: Callable[[Stored | None], object], done: Callable[..., None]
@@ -159,13 +165,13 @@ class EarlierValues:
     def _work(self, pack: Callable[[Stored], T], first: int, last: int) -> Callable[[], T]:
         """Prepare ``pack`` for any thread. It may refer to the rows from ``first`` to ``last``."""
         read = partial(self._group.machine.history.stored, self._run_id)
-        engine = get_ident()
+        engine_thread = get_ident()
 
         @cache
         def stored(row: int) -> bytes | None:
             try:
-                here = read if get_ident() == engine else self._in_engine(read)
-                return here(row) if row >= first else None
+                read_from_here = read if get_ident() == engine_thread else self._in_engine(read)
+                return read_from_here(row) if row >= first else None
             except Unavailable:  # the node is stopping
                 return None
 
@@ -187,6 +193,8 @@ class EarlierValues:
             data = stored(number)
             if data is None or size > _SCAN_BYTES_MAX:
                 break
+            # A short row can hold a large value if it refers to other rows, or if the value is
+            # compressed. ``HEAD`` begins every sealed value.
             may_be_large = len(data) >= DELTA_BYTES_MIN or is_shared(data) or HEAD in data
             if may_be_large and (whole := restored(data, stored)):
                 rows.append((number, whole))
@@ -197,9 +205,9 @@ class EarlierValues:
         """Sample the newest large values in ``rows``, and forget candidates before the row
         ``first``.
         """
-        found = list[CandidateValue]()
-        room = _SCAN_BYTES_MAX
-        places = [(*row, value) for row in rows for value in _large_values(row[1])]
+        newest_first = list[CandidateValue]()
+        bytes_left = _SCAN_BYTES_MAX
+        places = [(number, row, value) for number, row in rows for value in _large_values(row)]
         for number, whole, value in reversed(places[-CANDIDATES_MAX:]):
             size = plain_size(value)
             try:
@@ -207,11 +215,14 @@ class EarlierValues:
                 samples = samples or samples_of(self._group.sealer.open(value))
             except UnsealError:
                 continue
-            at = locate(value, whole)
-            found.append(CandidateValue(number, at, len(value), size, samples, is_delta(value)))
-            if (room := room - size) < 0:
+            offset = locate(value, whole)
+            newest_first.append(
+                CandidateValue(number, offset, len(value), size, samples, is_delta(value))
+            )
+            bytes_left -= size
+            if bytes_left < 0:
                 break
-        known = [each for each in self._candidates if each.row >= first] + found[::-1]
+        known = [each for each in self._candidates if each.row >= first] + newest_first[::-1]
         self._candidates = worth_keeping(known)
         self._sampled = {}
 
@@ -222,6 +233,9 @@ class EarlierValues:
         is_actor: bool,
         stored: Stored | None,
     ) -> tuple[Advance, bytes]:
+        """Return the sealed activation and its encoding, which is a ``SharedAdvance`` if any bytes
+        were replaced with references.
+        """
         values: list[_Sealed] = []
 
         def seal(value: bytes, holder: object) -> bytes:
@@ -250,6 +264,7 @@ class EarlierValues:
             ]
         values = [self._seal(value, stored) for _, value in report.checkpoints]
         keys = [key for key, _ in report.checkpoints]
+        # The first piece of a checkpoint is its new bytes. Any further pieces make up its base.
         bases = tuple(value.pieces[1:] for value in values)
         report = self._with_rest_sealed(evolve(report, checkpoints=()), ())
         checkpoints = tuple(zip(keys, [value.own for value in values], strict=True))
@@ -287,7 +302,7 @@ class EarlierValues:
                 short.append((number, crc32(whole), rows[number]))
             else:
                 whole = rows[number] = records.encode(row.fact)
-            self._add_candidates([(number, whole)], 2)
+            self._add_candidates([(number, whole)], _FIRST_BASE_ROW)
         shortened = evolve(piece, short=tuple(short))
         return shortened if len(records.encode(shortened)) <= OPERATION_BYTES_MAX // 2 else piece
 
@@ -312,22 +327,24 @@ class EarlierValues:
         own_row = ~len(row)
         if stored is None or len(value) < DELTA_BYTES_MIN:
             return _sealed_from([sealer.seal(value)], b"", [], own_row)
-        known = [*self._candidates, *(each.candidate for each in row[-CANDIDATES_MAX:])]
-        best = most_similar(value, [x for x in known if x and not (outlives and x.is_delta)])
+        candidates = [*self._candidates, *(each.candidate for each in row[-CANDIDATES_MAX:])]
+        best = most_similar(value, [x for x in candidates if x and not (outlives and x.is_delta)])
         similar = b""
         pieces = list[Piece]()
         if best is not None and best.row < 0:
-            similar = row[~best.row].stored
-            pieces = list(row[~best.row].pieces)
+            sibling = row[~best.row]  # an earlier value of the new row; see ``_Sealed.pieces``
+            similar = sibling.stored
+            pieces = list(sibling.pieces)
         elif best is not None and (data := stored(best.row)):
             pieces = list(part_of(pieces_of(data, best.row), best.offset, best.length))
             similar = joined(pieces, stored) or b""
+        # Each part is either new bytes or a range of positions in ``similar``.
         parts: list[bytes | range]
         if similar and outlives:
             in_parts = self._group.machine.level >= VALUES_IN_PARTS
             parts = sealer.seal_sharing(value, similar, in_parts=in_parts)
-        elif made := sealer.seal_as_delta(value, similar):
-            with_base, base_size = made
+        elif delta := sealer.seal_as_delta(value, similar):
+            with_base, base_size = delta
             parts = [with_base[:-base_size], range(len(similar) - base_size, len(similar))]
         else:
             parts = [sealer.seal(value)]
@@ -349,25 +366,35 @@ def _sealed_from(
 ) -> _Sealed:
     """Assemble a value from new bytes and ranges of ``similar``, which consists of the ``pieces``.
     With ``may_copy``, some of these ranges may be stored again.
+
+    For example, let ``similar`` be 900 bytes at offset 40 of row 7, and ``own_row`` be -1. The
+    parts ``[b"new", range(100, 900)]`` then become the pieces ``(-1, 0, 3)`` and ``(7, 140, 800)``.
     """
     stored = b"".join(similar[x.start : x.stop] if isinstance(x, range) else x for x in parts)
-    wanted: list[Piece] = []
+    all_pieces: list[Piece] = []
     for part in parts:
-        is_known = isinstance(part, range)
-        wanted += part_of(pieces, part[0], len(part)) if is_known else [(own_row, 0, len(part))]
-    references = sorted((x for x in wanted if x[0] != own_row), key=lambda piece: -piece[2])
+        if isinstance(part, range):
+            all_pieces += part_of(pieces, part[0], len(part))
+        else:
+            all_pieces.append((own_row, 0, len(part)))  # its real offset is assigned below
+    # The pieces ``(row, offset, length)`` that are stored elsewhere, longest first.
+    references = sorted((x for x in all_pieces if x[0] != own_row), key=lambda piece: -piece[2])
     is_scattered = may_copy and len(references) > _REFERENCES_MAX
-    kept = set(references[:_REFERENCES_KEPT] if is_scattered else references)
-    own = bytearray()
+    kept_references = set(references[:_REFERENCES_KEPT] if is_scattered else references)
+    new_bytes = bytearray()
     layout = list[Piece]()
-    at = 0
-    for is_kept, group in groupby(wanted, kept.__contains__):
-        run = list(group)
-        size = sum(piece[2] for piece in run)
-        layout += run if is_kept else [(own_row, len(own), size)]
-        own += b"" if is_kept else stored[at : at + size]
-        at += size
-    return _Sealed(stored, bytes(own) if kept else stored, tuple(layout), None)
+    offset = 0
+    for is_kept, group in groupby(all_pieces, kept_references.__contains__):
+        adjacent = list(group)
+        size = sum(length for _, _, length in adjacent)
+        if is_kept:
+            layout += adjacent
+        else:  # new bytes and dropped references merge into one piece of the new row
+            layout.append((own_row, len(new_bytes), size))
+            new_bytes += stored[offset : offset + size]
+        offset += size
+    # ``_without_shared`` recognizes a value without references by ``own is stored``.
+    return _Sealed(stored, bytes(new_bytes) if kept_references else stored, tuple(layout), None)
 
 
 def _without_shared(
@@ -377,21 +404,22 @@ def _without_shared(
     if all(value.own is value.stored for value in values):
         return (), encoded
     shared = list[SharedValue]()
-    rest = bytearray()
+    unshared = bytearray()
+    # Where the new bytes of each value begin in ``unshared``.
     starts = list[int]()
-    done = 0
+    consumed = 0
     for index, value in enumerate(values):
-        at = locate(value.stored, encoded, done)
-        rest += encoded[done:at]
-        starts.append(len(rest))
-        done = at + len(value.stored)
+        offset = locate(value.stored, encoded, consumed)
+        unshared += encoded[consumed:offset]
+        starts.append(len(unshared))
+        consumed = offset + len(value.stored)
         for row, start, size in value.pieces:
             if row == ~index:
-                rest += value.own[start : start + size]
+                unshared += value.own[start : start + size]
             else:
                 place = (row, start) if row > 0 else (SAME_ROW, starts[~row] + start)
-                shared.append(SharedValue(len(rest), *place, size))
-    return tuple(shared), bytes(rest) + encoded[done:]
+                shared.append(SharedValue(len(unshared), *place, size))
+    return tuple(shared), bytes(unshared) + encoded[consumed:]
 
 
 def _hint(stored: bytes) -> tuple[int, bytes, bytes]:

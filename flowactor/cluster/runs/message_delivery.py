@@ -73,6 +73,7 @@ class Courier:
         self._incarnation: Final = incarnation
         self._watch: Final = watch
         self._others: Final = others
+        # For each target group: whose messages go next, and which senders are backing off.
         self._routes: Final[dict[GroupId, Route]] = {}
         self._in_progress: Final[set[GroupId]] = set()
         self._operations = 0
@@ -93,10 +94,14 @@ class Courier:
             self._begin_rounds(only_messages=False)
 
     def _begin_rounds(self, *, only_messages: bool) -> None:
+        """Begin a round for each target group that has deliveries and no round in progress. With
+        ``only_messages``, skip the groups that would get nothing but acknowledgements.
+        """
         outbox = self._group.machine.outbox
         if only_messages and not outbox.unanswered:
             return
         by_group: dict[GroupId, list[Slot]] = {}
+        # A lane has the messages from one run to one workflow id. Lanes are grouped by hash slot.
         for slot in outbox.lanes:
             target = self._others.group_of(slot) if self._others else self._group.group
             if target and target not in self._in_progress:
@@ -114,7 +119,9 @@ class Courier:
             promise = next(steps)
         except StopIteration as end:
             self._in_progress.discard(target)
-            if has_waited and end.value and self.is_busy:
+            # Send the messages that have queued up meanwhile. After a failure, a tick does that.
+            was_answered = end.value
+            if has_waited and was_answered and self.is_busy:
                 self._begin_rounds(only_messages=True)
         except (FlowactorError, MailboxClosed):
             self._in_progress.discard(target)  # the next tick tries again
@@ -129,6 +136,9 @@ class Courier:
         answered = () if delivered is None else delivered.settlements
         if settlements := route.progress(deliveries, answered, self._group.clock.now_ns()):
             yield from self._submit(self._group.group, Settle(self._session(), settlements))
+        # Deliveries carry a time stamp from the target group. Before using a newer one, make sure
+        # that this replica is up to date, or it could put a fresh stamp on messages that were
+        # settled long ago.
         if delivered is not None and route.is_news(delivered.stamp):
             yield from _result(self._group.ask_barrier())
             route.use(delivered.stamp)
@@ -203,6 +213,7 @@ class RoutedGroups:
         promise.fail(Unavailable(f"group {request.group} is not accepting messages"))
 
     async def _answer(self, request: Request) -> Answer:
+        """Ask the router or a connected member of the group. Each failure selects the next."""
         group = self._topology().groups.get(GroupId(request.group))
         choices = [None, *filter(self._peers.connected, () if group is None else group.members)]
         peer = choices[self._failures[request.group] % len(choices)]

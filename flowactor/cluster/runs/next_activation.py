@@ -68,9 +68,9 @@ def next_activation(
     for result in completed:
         size += len(result.result)
     if not run.inbox:  # the usual case
-        if (not completed and not continues) or (
-            size >= LARGE_BYTES_MIN and not may_take(run, size)
-        ):
+        if not completed and not continues:
+            return None
+        if size >= LARGE_BYTES_MIN and not may_take(run, size):
             return None
         now_ns = max(group.clock.now_ns(), run.now_ns)
         return Activate(now_ns, completed, completed, None, group.machine.level)
@@ -79,11 +79,15 @@ def next_activation(
     if actor := group.machine.actors.active.get(run.run_id):
         messages = [number for number in numbers if is_actor_message(run.inbox[number])]
         numbers = sorted(run.inbox.keys() - messages)
-        if actor.current is None or (not singly and (numbers or completed or continues)):
+        # A busy handler may finish in this activation, and the next message can then begin.
+        may_finish = numbers or completed or continues
+        if actor.current is None or (may_finish and not singly):
             offered = messages[: 1 if singly else ACTOR_MESSAGES_MAX]
-    # A run can end only in an activation that has all its signals.
+    # A run can end only in an activation that has all its signals. ``refused_ends`` means that an
+    # attempt to end it was refused, so the size limit must not hold signals back.
     takes_all = bool(run.refused_ends) or group.machine.may_leave_signals
-    # A decision must be in the activation that had the doubt.
+    # A retry asks a person about a call that may repeat finished work. The answer must be part of
+    # the activation that reaches this call.
     takes_all = takes_all or any(type(event) is CallDecided for event in run.inbox.values())
     count, inbox_size = _fitting(run, numbers + offered, takes_all=takes_all)
     if count < len(numbers):
@@ -104,10 +108,10 @@ def _fitting(run: RunState, numbers: list[int], *, takes_all: bool) -> tuple[int
     size = 0
     for count, number in enumerate(numbers):
         arguments = getattr(run.inbox[number], "arguments", b"")
-        more = plain_size(arguments) if type(arguments) is bytes else len(arguments)
-        if count and size + more > LARGE_IN_FLIGHT_BYTES_MAX and not takes_all:
+        event_size = plain_size(arguments) if type(arguments) is bytes else len(arguments)
+        if count and size + event_size > LARGE_IN_FLIGHT_BYTES_MAX and not takes_all:
             return count, size
-        size += more
+        size += event_size
     return len(numbers), size
 
 

@@ -85,8 +85,9 @@ class CommonLevel:
 
 
 def common_level(topology: Topology, supported: int, incarnation: str = "") -> CommonLevel:
-    """The common level. This process supports ``supported``, and announces that with its
-    ``incarnation``.
+    """Return the highest level that all nodes support, which is at most this process's own level,
+    ``supported``. It may still rise until every node has announced itself, including this process,
+    which is recognized by its ``incarnation``.
     """
     if topology.feature_level >= supported:
         return CommonLevel(supported)
@@ -136,6 +137,8 @@ class OwnerLeases:
         self._keep: Final = app.keep
         self._app_handler: Final = app.handler
         self._declarations: Final = declarations
+        # The app's queues and schedules in four forms, for successively lower levels.
+        # ``_undeclared`` chooses among them.
         self._app: Final = DeclareApp(node, incarnation, release, declarations)
         unrevised = tuple(evolve(each, revision="") for each in declarations)
         self._unrevised_app: Final = evolve(self._app, declarations=unrevised)
@@ -148,11 +151,14 @@ class OwnerLeases:
         self._lease_ticks: Final = lease_seconds / TICK_SECONDS
         self._level: Final = level
         self._level_ticks = 0  # spent waiting for the level
-        self._has_queues = False  # the group was seen at their level
+        self._has_queues = False  # ``applied`` has seen the level that queues need
         self._version: Final = version
         self._clock: Final = clock
         self._calls: Final = calls or TrackedCalls(GroupId(0))
+        # Set for good once this process may serve. In contrast, ``_is_registered`` reads the
+        # replicated state, and becomes False again if the lease expires.
         self._registered: Final[Promise[None]] = Promise()
+        # When each subject was last proposed, in monotonic time.
         self._proposed_ns: Final[dict[NodeId, int]] = {}
 
     def tick(self) -> None:
@@ -161,6 +167,7 @@ class OwnerLeases:
             return
         if self._group.sealer.lacks_key:
             self._registered.set(None)  # it serves reads, and refuses changes with a reason
+            # Without the encryption key, this node cannot execute runs, so it gives them away.
             if self._may_own_runs:
                 self._propose(self._node, encode(ReassignRuns(self._node, self._group.status.term)))
         elif self._must_declare:
@@ -194,24 +201,24 @@ class OwnerLeases:
         """Warn about each queue or schedule of this app whose declaration has not taken effect."""
         machine = self._group.machine
         for ours in self._declarations:
-            known = machine.declarations.known.get(ours.actor, ours)
-            is_pending = known.release < ours.release  # until this node is a voter
+            in_force = machine.declarations.known.get(ours.actor, ours)
+            is_pending = in_force.release < ours.release  # until this node is a voter
             if ours.revision and machine.level >= REVISED_SCHEDULES:
                 continue  # it applies once the other nodes have been deployed
-            is_other = known != ours and _undescribed(known) != _undescribed(ours)
+            differs = in_force != ours and _undescribed(in_force) != _undescribed(ours)
             if machine.elsewhere(ours.actor) is not None:
                 continue
             if machine.level < KEY_LIMITS and needs_level_8(ours):
                 reason = f"one of its settings needs level {KEY_LIMITS}: upgrade all nodes first"
                 self._observer(DeclarationIgnored(ours.actor, reason))
-            elif is_other and not is_pending and not declares_the_same(known, ours):
+            elif differs and not is_pending and not declares_the_same(in_force, ours):
                 reason = (
-                    f"the cluster has the declaration of release {known.release}; to change it,"
-                    f" write fa.App(..., release={known.release + 1})"
+                    f"the cluster has the declaration of release {in_force.release}; to change it,"
+                    f" write fa.App(..., release={in_force.release + 1})"
                 )
-                if known.release > ours.release and machine.level >= APP_ROLLBACKS:
+                if in_force.release > ours.release and machine.level >= APP_ROLLBACKS:
                     reason += (
-                        f". In a rollback, it changes once no node runs release {known.release}"
+                        f". In a rollback, it changes once no node runs release {in_force.release}"
                     )
                 self._observer(DeclarationIgnored(ours.actor, reason))
 
@@ -222,19 +229,18 @@ class OwnerLeases:
         A run keeps the level at which it starts, so a node should not serve before the level is
         final. The nodes of a new cluster may come up one after another, so it waits for up to a
         lease.
-
-        It serves once the group has its level: a run keeps the level at which it starts. The nodes
-        of a new cluster may come up one after another, so wait for a lease.
         """
         self._level_ticks += 1
         is_late = self._level_ticks > self._lease_ticks
         return not is_late and (self._can_raise_level or self._level().may_rise)
 
     def applied(self) -> None:
-        """Check after each log entry whether the group knows this node's suspects. Called before
-        any run continues: one of them could kill this process, and all would be reported again.
+        """Called after each log entry, before any run continues.
 
-        Runs that have waited for the level of queues continue now, so theirs are declared first.
+        If the entry has raised the level enough for queues, declare them ahead of the runs that
+        have been waiting for them. If it has registered this process, mark the crash suspects as
+        reported. That cannot wait for a tick: a run could kill this process, and all suspects would
+        be reported again.
         """
         if not self._has_queues and self._group.machine.level >= KEYED_ACTORS:
             self._has_queues = True
@@ -244,10 +250,11 @@ class OwnerLeases:
             self._calls.reported()
 
     def _with_suspects(self) -> AnnounceNode | None:
-        """The announcement, with the runs that may have killed earlier processes.
+        """Return the announcement with the *suspects*, the runs that may have killed earlier
+        processes of this node. Return None if it must wait for the group's level to rise.
 
-        A group of the first level cannot read them. It is None until the group has risen: such a
-        run could kill this process as soon as it is announced, and so keep the group down.
+        A group below the level ``SUSPECTS`` cannot read suspects. If the node were announced
+        without them, such a run could kill this process at once, and the level might never rise.
         """
         if self.awaits_sealing:
             return None

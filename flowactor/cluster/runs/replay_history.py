@@ -34,6 +34,9 @@ from flowactor.machine.rows.tables import history_length
 from flowactor.storage import StateStore
 from flowactor.workflow import CallUserCode, RunInfo, WorkflowDefinition
 
+_NUMBER: Final = 1
+_DATA: Final = -1
+"""The positions of a row's number and data among the columns of the ``history`` table."""
 _FIRST_ROWS: Final = 100
 """The number of rows in the first page. Most histories are shorter, so their replay never has to
 wait for a second page.
@@ -72,15 +75,14 @@ class HistoryPages:
         self.last: Final = history_length(run)
         self._next_page_rows = min(_FIRST_ROWS, REPLAY_PAGE_ROWS)
         self._page = self._read(max(first, history_start(group.state, run_id)))
-        self.total: Final[int] = self.last - self._page[0][1] + 1 if self._page else 0
+        self.total: Final[int] = self.last - self._page[0][_NUMBER] + 1 if self._page else 0
         self.done = 0
 
     def _read(self, first: int) -> list[tuple[Any, ...]]:
         """Read the page that begins at row ``first``, and choose the length of the next page.
 
-        ``row[1]`` is the number of a row, and ``row[-1]`` is its data. A stored row may refer to
-        bytes in earlier rows instead of repeating them. ``whole_row`` fills those in, which makes
-        the row larger, and gives it None as its data if they are gone.
+        A stored row may refer to bytes in earlier rows instead of repeating them. ``whole_row``
+        fills those in, which makes the row larger, and gives it None as its data if they are gone.
         """
         count = self._fitting(first, min(self._next_page_rows, self.last - first + 1))
         state = self._group.state
@@ -88,14 +90,14 @@ class HistoryPages:
         added_bytes = 0
         for row in state.page("history", (self._run_id,), first, count):
             whole = whole_row(state, row)
-            if whole[-1] is None or added_bytes > PAGE_BYTES_MAX:  # shared values add to its size
+            if whole[_DATA] is None or added_bytes > PAGE_BYTES_MAX:
                 break
             page.append(whole)
-            added_bytes += len(whole[-1]) - len(row[-1])
-        fitting = PAGE_BYTES_MAX * len(page) // (1 + sum(len(row[-1]) for row in page))
-        self._next_page_rows = max(
-            1, min(fitting, REPLAY_PAGE_ROWS)
-        )  # if the next rows are like these
+            added_bytes += len(whole[_DATA]) - len(row[_DATA])
+        # Assume that the next rows have the same average size as these.
+        page_bytes = sum(len(row[_DATA]) for row in page)
+        rows_per_page = PAGE_BYTES_MAX * len(page) // (1 + page_bytes)
+        self._next_page_rows = max(1, min(rows_per_page, REPLAY_PAGE_ROWS))
         return page
 
     def _fitting(self, first: int, count: int) -> int:
@@ -120,12 +122,12 @@ class HistoryPages:
             if row is None:
                 page = iter(self._side.in_engine(self._read)(number))
                 row = next(page, None)
-            if row is None or row[1] != number:
+            if row is None or row[_NUMBER] != number:
                 raise Unavailable(
                     f"the history of run {self._run_id} was truncated or moved during a replay"
                 )
             self.done += 1
-            yield row[-1]
+            yield row[_DATA]
 
 
 def replay_of(group: ExecutionGroup, run_id: RunId, side: UserCode) -> Replay:

@@ -108,6 +108,9 @@ class IdleRuns:
         self._owned.pop(actor, None)
 
     def _drop_some(self, runs: dict[RunActor, _Idle]) -> None:
+        """Consider the first few runs for eviction. A run that has not been idle long enough to
+        justify its replay moves to the back.
+        """
         now_ns = self._clock.monotonic_ns()
         for actor in list(islice(runs, _CHECKED)):
             if len(self) <= self._kept_max:
@@ -150,7 +153,10 @@ class YoungRuns:
             return False
         definition = self._app.find(run.workflow_type, run.version)
         is_hot = definition is not None and definition.standby == "hot"
-        if is_hot or not crc32(run.run_id.encode()) % WARM_SAMPLE_RUNS:
+        if is_hot:
+            return False
+        is_in_sample = crc32(run.run_id.encode()) % WARM_SAMPLE_RUNS == 0
+        if is_in_sample:
             return False
         self._until_ns[run.run_id] = self._clock.monotonic_ns() + self._young_ns
         return True

@@ -131,6 +131,8 @@ class RunActor:
     """One run on one node.
 
     Attributes:
+        diverged: why this node cannot continue the run's code, or empty. While it is set, there is
+            no interpreter, and an owner parks the run.
         after_turn: called with this actor after each turn in which the run stays open.
         on_mail: called when a message arrives in the empty mailbox.
 
@@ -184,25 +186,30 @@ class RunActor:
         self._code: Final = CodeSession(run_id, source, self._side, self)
         if not run.position and self._follows(run):
             self._code.open()  # without activations, there is nothing to replay
-        self._followed = 0  # advances passed to the interpreter, without a proposed one
+        self._followed = 0  # how many committed activations the interpreter has been given
         self._ownership: tuple[int, bool] = (0, False)  # the epoch, and whether this node owns it
-        self._proposed: Advance | None = None  # the activation that this owner is ahead of the log
+        # An activation is in ``_code.activating`` while the code runs, and then here until it is
+        # committed or discarded. In both phases, the interpreter is ahead of the log.
+        self._proposed: Advance | None = None
         self._is_mismatch = False  # ``diverged`` is about the code, so other code may do better
         self._divergence: Diverged | None = None  # the details, if the code has reported it
         self._has_new_keys = False  # since the last attempt to open a value failed
         self._advance_refused = False  # an Advance was refused since the last turn
         self._blocked = 0  # how often in a row the code was interrupted
-        self._check_steps = True
-        # For each step that was started here: its attempt number, and a handle to cancel it.
+        self._check_steps = True  # ``_start_steps`` may have bodies to start or cancel
+        # For each step that was started here: its attempt number, and a handle to cancel it. The
+        # entry outlives the body, so that the same attempt is not started twice.
         self._bodies: Final[dict[StepKey, tuple[int, trio.CancelScope | DirectAttempt]]] = {}
+        # The results of steps, which are kept until the log has them.
         self._results: Final[dict[StepKey, StepCompleted]] = {}
         # Keys: _ADVANCE, _PARK, _RECOVER, _RELEASE, and (step, attempt) for failed attempts.
         self._proposals: Final = PendingProposals(group.propose, clock)
         self._steps: Final = StepReports(steps, self._proposals, self._side)
         self._queries: Final[list[QueryRequest]] = []
-        self._has_left = False
-        self._has_tried_input = False
+        self._has_left = False  # ``leave`` was called, so the next turn is the last
+        self._has_tried_input = False  # see ``_must_try_input``
         self._is_released = False  # this owner has promised to begin no attempt in this epoch
+        # Accounts for the run's large values in memory. None until it has one.
         self._large: LargeValuesOfRun | None = None
 
     def tell(self, message: RunActorMessage) -> None:
@@ -233,8 +240,10 @@ class RunActor:
     @property
     def needs_key(self) -> bool:
         """True if ``diverged`` is about a value that this node cannot open."""
-        known = self._divergence
-        return known is not None and known.needs_key and known.mismatch == self.diverged
+        divergence = self._divergence
+        return (
+            divergence is not None and divergence.needs_key and divergence.mismatch == self.diverged
+        )
 
     def retire(self) -> None:
         """End the actor because the run has continued without it, for example in another group or
@@ -261,7 +270,8 @@ class RunActor:
     @property
     def is_owner(self) -> bool:
         """True if this node performs the run, as of the last turn."""
-        return self._ownership[1]
+        _, is_owner = self._ownership
+        return is_owner
 
     @property
     def activations(self) -> int:
@@ -275,8 +285,8 @@ class RunActor:
 
     @property
     def is_idle(self) -> bool:
-        """True if the run waits for something that a notice will announce, and the state has all
-        that this actor knows.
+        """True if this actor could be dropped without losing anything: it has no work and no
+        unrecorded results, and a notice will announce whatever the run is waiting for.
         """
         code = self._code
         if code.activating or self._results or self._proposals or code.continues or self._queries:
@@ -383,7 +393,9 @@ class RunActor:
 
     def _catch_up(self, run: RunState) -> None:
         """Replay the history if the interpreter missed a committed activation."""
-        if self._has_new_keys and self.needs_key and not self._is_owner(run):  # an owner parks it
+        # New encryption keys may open the value that stopped the replay. An owner parks the run
+        # first, and gets here once it no longer owns it.
+        if self._has_new_keys and self.needs_key and not self._is_owner(run):
             self.diverged = ""
             self._has_new_keys = False
         is_behind = self._followed != run.position
@@ -456,19 +468,25 @@ class RunActor:
 
     def _is_executing(self, run: RunState) -> bool:
         """True if an attempt is in progress, or its outcome has not been committed yet."""
-        return any(
-            pending.state is StepState.RUNNING
-            and (step in self._results or self._bodies.get(step, (0,))[0] == pending.attempt)
-            for step, pending in run.steps.items()
-        )
+        for step, pending in run.steps.items():
+            if pending.state is StepState.RUNNING:
+                started_attempt, _ = self._bodies.get(step, (0, None))
+                if step in self._results or started_attempt == pending.attempt:
+                    return True
+        return False
 
     def on_blocked(self, reason: str, *, counts: bool) -> None:
-        """See ``CodeClient``. The next turn tries again, from the history. If this node only
-        follows the run, it stops doing so.
+        """Handle code that was interrupted because it blocked its thread.
+
+        The next turn normally tries again from the history. If the interruption ``counts`` against
+        the run, a standby stops following it, and the owner parks it after ``CODE_TRIES_MAX``
+        tries.
         """
         self._discard_code()
-        self._blocked += counts
-        if counts and (not self.is_owner or self._blocked >= CODE_TRIES_MAX):
+        if not counts:
+            return
+        self._blocked += 1
+        if not self.is_owner or self._blocked >= CODE_TRIES_MAX:
             self._blocked = 0
             self.diverged = reason
             self._is_mismatch = False
@@ -522,7 +540,9 @@ class RunActor:
         is_leaving = self._is_released or self._group.machine.is_handover_planned(run)
         if is_leaving:
             self._hand_over(run, tasks)
-        # Parking would discard the attempts of other branches, and the retry would repeat them.
+        # A held run only records the results of the steps that are still running. A run with a
+        # doubtful call does the same before it is parked, because parking would discard the
+        # attempts of other branches, and the retry would repeat them.
         if self._is_held or (self._has_doubt and self._is_executing(run)):
             self._stop_dropped(run, tasks)
             self._steps.keep_results(run, self._results)
@@ -552,6 +572,7 @@ class RunActor:
 
     @property
     def _is_task(self) -> bool:
+        """True if the run is a background task, such as a Django task, with a single step."""
         return self._definition is not None and self._definition.is_task
 
     def _is_owner(self, run: RunState) -> bool:
@@ -561,12 +582,12 @@ class RunActor:
         process of this node. It performs nothing, so that the earlier process's steps run again
         under a new epoch, as further attempts.
         """
-        known = self._group.machine.nodes.get(self._node)
+        announced = self._group.machine.nodes.get(self._node)
         return (
             run.owner == self._node
             and run.status is RunStatus.RUNNING
-            and known is not None
-            and known.incarnation == self._incarnation
+            and announced is not None
+            and announced.incarnation == self._incarnation
         )
 
     def _change_ownership(self, run: RunState, owning: bool) -> None:
@@ -595,9 +616,10 @@ class RunActor:
             reason = f"{run.workflow_type} {kind} is not registered on node {self._node}"
         else:
             reason = self.diverged
-            known = self._divergence
-            if known and known.mismatch == reason and self._group.sealer.keys is not None:
-                reason = known.without_values
+            divergence = self._divergence
+            if divergence and divergence.mismatch == reason and self._group.sealer.keys is not None:
+                # Values are encrypted here, so the recorded reason must not quote them.
+                reason = divergence.without_values
         if _PARK not in self._proposals:
             is_mismatch = self._definition is None or self._is_mismatch
             is_mismatch &= self._group.machine.level >= PARKED_RUNS_RECOVER
@@ -669,12 +691,18 @@ class RunActor:
             if outcome.encoded:
                 self._propose(advance, advance, kept_bytes(outcome.encoded), outcome.encoded)
             else:
+                # The activation has large values. They are packed first, perhaps in another thread.
                 self._proposals.reserve(_ADVANCE)
                 earlier = self._steps.earlier_values(self.run_id)
                 earlier.pack_advance(advance, partial(self._propose, advance))
 
     def _propose(self, made: Advance, advance: Advance, kept: bytes, encoded: bytes = b"") -> None:
-        """Propose the sealed form of the activation ``made``, unless that was discarded."""
+        """Propose an activation, unless it was discarded while it was being sealed.
+
+        ``made`` is the activation as the code returned it, and ``advance`` is its sealed form.
+        ``kept`` is the encoding that the history keeps, and ``encoded`` is the operation for the
+        log, which is derived from ``kept`` if it is empty.
+        """
         run = self._group.machine.runs.get(self.run_id)
         encoded = encoded or as_string(kept)
         if self._proposed is not made or run is None:
@@ -682,12 +710,13 @@ class RunActor:
         if reason := why_too_large(encoded):
             self._refuse(run, reason)
         else:
+            # ``known`` saves the group from decoding these bytes when it applies them.
             self._proposed = self._group.known[kept] = advance
             self._proposals.add(_ADVANCE, encoded)
 
     def _is_due(self, run: RunState, ticket: Ticket) -> bool:
         """Return True if the run is still in the state in which the activation began."""
-        return (run.epoch, run.position) == ticket[2:] and self._is_owner(run)
+        return run.epoch == ticket.epoch and run.position == ticket.position and self._is_owner(run)
 
     def _refuse(self, run: RunState, reason: str) -> None:
         """Park the run, as the outcome of its activation cannot be recorded."""
@@ -701,10 +730,10 @@ class RunActor:
         repeated or come from an earlier owner. An ``Advance`` refused at its own epoch and position
         would be refused forever, which is a broken invariant.
         """
-        owning = self._proposed is not None and refused.operation == Advance.__name__
-        if owning and not refused.stale:
+        may_be_our_advance = self._proposed is not None and refused.operation == Advance.__name__
+        if may_be_our_advance and not refused.stale:
             raise AssertionError(refused.reason)
-        self._advance_refused |= owning
+        self._advance_refused |= may_be_our_advance
 
     # -- steps ------------------------------------------------------------------------------------
 
@@ -715,7 +744,11 @@ class RunActor:
         self.on_diverged(Diverged.unreadable(error))
 
     def _stop_dropped(self, run: RunState, tasks: Tasks) -> None:
-        """Cancel the bodies of the steps that have ended or were cancelled."""
+        """Cancel the bodies of the steps that have ended or were cancelled.
+
+        A cancelled step that gets time to clean up stays in ``run.steps``, with its deadline in
+        ``due_ns``. A task waits for its body to end, and then records ``CLEANED_UP``.
+        """
         for step in [step for step in self._bodies if step not in run.steps]:
             _, scope = self._bodies.pop(step)
             if step not in self._results:  # otherwise its body has ended
@@ -726,7 +759,8 @@ class RunActor:
                 if attempt != _CLEANING_UP:
                     if body is not None:
                         body.cancel()
-                    self._bodies[step] = (_CLEANING_UP, waiting := trio.CancelScope())
+                    waiting = trio.CancelScope()
+                    self._bodies[step] = (_CLEANING_UP, waiting)
                     ended = FailAttempt(self.run_id, run.epoch, step, pending.attempt, CLEANED_UP)
                     tasks.start_soon(self._await_cleanup, ended, waiting, name=self.name)
 
@@ -762,21 +796,24 @@ class RunActor:
         yet.
         """
         self._stop_dropped(run, tasks)
+        uncommitted = self._proposed.commands if self._proposed is not None else ()
+        if uncommitted and any(isinstance(command, _ENDS) for command in uncommitted):
+            return  # the code has ended, and no longer knows its steps
         # Steps that the code has cancelled in an activation that is not committed yet.
-        ahead = self._proposed.commands if self._proposed is not None else ()
-        if ahead and any(isinstance(command, _ENDS) for command in ahead):
-            return  # the code has ended, and does not know them any more
-        given_up = {item.step for item in ahead if type(item) is CancelStep} if ahead else ()
+        cancelled = (
+            {item.step for item in uncommitted if type(item) is CancelStep} if uncommitted else ()
+        )
         due: list[tuple[StepKey, int]] = []
         for step, pending in run.steps.items():
-            if pending.state is not StepState.RUNNING or step in self._results or step in given_up:
+            if pending.state is not StepState.RUNNING or step in self._results or step in cancelled:
                 continue
-            known = self._bodies.get(step)
-            if known is None or known[0] not in (pending.attempt, _CLEANING_UP):
+            started_attempt, _ = self._bodies.get(step, (None, None))
+            if started_attempt not in (pending.attempt, _CLEANING_UP):
                 due.append((step, pending.attempt))
                 if pending.attempt > 1 and not self._steps.can_resume(run, step):
-                    self.wake()
+                    self.wake()  # its last heartbeat is unreadable, so the next turn parks the run
                     return
+        # Only the interpreter knows a step's function. Ask it again for a retry or after a replay.
         calls = self._code.calls
         if unknown := [step for step, _ in due if step not in calls]:
             self._code.find_steps(unknown)
@@ -789,6 +826,7 @@ class RunActor:
             calls.clear()  # cancelled before they began
 
     def _start_step(self, run: RunState, step: StepKey, attempt: int, tasks: Tasks) -> None:
+        """Begin an attempt at once if it has nothing to wait for, and otherwise in a task."""
         call = self._code.calls.pop(step)
         pending = run.steps[step]
         if taken := self._steps.runner.take_at_once(call, run, pending):
@@ -863,18 +901,21 @@ class RunActor:
         pending = None if run is None else run.steps.get(step)
         if run is None or pending is None or not self._is_owner(run):
             return None
-        if run.epoch != self._ownership[0]:
+        epoch, _ = self._ownership
+        if run.epoch != epoch:
             return None  # the next turn starts what is due in the new epoch
-        as_begun = (pending.attempt, pending.state) == (begun[0], StepState.RUNNING)
-        as_begun &= not pending.is_cancelled
+        attempt, _ = begun
+        is_running = pending.attempt == attempt and pending.state == StepState.RUNNING
+        is_wanted = is_running and not pending.is_cancelled
         must_wait = self._is_held or self._has_doubt or self._lacks_space(run)
         if must_wait and self._bodies.get(step) == begun:
-            del self._bodies[step]  # the end of the pause, the decision or free space begins it
+            # Forget the attempt, so that ``_start_steps`` starts it when the run may continue.
+            del self._bodies[step]
             if self._has_doubt:
                 self.wake()
             elif not self._is_held:
                 self.tell(StepsDue(self.run_id, ()))
-        return (run, pending) if as_begun and self._bodies.get(step) == begun else None
+        return (run, pending) if is_wanted and self._bodies.get(step) == begun else None
 
     # -- planned handovers ------------------------------------------------------------------------
 
@@ -896,7 +937,7 @@ class RunActor:
 
     def _steps_in_progress(self, run: RunState) -> set[StepKey]:
         """The steps whose current attempt has begun here, and has no outcome in the log yet."""
-        found = set()
+        in_progress = set()
         for step, pending in run.steps.items():
             attempt, body = self._bodies.get(step, (0, None))
             if pending.state is StepState.RUNNING and (
@@ -905,8 +946,8 @@ class RunActor:
                 or step in self._results
                 or pending.is_cancelled
             ):
-                found.add(step)
-        return found
+                in_progress.add(step)
+        return in_progress
 
     def count_local_steps(self, run: RunState) -> int:
         """How many attempts would be cut off if this node stopped now. Workers keep theirs."""

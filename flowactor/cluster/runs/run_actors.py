@@ -123,11 +123,14 @@ class RunActors:
         self._sleeping: Final[dict[RunId, None]] = {}
         self._dropped: Final[set[RunId]] = set()
         self._given_up: Final[dict[RunId, str]] = {}
-        self._replay_lengths: Final[dict[RunId, int]] = {}  # of dropped runs that only wait
-        self._woken: list[RunId] = []  # by ticks, and perhaps still being replayed
-        self._ticks = 0
-        self._lacks_space = False
-        self._candidate = ""  # see ``_check_candidacy``
+        # The activations to replay for each dropped run whose code is known to have nothing to do.
+        self._replay_lengths: Final[dict[RunId, int]] = {}
+        self._woken: list[RunId] = []  # runs that ticks have woken, and that may still be replaying
+        self._ticks = 0  # since ``tick`` last repeated lost proposals
+        self._lacks_space = False  # full disks were blocking the runs at the last check
+        # This node's process as last seen by ``_check_candidacy``. Empty if it could not own runs,
+        # or to force another check.
+        self._candidate = ""
         self.waiters: Final = CallWaiters()
         self._close_waiters: Final[dict[RunId, list[Promise[None]]]] = {}
 
@@ -152,10 +155,8 @@ class RunActors:
             elif runs[run_id].version != before.runs[run_id].version:
                 self._replace_actor(run_id)
             else:
-                if (
-                    run_id in self._dropped
-                    and runs[run_id].position != before.runs[run_id].position
-                ):
+                has_advanced = runs[run_id].position != before.runs[run_id].position
+                if has_advanced and run_id in self._dropped:
                     self._dropped.remove(run_id)
                     self._sleeping[run_id] = None
                 self._tell(run_id, notices.StepsDue(run_id, ()))
@@ -277,6 +278,7 @@ class RunActors:
             self._wake(run_id)
 
     def _propose_again(self, wake: Recheck) -> None:
+        """Repeat the proposals that may be lost, and park the owned runs that were given up."""
         if self._sample.pending:
             self._sample.propose()
         for actor in self._at_work.values():
@@ -392,7 +394,7 @@ class RunActors:
                     del self._close_waiters[run_id]
 
     def _release_waiters(self, run_ids: Iterable[RunId]) -> None:
-        """End ``wait_closed`` for those of the runs that are no longer open in this group."""
+        """End ``wait_closed`` for each given run that is no longer open in this group."""
         for run_id in run_ids:
             if not self._group.machine.is_open(run_id):
                 for promise in self._close_waiters.pop(run_id):
@@ -403,6 +405,9 @@ class RunActors:
         run_id: RunId,
         message: RunActorMessage,
     ) -> None:
+        """Pass a message to the run's actor. A run without an actor is woken only if it has work
+        for this node. Otherwise the message is dropped, since a later actor reads the state anyway.
+        """
         if run_id not in self._actors and self._has_work(run_id):
             self._wake(run_id)
         actor = self._actors.get(run_id)
@@ -454,12 +459,14 @@ class RunActors:
         return hold is not None and bool(hold.queue)
 
     def _hold_changed(self, run_id: RunId) -> None:
+        """React to a change of the run's *hold*, such as a pause or a wait in a queue."""
         if run_id in self._dropped and not self._calls.holds_back(run_id):
             self._forget(run_id)
             self._opened(run_id)  # a run is young from its admission on
         self._tell(run_id, notices.StepsDue(run_id, ()))
 
     def _opened(self, run_id: RunId) -> None:
+        """Start the actor of a new, admitted or woken run, unless the run is queued or young."""
         run = self._group.machine.runs.get(run_id)
         if self._is_queued(run_id):
             self._dropped.add(run_id)
@@ -557,7 +564,12 @@ class RunActors:
     # -- dormant runs -----------------------------------------------------------------------------
 
     def _replay_length(self, run: RunState) -> int | None:
-        """See ``Unloader.tick``. If only a replay can tell, a later tick starts one."""
+        """Return how many activations it would take to replay a run that is known to be only
+        waiting. Return None if the run must not become dormant now.
+
+        If only a replay can tell whether a dropped run has work, the run becomes a sleeping one, so
+        that a later tick replays it.
+        """
         if actor := self._actors.get(run.run_id):
             return actor.activations if actor.only_waits else None
         if run.run_id not in self._dropped:
@@ -587,6 +599,8 @@ class RunActors:
             self._tasks.start_soon(self._supervise, actor.run_id, name=actor.name)
 
     async def _supervise(self, run_id: RunId) -> None:
+        """Restart the run's actor after each crash, and give the run up after too many."""
+
         async def live() -> None:
             if self._lacks_actor(run_id):  # otherwise it was closed or dropped in the meantime
                 await self._run_and_remove(self._create_actor(run_id))

@@ -39,8 +39,10 @@ class RunScheduler:
 
     def __init__(self) -> None:
         self._due: Final[Mailbox[_ScheduledActor]] = Mailbox("runs", 1)  # each actor at most once
+        # The actors that were taken from ``_due``, and still wait for their turn.
         self._queued: Final[deque[_ScheduledActor]] = deque()
         self._is_behind = False
+        # All actors that have not stopped, as an ordered set.
         self._actors: Final[dict[_ScheduledActor, None]] = {}
 
     def add(self, actor: RunActor, on_end: OnEnd) -> None:
@@ -64,6 +66,9 @@ class RunScheduler:
                 scheduled.stop()
 
     def _give_turns(self, due: "list[_ScheduledActor]") -> None:
+        """Give one slice of turns now, and leave the remaining actors to a ``_catch_up`` task.
+        While that task runs, ``_is_behind`` is set, and further actors only join its queue.
+        """
         self._queued.extend(due)
         if not self._is_behind:
             self._give_slice()

@@ -169,8 +169,8 @@ class RunSpans:
         at_ns = self._group.machine.clock_ns
         parent: SpanPlan | TraceContext
         if run.version == ACTOR_VERSION:
-            own = TraceContext.parse(getattr(sent.send.message, "trace", ""))
-            parent = own or self._parent_of_steps(run, key)
+            message_trace = TraceContext.parse(getattr(sent.send.message, "trace", ""))
+            parent = message_trace or self._parent_of_steps(run, key)
         else:
             parent = self._plan(run)
         attributes: Attributes = {
@@ -187,8 +187,8 @@ class RunSpans:
         if the run has no owner. After a restart, a node applies old entries again. It records
         nothing for them, because they precede the entry that announces its new incarnation.
         """
-        known = self._group.machine.nodes.get(self._node)
-        if known is None or known.incarnation != self._incarnation:
+        announced = self._group.machine.nodes.get(self._node)
+        if announced is None or announced.incarnation != self._incarnation:
             return False
         return run.owner == self._node if run.owner else self._group.is_leader
 
@@ -205,6 +205,7 @@ class RunSpans:
         return TraceContext.parse(trace) or TraceContext.root(key)
 
     def _plan(self, run: RunState | RunSummary) -> SpanPlan:
+        """Describe the run's own span, below the span of its caller if there is one."""
         caller = TraceContext.parse(self._group.machine.trace_of(run.run_id))
         parent = caller or TraceContext.root(run.run_id)
         attributes = self._identity(run)

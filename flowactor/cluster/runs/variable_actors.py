@@ -132,6 +132,7 @@ _Request = _Write | _Read | _BeginUpdate
 _Message = _Request | _EndUpdate | _Left | _Changed | _Moved | _TimeUp
 
 _NO_VERSION: Final = -1
+"""Differs from every real version, so a ``_Read`` with it is answered immediately."""
 
 
 class UpdateTurns:
@@ -264,6 +265,7 @@ class VariableActor:
                 if message.pending is None:
                     self._propose(message)
                 else:
+                    # The write is here for the second time, so its caller has left.
                     self._end_write(message, message.pending)
             elif isinstance(message, _Changed):
                 has_changed = True
@@ -375,6 +377,7 @@ class VariableActor:
     def _admit(self, turns: UpdateTurns) -> None:
         """Let the next updaters proceed, and keep a timer running for the end of their turn."""
         now = trio.current_time()
+        # Searching the writes is only worthwhile if the turn would otherwise expire.
         is_writing = now >= turns.deadline and any(
             isinstance(body := write.operation.body, CompareAndSetVariable)
             and body.expected == turns.version

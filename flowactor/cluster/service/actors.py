@@ -113,13 +113,13 @@ async def send_message(
         _check_not_built_in(actor_type, body.workflow_id, "delete")
     await _require_actors_level(context)
     ids = (body.workflow_id, body.run_id)
-    sent = body.fingerprint
+    fingerprint = body.fingerprint
     if isinstance(body, SignalRun | SignalJson):
         arguments = await _arguments(context, body, definition.signal_named(body.name))
-        signal = SignalRun(*ids, body.name, arguments, id=body.id, fingerprint=sent)
+        signal = SignalRun(*ids, body.name, arguments, id=body.id, fingerprint=fingerprint)
         return await context.change(request, signal)
     arguments = await _arguments(context, body, definition.update_named(body.name))
-    update = UpdateRun(*ids, body.id, body.name, arguments, fingerprint=sent)
+    update = UpdateRun(*ids, body.id, body.name, arguments, fingerprint=fingerprint)
     return await submit_update(context, request, update)
 
 
@@ -152,7 +152,8 @@ async def _require_actors_level(context: RequestContext) -> None:
 async def _arguments(context: RequestContext, body: _Message, handler: HandlerDefinition) -> bytes:
     is_operator = body.needs is Role.OPERATOR
     arguments = await context.payload(body.arguments, handler.signature, is_operator=is_operator)
-    if actor_of(body.workflow_id)[0] in (DEBOUNCE_TYPE, SCHEDULE_TYPE):
+    actor_type, _ = actor_of(body.workflow_id)
+    if actor_type in (DEBOUNCE_TYPE, SCHEDULE_TYPE):
         return await context.code.call(
             partial(_with_checked_starts, context, handler, arguments, is_operator=is_operator)
         )
@@ -162,8 +163,8 @@ async def _arguments(context: RequestContext, body: _Message, handler: HandlerDe
 def _with_checked_starts(
     context: RequestContext, handler: HandlerDefinition, arguments: bytes, *, is_operator: bool
 ) -> bytes:
-    """Validate the caller's arguments for the runs that a debounce or a schedule will start. Those
-    of a call by name get the types and parameter names of this node, as they do in a start.
+    """Validate the runs that a message asks a debounce or a schedule to start, and return the
+    message's arguments with the results of ``_checked_start``.
     """
     given = handler.signature.decode(arguments)[0]
     values = list(given)
@@ -179,6 +180,12 @@ def _with_checked_starts(
 
 
 def _checked_start(context: RequestContext, start: bytes, *, is_operator: bool) -> bytes:
+    """Validate an encoded ``Call`` against its workflow, if this node has that workflow.
+
+    If the caller gave only the workflow's name, the arguments get this node's types and parameter
+    names, as in an ordinary start. If nothing changes, ``start`` itself is returned, which the
+    caller tests with ``is``.
+    """
     validation.check_from_caller("the call", Call.from_bytes, start)
     call = Call.from_bytes(start)
     validation.check_context_level(call.arguments, context.group.machine.level, context.group.name)
@@ -233,21 +240,24 @@ async def _wait_until_current(context: RequestContext, request: Request, actor_i
     """
     await context.barrier(request)
     run = _if_ready(context.group.machine, actor_id)
-    last = max(waiting_signals(run), default=0) if run else 0
-    while run is not None and last in run.inbox:
+    last_signal = max(waiting_signals(run), default=0) if run else 0
+    while run is not None and last_signal in run.inbox:
         deadline = trio.current_time() + RESEND_SECONDS
         await context.run_actors.waiters.wait(run.run_id, ADVANCED, deadline)
         run = _if_ready(context.group.machine, actor_id)
-    if last:
+    if last_signal:
         await context.locate(request, actor_id, "")  # the actor may have moved in the meantime
 
 
 def _if_ready(machine: Machine, actor_id: str) -> RunState | None:
     """Return the actor's run if the actor is ready for its next message."""
     run = machine.find(actor_id, "")
-    is_working = run and run.owner and not machine.hold_of(run.run_id)
-    actor = machine.actors.active.get(run.run_id) if run and is_working else None
-    return machine.runs[run.run_id] if run and actor and not actor.current else None
+    if not run or not run.owner or machine.hold_of(run.run_id):
+        return None  # no node is executing it, or it is paused
+    actor = machine.actors.active.get(run.run_id)
+    if not actor or actor.current:
+        return None  # it is not active, or a handler is in progress
+    return machine.runs[run.run_id]
 
 
 @contextmanager
