@@ -22,20 +22,17 @@ shared memory, where each has the row ``(taken, starving, heartbeat)``. ``starvi
 while the process keeps waiting for a slot in vain.
 
 **Stopping.** The *first process* has index 0, and represents the machine. With ``--leave``, the
-machine leaves the cluster permanently before it stops. The supervisor is in one of four states::
+machine leaves the cluster permanently before it stops. ``_State`` describes the states of the
+supervisor, and only ``_stop`` and ``_give_up`` change the state::
 
-    state      _signals  _is_leaving  _is_decided  a process that ends
-    running    0         False        False        is normally restarted
-    leaving    1         True         False        is restarted if it still has to leave
-    stopping   1 or more False        False        stays down
-    given up   2 or more False        True         stays down
+    from       to         when
+    RUNNING    LEAVING    a signal arrives, --leave is set, and the first process serves
+    RUNNING    STOPPING   a signal arrives in any other case
+    RUNNING    GIVEN_UP   a process cannot run, or the first process is no longer a member
+    LEAVING    STOPPING   another signal arrives, or the first process ends
 
-The first signal leads to *leaving* if ``--leave`` is set and the first process serves, and
-otherwise to *stopping*. Leaving turns into stopping at another signal, or when the first process
-ends. The supervisor *gives up* only from the running state, and never returns to that state.
-
-``_code`` is the command's exit code. Giving up fixes it. Otherwise ``_on_stopped`` derives it from
-the exit codes of the processes. With ``--leave``, it may be 0 only if the first process says so.
+Each signal is more urgent than the previous one: the first lets steps finish, the second stops the
+processes at once, and the third kills them.
 """
 
 import json
@@ -52,6 +49,7 @@ import threading
 import time
 from collections import Counter
 from contextlib import suppress
+from enum import Enum, auto
 from queue import SimpleQueue
 from typing import Any, Final
 
@@ -59,20 +57,43 @@ VARIABLE: Final = "FLOWACTOR_CORE"
 """Has the plan for the supervisor, and the plan with the keys of ``_start`` for a process."""
 ROW_LENGTH: Final = 3
 """The 64-bit numbers of each process in the table of ``steps.shared_slots``."""
+_STARVING_COLUMN: Final = 1
+_CELL_BYTES: Final = 8
+_FIRST: Final = 0
+"""The index of the first process."""
+_STDOUT: Final = 1
+_STDERR: Final = 2
+_DRAIN: Final = 0
+_AT_ONCE: Final = 1
+_KILL: Final = 2
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGKILL)
-"""What the processes get at the first, the second and any later signal."""
+"""The signal for each urgency of a stop: ``_DRAIN``, ``_AT_ONCE`` and ``_KILL``."""
 _FAILURES_MAX: Final = 5
 _RECOVERY_SECONDS: Final = 600
 """The command gives up on a process that has failed ``_FAILURES_MAX`` times. The count starts again
 once the process has served for this long.
 """
 _NODE_FAILED: Final = 5
+"""The exit code of a node that has failed."""
 _PATIENCE_SECONDS: Final = 10
 """A process that shows no sign of life for this long is considered hung."""
 _BACKOFF_SECONDS_MAX: Final = 30
 _OUTPUT_BYTES_MAX: Final = 16 * 1024 * 1024
 """Output that waits for a slow reader. Further lines are lost."""
 _LINE_BYTES_MAX: Final = 4 * 1024 * 1024
+
+
+class _State(Enum):
+    """What the supervisor is doing. The module's docstring lists the transitions."""
+
+    RUNNING = auto()
+    """A process that ends is normally restarted."""
+    LEAVING = auto()
+    """The machine is leaving the cluster. A process is restarted if it still has to leave."""
+    STOPPING = auto()
+    """Processes stay down, and their exit codes determine the command's exit code."""
+    GIVEN_UP = auto()
+    """Processes stay down, and the command's exit code is already final."""
 
 
 class LineWriter:
@@ -82,7 +103,10 @@ class LineWriter:
         self._descriptor: Final = descriptor
         self._as_json: Final = as_json
         self._queue: Final[SimpleQueue[bytes]] = SimpleQueue()
-        self._accepted = self._written = self._lost = 0
+        # These count bytes. Only the thread changes ``_written``, so no lock is needed.
+        self._accepted = 0
+        self._written = 0
+        self._lost = 0  # dropped since the last warning
         threading.Thread(target=self._run, daemon=True).start()
 
     @property
@@ -127,6 +151,8 @@ class Process:
             start, ``ready`` with the lines to print, ``waiting`` if it cannot join yet, ``gone`` if
             it is no longer a member, and ``retired`` if it is not needed any more.
             ``cause`` says why it does not serve, or is empty.
+        may_start: it has been told that it may touch the cluster.
+        is_killed: it was sent SIGKILL because it hung.
         served_seconds: how long ago it became ready.
         heartbeat, silent_seconds: its last heartbeat in the table, and how long ago that changed.
     """
@@ -138,7 +164,15 @@ class Process:
         self.reports: Final[dict[str, Any]] = {}
         self.may_start = self.is_killed = False
         self.heartbeat = self.silent_seconds = self.served_seconds = 0
-        self._unread = b""
+        self._unread = b""  # the beginning of a report whose newline has not arrived yet
+
+    @property
+    def is_first(self) -> bool:
+        return self.index == _FIRST
+
+    @property
+    def is_ready(self) -> bool:
+        return "ready" in self.reports
 
     def read_reports(self) -> bool:
         """Read what has arrived. Returns False if the process has closed the socket."""
@@ -164,8 +198,12 @@ class Supervisor:
     def __init__(self, command: list[str], plan: dict[str, Any]) -> None:
         self._command: Final = command
         self._plan: Final = plan
-        self._running: Final[dict[int, Process]] = {}
+        self._state = _State.RUNNING
+        self._next_urgency = _DRAIN  # how the next SIGTERM or SIGINT stops the processes
+        self._exit_code = 0
+        self._running: Final[dict[int, Process]] = {}  # by process id
         self._restarts: Final[dict[int, int]] = {}  # the second at which each index is due
+        # The indexes of the processes that a new machine still has to add to the cluster.
         self._yet_to_join: Final = set(plan["new"] if plan["is_newcomer"] else ())
         # By index: failures that count towards giving up, delayed restarts since the process was
         # last ready, and kills for hanging. The last two each double a waiting time.
@@ -174,33 +212,34 @@ class Supervisor:
         self._hangs: Final = Counter[int]()
         self._table_file: Final = tempfile.TemporaryFile()  # noqa: SIM115  # as long as the process
         self._causes_file: Final = tempfile.TemporaryFile()  # noqa: SIM115
-        self._last_ends: Final[dict[int, str]] = {}
-        self._table_file.truncate(8 * ROW_LENGTH * (1 + max(plan["joined"] + plan["new"])))
+        self._last_ends: Final[dict[int, str]] = {}  # by index: why the process last ended
+        row_count = 1 + max(plan["joined"] + plan["new"])
+        self._table_file.truncate(_CELL_BYTES * ROW_LENGTH * row_count)
         self._table: Final = memoryview(mmap.mmap(self._table_file.fileno(), 0)).cast("q")
-        errors = LineWriter(2, as_json=plan["as_json"])
-        printed = errors if os.path.sameopenfile(1, 2) else LineWriter(1, as_json=plan["as_json"])
-        self._outputs: Final = {1: printed, 2: errors}
-        self._pipes: Final[
-            dict[int, tuple[LineWriter, bytes]]
-        ] = {}  # each with its unfinished line
+        errors = LineWriter(_STDERR, as_json=plan["as_json"])
+        if os.path.sameopenfile(_STDOUT, _STDERR):
+            printed = errors  # two threads would tear each other's lines
+        else:
+            printed = LineWriter(_STDOUT, as_json=plan["as_json"])
+        self._outputs: Final = {_STDOUT: printed, _STDERR: errors}
+        # By the descriptor of each output pipe: where its lines go, and its unfinished line.
+        self._pipes: Final[dict[int, tuple[LineWriter, bytes]]] = {}
         self._seconds = 0  # counted, so that a suspension of the whole machine is not a hang
         # After ``_start_by``, prepared processes no longer wait for the others. After ``_stop_by``,
         # silent processes are killed. Both are values of ``_seconds``.
         self._start_by = self._stop_by = float("inf")
-        self._ready_lines: list[str] | None = None
-        # ``_has_started``: processes may touch the cluster. ``_is_announced``: the ready lines have
-        # been printed. The module's docstring explains the other four fields.
-        self._has_started = self._is_announced = self._is_leaving = self._is_decided = False
-        self._signals = self._code = 0
+        self._has_started = False  # processes may touch the cluster
+        self._ready_lines: list[str] | None = None  # None until the first process has been ready
+        self._is_announced = False  # the ready lines have been printed
+
+    @property
+    def _is_shutting_down(self) -> bool:
+        """True if no process will be started again."""
+        return self._state in (_State.STOPPING, _State.GIVEN_UP)
 
     def run(self) -> int:
         """Return the exit code of the command, once all processes have ended."""
-        wakeups, writer = os.pipe()
-        os.set_blocking(writer, False)
-        signal.set_wakeup_fd(writer)
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD):
-            signal.signal(number, lambda *_: None)
-        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        wakeups = _open_signal_pipe()
         for index in self._plan["joined"] + self._plan["new"]:
             self._start(index)
         next_tick = time.monotonic() + 1
@@ -213,20 +252,23 @@ class Supervisor:
             self._proceed()
             for source, _ in watch.poll(1000 * max(0, next_tick - time.monotonic())):
                 self._relay(source)
-                for received in os.read(wakeups, 256) if source == wakeups else ():
-                    if received != signal.SIGCHLD:
-                        self._stop(self._signals)
+                if source == wakeups:
+                    self._on_signals(os.read(wakeups, 256))
             self._reap()
             if time.monotonic() >= next_tick:
                 next_tick = time.monotonic() + 1
                 self._tick()
+        self._clean_up()
+        return self._exit_code
+
+    def _clean_up(self) -> None:
+        """Remove the new directories that stayed empty, and wait up to a second for the output."""
         for path in self._plan["absent"]:
             with suppress(OSError):  # it is empty only if the start was refused
                 os.rmdir(path)  # noqa: PTH106
         deadline = time.monotonic() + 1
         while time.monotonic() < deadline and not all(x.is_flushed for x in self._outputs.values()):
             time.sleep(0.01)
-        return self._code
 
     # -- starting ---------------------------------------------------------------------------------
 
@@ -240,8 +282,8 @@ class Supervisor:
             child = subprocess.Popen(  # noqa: S603
                 self._command,
                 env={**os.environ, VARIABLE: json.dumps(plan)},
-                stdout=streams[1],
-                stderr=streams[2],
+                stdout=streams[_STDOUT],
+                stderr=streams[_STDERR],
                 pass_fds=tuple(files.values()),
                 start_new_session=True,
             )
@@ -253,40 +295,52 @@ class Supervisor:
         """Write down why each process does not serve, for ``status``. Unlike a message, a file
         cannot block the supervisor.
         """
-        causes = {index + 1: self._last_ends[index] for index in self._restarts} | {
-            x.index + 1: x.reports.get("cause", self._last_ends.get(x.index, "it is starting"))
-            for x in self._running.values()
-        }
+        # Users see the processes numbered from 1.
+        causes = {index + 1: self._last_ends[index] for index in self._restarts}
+        for process in self._running.values():
+            fallback = self._last_ends.get(process.index, "it is starting")
+            causes[process.index + 1] = process.reports.get("cause", fallback)
         with suppress(OSError):
             os.pwrite(self._causes_file.fileno(), json.dumps([*causes.items()]).encode() + b"\n", 0)
 
     def _proceed(self) -> None:
-        """Let the processes start once all are prepared, and new ones once the first one serves.
-        Print its ready lines when all have started or are waiting.
-        """
+        """Advance the startup according to the reports that have arrived."""
         processes = list(self._running.values())
         prepared = [each for each in processes if "prepared" in each.reports]
         for process in prepared:
-            if "ready" in process.reports:
+            if process.is_ready:
                 self._yet_to_join.discard(process.index)
                 self._retries[process.index] = 0
-            if not process.index:
+            if process.is_first:
                 self._ready_lines = process.reports.get("ready", self._ready_lines)
                 self._start_by = min(self._start_by, self._seconds + _PATIENCE_SECONDS)
-        if self._signals and not self._is_leaving:
+        if self._is_shutting_down:
             return
-        self._has_started |= len(prepared) == len(processes) or self._seconds > self._start_by
-        for process in prepared if self._has_started else ():
-            if not process.may_start and (
-                self._ready_lines or process.index in self._plan["joined"]
-            ):
-                process.may_start = True
-                with suppress(OSError):
-                    process.link.send(b"\n")
+        if len(prepared) == len(processes) or self._seconds > self._start_by:
+            self._has_started = True
+        if self._has_started:
+            for process in prepared:
+                self._permit_start(process)
+        self._announce(processes)
+
+    def _permit_start(self, process: Process) -> None:
+        """Tell a prepared process that it may start, unless it has been told or has to wait."""
+        if process.may_start:
+            return
+        # A new process joins through the first process, so it waits until that has been ready.
+        if self._ready_lines or process.index in self._plan["joined"]:
+            process.may_start = True
+            with suppress(OSError):
+                process.link.send(b"\n")
+
+    def _announce(self, processes: list[Process]) -> None:
+        """Print the first process's ready lines once, when all processes serve or wait to join."""
         are_up = all(each.reports.keys() & {"ready", "waiting"} for each in processes)
         if self._ready_lines and are_up and not self._is_announced:
             self._is_announced = True
-            self._outputs[1].write("".join(f"{line}\n" for line in self._ready_lines).encode())
+            self._outputs[_STDOUT].write(
+                "".join(f"{line}\n" for line in self._ready_lines).encode()
+            )
 
     # -- output -----------------------------------------------------------------------------------
 
@@ -303,53 +357,65 @@ class Supervisor:
 
     def _relay(self, pipe: int) -> None:
         """Pass on the complete lines in a pipe. A JSON line that was cut off is dropped."""
-        with suppress(BlockingIOError, KeyError):
+        with suppress(BlockingIOError, KeyError):  # it is empty, or is not an open output pipe
             output, unfinished = self._pipes[pipe]
             data = os.read(pipe, 65536)
-            lines, end, rest = (unfinished + data).rpartition(b"\n")
-            if rest and (len(rest) > _LINE_BYTES_MAX or not (data or self._plan["as_json"])):
-                lines = lines + end + rest
-                end = b"\n"
-                rest = b""
-            output.write(lines + end)
-            self._pipes[pipe] = output, rest
-            if not data:
+            is_closed = not data
+            lines, newline, unfinished = (unfinished + data).rpartition(b"\n")
+            lines += newline
+            is_too_long = len(unfinished) > _LINE_BYTES_MAX
+            is_last_text = is_closed and not self._plan["as_json"]
+            if unfinished and (is_too_long or is_last_text):
+                lines += unfinished + b"\n"
+                unfinished = b""
+            output.write(lines)
+            self._pipes[pipe] = output, unfinished
+            if is_closed:
                 del self._pipes[pipe]
                 os.close(pipe)
 
     def _log(self, level: str, process: Process, message: str) -> None:
-        errors = self._outputs[2]
+        errors = self._outputs[_STDERR]
         errors.write(errors.line(level, "ProcessEnded", f"process {process.index + 1} {message}"))
 
     # -- hangs ------------------------------------------------------------------------------------
 
     def _tick(self) -> None:
-        """Called every second."""
+        """Count one second, start the processes that are due, and look for hung processes."""
         self._seconds += 1
         for index, due in list(self._restarts.items()):
             if due <= self._seconds:
                 del self._restarts[index]
                 self._start(index)
-        is_needed = any(self._table[1::ROW_LENGTH])  # some process is starving
+        is_any_starving = any(self._table[_STARVING_COLUMN::ROW_LENGTH])
         for process in list(self._running.values()):
-            process.served_seconds += "ready" in process.reports
+            if process.is_ready:
+                process.served_seconds += 1
             if process.served_seconds >= _RECOVERY_SECONDS:
                 self._failures[process.index] = 0
-            taken, starving, heartbeat = self._row(process.index)
-            is_silent = heartbeat == process.heartbeat
-            process.heartbeat = heartbeat
-            process.silent_seconds = process.silent_seconds + 1 if is_silent else 0
-            # A step that keeps the GIL looks like a hang, so it gets more time with each attempt.
-            patience = _PATIENCE_SECONDS << self._hangs[process.index]
-            if process.is_killed:
-                if self._signals and not self._is_leaving:  # it is stuck in the kernel
-                    self._on_end(self._running.pop(process.child.pid), -signal.SIGKILL)
-            elif self._seconds > self._stop_by and process.silent_seconds >= _PATIENCE_SECONDS:
-                self._kill(process, "it does not stop")
-            elif is_needed and (taken or starving) and process.silent_seconds >= patience:
-                self._hangs[process.index] += 1
-                advice = "If a step keeps the GIL for so long, declare it with process=True"
-                self._kill(process, f"other processes wait for its slots. {advice}")
+            self._check_heartbeat(process, is_any_starving=is_any_starving)
+
+    def _check_heartbeat(self, process: Process, *, is_any_starving: bool) -> None:
+        """Kill a process that has been silent for too long, if it blocks the stop or the others."""
+        taken, starving, heartbeat = self._row(process.index)
+        is_silent = heartbeat == process.heartbeat
+        process.heartbeat = heartbeat
+        process.silent_seconds = process.silent_seconds + 1 if is_silent else 0
+        if process.is_killed:
+            # It has outlived SIGKILL, so it is stuck in the kernel. A stop does not wait for it.
+            if self._is_shutting_down:
+                self._on_end(self._running.pop(process.child.pid), -signal.SIGKILL)
+            return
+        blocks_stop = self._seconds > self._stop_by
+        blocks_others = is_any_starving and (taken or starving)
+        # A step that keeps the GIL looks like a hang, so it gets more time with each attempt.
+        patience = _PATIENCE_SECONDS << self._hangs[process.index]
+        if blocks_stop and process.silent_seconds >= _PATIENCE_SECONDS:
+            self._kill(process, "it does not stop")
+        elif blocks_others and process.silent_seconds >= patience:
+            self._hangs[process.index] += 1
+            advice = "If a step keeps the GIL for so long, declare it with process=True"
+            self._kill(process, f"other processes wait for its slots. {advice}")
 
     def _row(self, index: int) -> memoryview:
         return self._table[index * ROW_LENGTH : (index + 1) * ROW_LENGTH]
@@ -362,103 +428,163 @@ class Supervisor:
 
     # -- stopping ---------------------------------------------------------------------------------
 
+    def _on_signals(self, numbers: bytes) -> None:
+        for number in numbers:
+            if number != signal.SIGCHLD:  # which only wakes the loop, so that it calls ``_reap``
+                self._stop(self._next_urgency)
+
     def _stop(self, urgency: int) -> None:
-        """Signal the processes. ``urgency`` 0 lets their steps finish, 1 stops them at once, and 2
-        or more kills them.
+        """Enter the next state and signal the processes. An urgency above ``_KILL`` also kills.
 
         A machine needs all its processes to leave. So until the first one has ended, the others are
         still restarted, and those that do not serve yet get no signal.
         """
-        serving = {each.index for each in self._running.values() if "ready" in each.reports}
-        if self._plan["leave"] and not (self._signals or self._is_decided):
-            self._code = _NODE_FAILED  # until the first process has confirmed that it has left
-        self._is_leaving = self._plan["leave"] and not urgency and 0 in serving
-        self._signals = urgency + 1
-        drain = 0 if urgency else self._plan["drain"]
+        serving = {each.index for each in self._running.values() if each.is_ready}
+        if self._plan["leave"] and self._state is _State.RUNNING:
+            self._exit_code = _NODE_FAILED  # until the first process has confirmed that it has left
+        if self._state is not _State.GIVEN_UP:
+            can_leave = self._plan["leave"] and urgency == _DRAIN and _FIRST in serving
+            self._state = _State.LEAVING if can_leave else _State.STOPPING
+        self._next_urgency = urgency + 1
+        drain = self._plan["drain"] if urgency == _DRAIN else 0
         self._stop_by = min(self._stop_by, self._seconds + drain + _PATIENCE_SECONDS + 1)
-        if not self._is_leaving:
+        if self._is_shutting_down:
             self._restarts.clear()
         for pid, process in self._running.items():
-            if process.index in serving or not self._is_leaving:
-                os.kill(pid, _STOP_SIGNALS[min(urgency, len(_STOP_SIGNALS) - 1)])
+            if process.index in serving or self._is_shutting_down:
+                os.kill(pid, _STOP_SIGNALS[min(urgency, _KILL)])
 
     def _reap(self) -> None:
-        with suppress(ChildProcessError):
-            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
-                if process := self._running.pop(ended[0], None):
-                    process.child.returncode = os.waitstatus_to_exitcode(ended[1])
-                    process.read_reports()
-                    process.link.close()
-                    for pipe in [*self._pipes] * 2:  # its last words, and then the end of its pipes
-                        self._relay(pipe)
-                    for column in range(ROW_LENGTH):
-                        self._row(process.index)[column] = 0
+        """Handle every process that has ended."""
+        with suppress(ChildProcessError):  # there are no children left
+            while True:
+                pid, status = os.waitpid(-1, os.WNOHANG)
+                if not pid:
+                    return
+                if process := self._running.pop(pid, None):
+                    process.child.returncode = os.waitstatus_to_exitcode(status)
+                    self._release(process)
                     self._on_end(process, process.child.returncode)
+
+    def _release(self, process: Process) -> None:
+        """Read the last reports and output of a dead process, and free its slots."""
+        process.read_reports()
+        process.link.close()
+        for pipe in [*self._pipes] * 2:  # once for the remaining output, and once for end of file
+            self._relay(pipe)
+        for column in range(ROW_LENGTH):
+            self._row(process.index)[column] = 0
 
     def _on_end(self, process: Process, code: int) -> None:
         """Restart a process that has ended, let it go, or give up. A negative code is a signal."""
-        index = process.index
-        reports = process.reports
         how = f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
-        self._last_ends[index] = reports.get("cause") or f"it {how}, and is restarting"
-        failure = code if code >= 0 else _NODE_FAILED
-        if self._signals and not (self._is_leaving and index):
-            self._on_stopped(process, code, how)
-        elif "gone" in reports and not index:
-            self._give_up(failure)
-        elif "retired" in reports or ("gone" in reports and self._is_leaving):
+        cause = process.reports.get("cause")
+        self._last_ends[process.index] = cause or f"it {how}, and is restarting"
+        match self._state:
+            case _State.RUNNING:
+                self._on_end_while_running(process, code, how)
+            case _State.LEAVING:
+                self._on_end_while_leaving(process, code, how)
+            case _State.STOPPING | _State.GIVEN_UP:
+                self._on_stopped(process, code, how)
+
+    def _on_end_while_running(self, process: Process, code: int, how: str) -> None:
+        reports = process.reports
+        exit_code = code if code >= 0 else _NODE_FAILED
+        has_refused_to_start = code > 0 and not process.is_ready
+        if "gone" in reports and process.is_first:  # the machine is no longer a member
+            self._give_up(exit_code)
+        elif "retired" in reports:
             pass
         elif "gone" in reports:
-            self._start(index)  # it deletes its files, and joins again if it is still needed
+            self._start(process.index)  # it deletes its files, and joins again if it is needed
         elif self._must_be_retried(process):
-            delay = min(_BACKOFF_SECONDS_MAX, 1 << self._retries[index])
-            self._retries[index] += 1
-            self._restarts[index] = self._seconds + delay
-            self._log("error", process, f"{how}, and is started again in {delay} s")
-        elif (code > 0 and "ready" not in reports) or self._fails_too_often(process, code):
+            self._restart_later(process, how)
+        elif has_refused_to_start or self._fails_too_often(process, code):
             cause = reports.get("cause") or "see its last lines above"
             self._log("error", process, f"{how} and cannot run; the node stops: {cause}")
-            self._give_up(failure or _NODE_FAILED)
+            self._give_up(exit_code or _NODE_FAILED)
         else:
             self._log("warning", process, f"{how}, and is restarted")
-            self._start(index)
+            self._start(process.index)
+
+    def _on_end_while_leaving(self, process: Process, code: int, how: str) -> None:
+        if process.is_first:
+            self._on_stopped(process, code, how)
+            self._stop(_DRAIN)  # the first process no longer serves, so this leads to STOPPING
+        elif "retired" not in process.reports and "gone" not in process.reports:
+            self._restart_later(process, how)  # it still has to leave
 
     def _on_stopped(self, process: Process, code: int, how: str) -> None:
-        """The first process leaves last, so with ``--leave`` its code is true for the machine."""
-        is_leave = self._plan["leave"]
-        if code < 0 and not is_leave and -code in _STOP_SIGNALS[: max(2, self._signals)]:
+        """Update the command's exit code for a process that has ended during the stop."""
+        if code < 0 and not self._plan["leave"] and self._is_stop_signal(-code):
             code = 0  # as requested, perhaps before it had a handler
         elif code < 0:
             self._log("error", process, f"{how} while the node was stopping")
             code = _NODE_FAILED
-        # Does this code become the command's? With --leave, only the first process counts.
-        # Otherwise only failures count: the first process's always, and another's if no failure is
-        # recorded yet.
-        counts = not process.index if is_leave else code and not (process.index and self._code)
-        if counts and not self._is_decided:
-            self._code = code
-        if self._is_leaving:  # the first process has ended, so go from leaving to stopping
-            self._stop(0)
+        if self._decides_exit_code(process, code):
+            self._exit_code = code
+
+    def _is_stop_signal(self, number: int) -> bool:
+        """True for SIGTERM and SIGINT, and for SIGKILL once ``_stop`` has sent it."""
+        if number == signal.SIGKILL:
+            return self._next_urgency > _KILL
+        return number in _STOP_SIGNALS
+
+    def _decides_exit_code(self, process: Process, code: int) -> bool:
+        """True if the exit code of this stopped process becomes the command's exit code."""
+        if self._state is _State.GIVEN_UP:
+            return False
+        if self._plan["leave"]:
+            return process.is_first  # it leaves last, so it knows whether the machine has left
+        if code == 0:
+            return False  # a success must not hide the failure of another process
+        return process.is_first or self._exit_code == 0
+
+    def _restart_later(self, process: Process, how: str) -> None:
+        """Schedule a restart with exponential backoff."""
+        index = process.index
+        delay = min(_BACKOFF_SECONDS_MAX, 1 << self._retries[index])
+        self._retries[index] += 1
+        self._restarts[index] = self._seconds + delay
+        self._log("error", process, f"{how}, and is started again in {delay} s")
 
     def _must_be_retried(self, process: Process) -> bool:
-        """True if the cause may pass, as with broken code on disk, or the machine must stay."""
-        is_unprepared = self._has_started and "prepared" not in process.reports
-        is_missing = self._has_started and process.index in self._yet_to_join
-        return is_unprepared or is_missing or self._is_leaving
+        """True if the process is restarted however often it fails."""
+        if not self._has_started:
+            return False
+        if "prepared" not in process.reports:
+            return True  # the cause may be temporary, such as broken code on disk
+        return process.index in self._yet_to_join  # the cluster already counts on this machine
 
     def _fails_too_often(self, process: Process, code: int) -> bool:
-        """A process that was killed while it served has not failed."""
-        self._failures[process.index] += code > 0 or "ready" not in process.reports
+        """Count this end if it is a failure, and return True if the limit has been reached.
+
+        A process that was killed or exited with code 0 while it served has not failed.
+        """
+        if code > 0 or not process.is_ready:
+            self._failures[process.index] += 1
         return self._failures[process.index] >= _FAILURES_MAX
 
     def _give_up(self, code: int) -> None:
         """Stop the others at once. A graceful stop would make them leave, with ``--leave``."""
-        self._code = code
-        self._is_decided = True
-        self._stop(1)
+        self._exit_code = code
+        self._state = _State.GIVEN_UP
+        self._stop(_AT_ONCE)
+
+
+def _open_signal_pipe() -> int:
+    """Return a pipe that receives the number of each SIGTERM, SIGINT and SIGCHLD as one byte."""
+    reading, writing = os.pipe()
+    os.set_blocking(writing, False)
+    signal.set_wakeup_fd(writing)
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD):
+        signal.signal(number, lambda *_: None)  # only signals with a handler reach the pipe
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())  # the command blocked signals before its exec
+    return reading
 
 
 if __name__ == "__main__":
-    while (spare := os.open(os.devnull, os.O_RDWR)) <= 2:  # a standard stream was closed
+    while (spare := os.open(os.devnull, os.O_RDWR)) <= _STDERR:  # a standard stream was closed
         os.set_inheritable(spare, True)
     sys.exit(Supervisor(sys.argv[1:], json.loads(os.environ[VARIABLE])).run())
