@@ -186,7 +186,7 @@ class BlobCollector:
 
     def collect(self, new: Backup) -> tuple[CollectedBlobs, ...]:
         """Delete what the backup ``new`` has made obsolete, in each store."""
-        needed: set[str] | str
+        needed: set[str] | str  # the ids of the needed blobs, or the reason why they are unknown
         try:
             needed = self._needed_here(new)
         except (_Doubt, FlowactorError) as doubt:
@@ -267,27 +267,34 @@ class BlobCollector:
         """Return the objects to delete, the number of blobs in the store, and a warning."""
         location_id = (_read(self._backups, LOCATION_ID) or b"").decode(errors="replace")
         place = {"backups": self._backups.where, "location": location_id}
-        we = {"cluster": new.cluster, "origin": new.origin, **place}
+        as_owner = {"cluster": new.cluster, "origin": new.origin, **place}
         own_list = f"{IN_BACKUPS}/{hashlib.sha256(_json(place)).hexdigest()[:32]}"
+        # Publish before raising any doubt, because backups at other locations rely on this list.
         if not self._is_dry_run:
             self._publish(store, own_list, place, needed)
             if self._takes_over:
-                store.put(OWNER, _json(we))
+                store.put(OWNER, _json(as_owner))
         began_ns = self._began[store]
         if isinstance(began_ns, FlowactorError):
             raise began_ns
         if isinstance(needed, str):
             raise _Doubt(needed)
-        is_owner = self._takes_over or _is_owner(store, we)
+        is_owner = self._takes_over or _is_owner(store, as_owner)
         # In this order, because a backup publishes its list before it withdraws its announcement.
         if self._announced[store].has_rivals():
             raise _Doubt(f"another backup {_IN_PROGRESS}")
         lists = store.list(IN_BACKUPS)
         if not self._is_dry_run:
-            listed(store, lists, own_list)
+            listed(store, lists, own_list)  # raises if the listing is incomplete
         for found in lists:
             if _LIST_NAME.fullmatch(found.key) and found.key != own_list:
                 needed = needed | _needed_elsewhere(store, found.key)
+        return self._find_obsolete(store, new, needed, began_ns, is_owner=is_owner)
+
+    def _find_obsolete(
+        self, store: Store, new: Backup, needed: set[str], began_ns: int, *, is_owner: bool
+    ) -> tuple[list[StoredObject], int, str]:
+        """Find old blobs that are not ``needed``, and abandoned uploads. Returns like ``_plan``."""
         # Both clocks must agree that a blob is old, so that one wrong clock does no harm.
         old_ns = min(began_ns, new.time_ns) - self._grace_ns
         abandoned_ns = min(old_ns, began_ns - ABANDONED_SECONDS * NANOSECONDS)
@@ -335,18 +342,21 @@ class BlobCollector:
         authors = [author_of(found.key) for found in blobs]
         allowed = own | inherited if is_owner else own
         selected = [found for found, by in zip(blobs, authors, strict=True) if by in allowed]
-        waiting = sum(by in inherited - allowed for by in authors)
-        if not waiting:
+        owner_only = sum(by in inherited - allowed for by in authors)
+        if not owner_only:
             return selected, ""
         user = "the cluster that it was restored from" if self._ancestors else "another cluster"
         return selected, (
-            f"{waiting} unreferenced blobs in {store.where} were kept, because this cluster's nodes"
-            f" did not write them, and {user} may need them. {_TAKE_OVER}"
+            f"{owner_only} unreferenced blobs in {store.where} were kept, because this cluster's"
+            f" nodes did not write them, and {user} may need them. {_TAKE_OVER}"
         )
 
 
 def _is_owner(store: Store, we: dict[str, str]) -> bool:
-    """Return False if the store has no owner, and raise if it has another one."""
+    """Return False if the store has no owner, and raise if it has another one.
+
+    ``we`` is the content that the object ``owner`` has if this cluster and location own the store.
+    """
     if (data := _read(store, OWNER)) is None:
         return False
     owner = _document(data)
@@ -362,6 +372,7 @@ def _is_owner(store: Store, we: dict[str, str]) -> bool:
 
 
 def _needed_elsewhere(store: Store, key: str) -> set[str]:
+    """Return the blob ids in another location's list, or raise ``_Doubt`` if they are unknown."""
     document = _document(_read(store, key))
     if not isinstance(ids := document.get("blobs"), list):
         raise _Doubt(
@@ -442,7 +453,7 @@ class Announcement:
         ]
         for each in expired:
             self._store.delete(each.key)
-        return len(found) - len(expired) > 1
+        return len(found) - len(expired) > 1  # one of them is this announcement
 
     def withdraw(self) -> None:
         """Delete the object. If that fails, it expires."""

@@ -80,9 +80,14 @@ def verify_backup(
                 with closing(StoredGroup(disk, log, group)) as stored:
                     slots[group] = [stored.machine.placement(slot).state for slot in ALL_SLOTS]
     homes = {slot: _home_of(backup, slot, slots) for slot in ALL_SLOTS}
+    return _count_runs(disk, slots.keys(), homes)
+
+
+def _count_runs(disk: Disk, groups: Iterable[GroupId], homes: dict[Slot, GroupId]) -> Verified:
+    """Count the user's runs and actors. ``homes`` has the group with each hash slot's data."""
     runs: Counter[str] = Counter()
     actors = 0
-    for group in slots:
+    for group in groups:
         for slot, workflow_type, status, is_actor, count in _select(disk, group, _COUNTS):
             if homes[slot] != group or workflow_type in BUILT_IN_TYPES:
                 continue  # a slot that is being moved has rows in two groups
@@ -119,10 +124,9 @@ def _select(disk: Disk, group: GroupId, sql: str) -> list[Any]:
 
 def _home_of(backup: Backup, slot: Slot, slots: dict[GroupId, list[SlotState]]) -> GroupId:
     """Return the group that has the current data of a slot."""
-    serving, leaving = (
-        [group for group, states in slots.items() if states[slot] is wanted]
-        for wanted in (SlotState.SERVED, SlotState.LEAVING)
-    )
+    serving = [group for group, states in slots.items() if states[slot] is SlotState.SERVED]
+    # In the middle of a move nobody serves the slot, and the group that it leaves has its data.
+    leaving = [group for group, states in slots.items() if states[slot] is SlotState.LEAVING]
     if len(serving) > 1:
         raise _damaged(backup, f"groups {serving[0]} and {serving[1]} both serve hash slot {slot}")
     if not serving and not leaving:
@@ -161,7 +165,7 @@ def _stored_data(store: Store, backup: Backup) -> Iterator[bytes]:
     """Yield the data that may contain *envelopes*, which are sealed values that begin with
     ``HEAD``: all log entries, and the SQLite values that have these bytes.
     """
-    if backup.keys == ():
+    if backup.keys == ():  # it needs no keys, whereas None means that they are unknown
         return
     for copy in backup.groups:
         for part in copy.entries:  # a part has only whole entries

@@ -1,4 +1,12 @@
-"""Writes one backup to a store, without blocking the event loop."""
+"""Writes one backup to a store, without blocking the event loop.
+
+A backup is a folder. For each group, it has a copy of the state file and the log entries from that
+copy to the *cut*, the instant that the backup captures. Both are split into objects called *parts*.
+The *manifest* lists the parts. It is written last, and makes the backup complete.
+
+The manifest also lists the encryption keys that the backup needs. They are found by searching for
+*envelopes*: sealed values, which begin with the bytes ``HEAD`` and name their key.
+"""
 
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -76,7 +84,7 @@ class _Folder:
     def __init__(self, store: Store, name: str) -> None:
         self.store: Final = store
         self.name: Final = name
-        self.is_complete = False
+        self.is_complete = False  # the manifest has been written
         self._is_discarded = False
         self._lock: Final = threading.Lock()
 
@@ -158,6 +166,7 @@ class BackupWriter:
 
     def _commit(self, backup: Backup, keep: int | None) -> Backup:
         store = self._folder.store
+        # Another backup deletes this folder if it looks abandoned, so check that it is intact.
         sizes = {found.key: found.size_bytes for found in store.list(self.name)}
         for part in parts_of(backup):
             if sizes.get(f"{self.name}/{part.key}") != part.size_bytes:
@@ -279,8 +288,7 @@ class _PartWriter:
         self._waiting.clear()
         self._waiting_bytes = 0
         self.digest.update(data)
-        self.may_have_envelopes = self.may_have_envelopes or any(
-            h in data for h in _ENVELOPE_HALVES
-        )
+        if not self.may_have_envelopes:
+            self.may_have_envelopes = any(half in data for half in _ENVELOPE_HALVES)
         key = f"{self._stem}-{len(self._parts):06}"
         self._parts.append(parts.write_part(self._folder.store, self._folder.name, key, data))

@@ -243,7 +243,10 @@ class Blobs:
     # -- helpers ----------------------------------------------------------------------------------
 
     def _current(self, method: str) -> Store:
-        """Return the store that the caller must use."""
+        """Return the store that the caller must use: a simulation replaces the real one.
+
+        This raises in workflow code. ``method`` names the public method for that error.
+        """
         if ACTIVE.scheduler is not None:
             raise WorkflowMisuse(
                 f"Blobs.{method} does not work in workflow code, because every replay would repeat"
@@ -265,7 +268,7 @@ class Blobs:
         try:
             yield upload
         finally:
-            upload.abort()
+            upload.abort()  # a finished blob stays
             upload.wait_until_discarded(DISCARD_SECONDS)
 
     @contextmanager

@@ -60,7 +60,8 @@ class Cipher:
 
     def _next_nonce(self, content_bytes: int) -> bytes:
         self._count += 1
-        return self._count.to_bytes(11) + bytes([content_bytes < CHUNK_BYTES])
+        is_last = content_bytes < CHUNK_BYTES
+        return self._count.to_bytes(11) + bytes([is_last])  # the 12 bytes that GCM expects
 
 
 class Decrypter:

@@ -89,7 +89,7 @@ class RawBlobReader(io.RawIOBase):
 
     def __init__(self, download: Download) -> None:
         self._download: Final = download
-        self._rest = memoryview(b"")
+        self._rest = memoryview(b"")  # the unread part of the current chunk
         self._position = 0
 
     def readable(self) -> bool:
@@ -139,6 +139,7 @@ class AsyncBlobWriter:
         await without_blocking(self._upload.store, self._upload.finish)
 
     async def _send(self, bytes_min: int) -> None:
+        """Pass the waiting bytes to the upload, if there are at least ``bytes_min``."""
         if self._is_busy:
             self._upload.abort()
             raise InvalidInput("two tasks write to one blob at the same time: await each write")
@@ -196,6 +197,7 @@ class AsyncBlobReader:
         return taken
 
     async def _fill(self) -> bool:
+        """Append the next chunk to the buffer. Returns False at the end of the blob."""
         if self._is_busy:
             raise InvalidInput("two tasks read one open blob at the same time: open it twice")
         self._is_busy = True

@@ -57,13 +57,13 @@ class Upload:
         self._id: Final = signed_id(random_hex(BLOB_ID_DIGITS // 2), author)
         self._key: Final = BLOB_KEY_PREFIX + random_hex(BLOB_KEY_DIGITS // 2)
         self._cipher: Final = Cipher(self._id, self._key, kind)
-        self._content: Final = bytearray()
+        self._content: Final = bytearray()  # the plaintext of the chunk that is being filled
         self._tail = b""
-        self._queue: Final = deque([self._cipher.header])
-        self._changed: Final = threading.Condition()
-        self._is_complete = False
-        self._error: BaseException | None = None
-        self._thread: threading.Thread | None = None
+        self._queue: Final = deque([self._cipher.header])  # ready for the store
+        self._changed: Final = threading.Condition()  # guards the queue and the next two fields
+        self._is_complete = False  # tells the thread that the last chunk is queued
+        self._error: BaseException | None = None  # the first error of either side, or the abort
+        self._thread: threading.Thread | None = None  # None until the queue has been full
 
     def write(self, data: memoryview) -> None:
         """Append bytes. After an error, the blob cannot be finished."""
@@ -109,6 +109,7 @@ class Upload:
             self._thread.join(seconds)
 
     def _queue_chunk(self) -> None:
+        """Encrypt ``_content`` and queue it. If the store blocks, wait for room in the queue."""
         content = bytes(self._content)
         self._content.clear()
         # Every reference contains a key. ``_tail`` is the end of the previous chunk, in case a key

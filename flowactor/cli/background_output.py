@@ -37,7 +37,7 @@ class BackgroundFile(io.RawIOBase):
     Args:
         descriptor: stays open.
         convert: changes each line, given without its end.
-        flushes: ``flush`` waits for the thread, as processes need that may be killed.
+        flushes: ``flush`` waits for the thread. A process that may be killed needs this.
     """
 
     def __init__(
@@ -53,8 +53,8 @@ class BackgroundFile(io.RawIOBase):
         self._fork_depth: Final = FORKS.depth
         self._changed: Final = threading.Condition()
         self._waiting: list[bytes] = []
-        self._size = 0
-        self._lost = 0
+        self._size = 0  # the bytes that are waiting or being written
+        self._lost = 0  # the bytes dropped since the last note about lost output
         self._is_writing = False
         self._rest = b""  # a line that has not ended
         name = f"output {descriptor}"
@@ -128,7 +128,7 @@ class BackgroundFile(io.RawIOBase):
         while view:
             try:
                 view = view[os.write(self._descriptor, view) :]
-            except BlockingIOError:  # whoever shares the terminal has made it so
+            except BlockingIOError:  # another process has made the shared terminal non-blocking
                 select.select([], [self._descriptor], [])
             except OSError:
                 return  # closed, or the disk is full: what comes next may be written again

@@ -138,14 +138,18 @@ def print_members(output: Output, view: ClusterView) -> None:
     """Print the nodes, with their machines and zones if any node has them."""
     columns: list[str] = list(MEMBER_COLUMNS)
     rows = [list(node_row(each)) for each in view.nodes]
-    for name, is_used, cells in (
-        ("zone", any(x.zone for x in view.nodes), [x.zone or NOTHING for x in view.nodes]),
-        ("machine", any(x.machine for x in view.nodes), [x.machine or x.node for x in view.nodes]),
-    ):
-        if is_used:
-            columns.insert(2, name)
-            for row, cell in zip(rows, cells, strict=True):
-                row.insert(2, cell)
+
+    def insert_after_address(name: str, cells: Sequence[object]) -> None:
+        index = columns.index("address") + 1
+        columns.insert(index, name)
+        for row, cell in zip(rows, cells, strict=True):
+            row.insert(index, cell)
+
+    if any(each.zone for each in view.nodes):
+        insert_after_address("zone", [each.zone or NOTHING for each in view.nodes])
+    if any(each.machine for each in view.nodes):
+        # With --cores, ``machine`` is the node id of the first process, and 0 in that process.
+        insert_after_address("machine", [each.machine or each.node for each in view.nodes])
     output.table("nodes", columns, rows)
 
 
@@ -184,7 +188,7 @@ def node_row(view: NodeView) -> Sequence[object]:
 
 def group_row(view: GroupView | None, health: GroupHealth) -> Sequence[object]:
     if view is None:
-        unknown = [UNKNOWN] * 4
+        unknown = [UNKNOWN] * 4  # leader, term, committed and applied
         return health.group, NOTHING, *unknown, ids(health.voters), UNKNOWN
     leader = f"node {view.leader}" if view.leader else "none"
     numbers = (view.term, view.commit_index, view.applied_index)

@@ -27,10 +27,12 @@ def fork_if_init() -> None:
 def _serve(child: int) -> int:
     """Forward signals and reap processes until the child ends. Return its exit code."""
     while True:
-        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
-            if ended[0] == child:
-                code = os.waitstatus_to_exitcode(ended[1])
-                return code if code >= 0 else 128 - code
+        pid, status = os.waitpid(-1, os.WNOHANG)
+        if pid == child:
+            code = os.waitstatus_to_exitcode(status)
+            return code if code >= 0 else 128 - code  # as in a shell: 128 plus the signal's number
+        if pid:
+            continue  # an orphan was reaped, and more may have ended
         received = signal.sigwaitinfo(_SIGNALS)
         if received.si_signo != signal.SIGCHLD and received.si_code != _FROM_TERMINAL:
             os.kill(child, received.si_signo)

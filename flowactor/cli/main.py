@@ -178,7 +178,7 @@ class Commands(click.Group):
         given = sys.argv[1:] if args is None else list(args)
         occupy_standard_files()
         try:
-            if args is None and given:
+            if args is None and given:  # only when the process runs its own command line
                 self._import_command(given[0])
             code: object = run(given, prog_name, complete_var)
         except click.ClickException as error:
@@ -190,7 +190,7 @@ class Commands(click.Group):
         except OSError as error:
             if error.filename is not None:
                 raise
-            code = UNWRITTEN  # a help text
+            code = UNWRITTEN  # an error without a file name comes from printing, such as the help
         discard_unread_output()
         sys.exit(code)
 
@@ -218,7 +218,7 @@ class Commands(click.Group):
                 formatter.write_dl([(name.ljust(width), SUMMARIES[name]) for name in names])
 
     def get_command(self, _: click.Context, cmd_name: str) -> click.Command | None:
-        if not COMMAND_PATHS.get(cmd_name):
+        if not COMMAND_PATHS.get(cmd_name):  # it is marked with ``_CONTROL``, or is unknown
             control = _controls().get(cmd_name)
             if control is None:
                 return None

@@ -27,7 +27,7 @@ _CONTEXT: Final = ("workflow_id", "run_id", "step", "attempt")
 """Attributes that records of users' code have."""
 _ENGINE: Final = "flowactor"
 _SETTINGS: Final = "FLOWACTOR_WORKER_LOGGING"
-"""For worker processes: level and form."""
+"""The environment variable that passes the log level and ``as_json`` to worker processes."""
 
 
 class NodeFormatter(logging.Formatter):
@@ -127,7 +127,8 @@ def keep_logging(handler: logging.Handler, level: int) -> None:
         return
     root.removeHandler(handler)
     if engine.handlers or engine.level:
-        return
+        return  # the user has configured this logger
+    # By default, ``logging.config`` disables the loggers that already exist.
     engine.disabled = fa_logger.logger.disabled = False
     engine.addHandler(handler)
     engine.setLevel(level)

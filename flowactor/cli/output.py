@@ -93,8 +93,8 @@ class Output:
 
 
 def is_terminal(stream: TextIO | None) -> bool:
-    """True if a person sees the stream. Variables such as ``FORCE_COLOR`` have no say in it:
-    scripts that set them read tables, too.
+    """True if a person sees the stream. Variables such as ``FORCE_COLOR`` are ignored, because
+    a script that sets them may still parse the tables.
     """
     return stream is not None and not stream.closed and stream.isatty()
 
@@ -103,9 +103,9 @@ def is_read() -> bool:
     """False if stdout is a pipe whose reader has left, which otherwise only a write reveals."""
     try:
         watch = select.poll()
-        watch.register(sys.stdout, 0)
+        watch.register(sys.stdout, 0)  # errors and hangups are reported even with an empty mask
         return not watch.poll(0)
-    except (OSError, TypeError):  # it is no file, or closed
+    except (OSError, TypeError):  # it is not a file, or it is closed
         return True
 
 
@@ -154,7 +154,7 @@ def _draw(title: str, columns: Sequence[str], cells: Sequence[Sequence[str]]) ->
 
     console = Console(highlight=False, markup=False, emoji=False, force_terminal=True)
     table = Table(title=title or None, title_justify="left")
-    needed = 1
+    needed = 1  # the right border; each column adds its left border and its padding
     for index, column in enumerate(columns):
         words = [column, *(word for row in cells for word in row[index].split(" "))]
         width = max(map(cell_len, words))
@@ -203,6 +203,6 @@ def _write(stream: TextIO | None, text: str) -> None:
         raise OSError(errno.EBADF, "it is closed")
     try:
         stream.write(text)
-    except UnicodeEncodeError:  # what its encoding lacks
+    except UnicodeEncodeError:  # escape the characters that the stream's encoding lacks
         stream.write(text.encode(stream.encoding, "backslashreplace").decode(stream.encoding))
     stream.flush()

@@ -50,7 +50,11 @@ def day_and_time(stamp_ns: int) -> str:
 
 
 def run_row(view: RunView) -> Sequence[object]:
-    notes = ("queued" * bool(view.repair.queued_in), "paused" * view.paused, sequel(view))
+    notes = (
+        "queued" if view.repair.queued_in else "",
+        "paused" if view.paused else "",
+        sequel(view),
+    )
     return (
         view.workflow_id,
         _type_of(view),
@@ -161,7 +165,9 @@ def print_run(output: Output, view: RunView, failure: Failure | None = None) -> 
 
 def print_logged_attempt(output: Output, history: Sequence[EventView]) -> None:
     """Print the last failed attempt that has log lines. The failure of a run does not have them."""
-    for failure in [event.failure for event in history if event.failure][-1:]:
+    failures = [event.failure for event in history if event.failure]
+    if failures:
+        failure = failures[-1]
         output.text(f"failed attempt {failure.log[0].attempt} of {failure.log[0].step}")
         for line in failure_lines(failure):
             output.block(indent(line, "  "))
@@ -176,9 +182,11 @@ def print_lines(output: Output, view: RunView, lines: Mapping[str, Line]) -> Non
     if view.paused or view.repair.delayed_until_ns:
         return
     queues = {"": view.repair.queued_in} | {step.key: step.queue for step in view.steps}
-    for (queue, key), line in {(queues[step], x.view.key): x for step, x in lines.items()}.items():
+    distinct_lines = {(queues[step], line.view.key): line for step, line in lines.items()}
+    for (queue, key), line in distinct_lines.items():
         why = "; ".join(line.limits.values()) or "no limit is reached"
-        output.text(f"queued    in {queue}{key and f' with the key {key}'}: {why}")
+        with_key = f" with the key {key}" if key else ""
+        output.text(f"queued    in {queue}{with_key}: {why}")
         if terms := line.holders(queue):
             output.text(f"          its slots: flowactor list {shlex.quote(terms)}")
 

@@ -1,9 +1,11 @@
 """The workflow that carries out an action on a selection. Every node has it.
 
-It first lists the runs, so that what it does cannot change which they are. Each run then has a
-fixed sequence in one session, so a step that is repeated has no second effect.
+It first lists all selected runs, so that the action cannot change the selection. A run's place in
+that list is the sequence number of its request, in one session for the whole operation. The cluster
+applies each sequence number only once, so a step that is repeated has no second effect.
 
-Open operations are replayed by later versions: what ``run`` asks for must not change.
+Later versions of flowactor replay open operations, so the step calls of ``run`` must not change.
+Throughout this module, ``order`` is the encoded ``StartBulk`` request.
 """
 
 from typing import Any, Final
@@ -38,7 +40,7 @@ from flowactor.workflow import RetryPolicy, query, step, summary, time_ns, workf
 from flowactor.workflow.app import built_in
 
 _Listed = tuple[int, str, str]
-"""The fields of a ``ListPlace``."""
+"""The fields of a ``ListPlace``: the start time, the workflow id and the run id."""
 _RETRY: Final = RetryPolicy(maximum_interval=10)
 
 
@@ -107,7 +109,10 @@ async def list_runs(order: bytes, after: _Listed | None) -> list[_Listed]:
 
 @step(name="flowactor.act_on_runs", retry=_RETRY)
 async def act_on_runs(order: bytes, first: int, now_ns: int, runs: list[_Listed]) -> list[str]:
-    """For each run the name of a counter of the report, or its error."""
+    """Apply the action, and return "changed", "unchanged", "missed" or an error for each run.
+
+    ``first`` is the sequence number for the first of these runs.
+    """
     bulk: StartBulk = records.decode(order)
     sender = RequestSender(OwnNode(), SystemEntropy())
     outcomes = ["unchanged"] * len(runs)
@@ -130,7 +135,7 @@ async def act_on_runs(order: bytes, first: int, now_ns: int, runs: list[_Listed]
         except AlreadyClosed:
             outcomes[at] = "missed"
         except (Unavailable, DeadlineExceeded):
-            raise
+            raise  # the whole step is retried
         except FlowactorError as error:
             outcomes[at] = f"{type(error).__name__}: {error!s:.600}"
 
@@ -142,7 +147,8 @@ async def act_on_runs(order: bytes, first: int, now_ns: int, runs: list[_Listed]
 
 async def _request(bulk: StartBulk, forks: BulkForks, ids: tuple[str, str]) -> Mutation | None:
     """The request for the run with this workflow id and run id. None if there is nothing to do."""
-    if ids[1] == bulk.run_id:
+    _, run_id = ids
+    if run_id == bulk.run_id:  # the operation must not act on itself
         return None
     if bulk.action == "fork":
         return await forks.prepare(*ids)
@@ -153,6 +159,7 @@ async def _request(bulk: StartBulk, forks: BulkForks, ids: tuple[str, str]) -> M
     if bulk.action == "signal":
         return SignalJson(*ids, bulk.name, bulk.arguments)
     control = next(control for control in CONTROLS if control.command == bulk.action)
+    # Each kind of request gets only the options for which it has a field.
     given: dict[str, Any] = {
         "reason": bulk.reason,
         "call": bulk.name,

@@ -376,6 +376,7 @@ class Client:
             AlreadyExists: another run has one of its ids.
         """
         plan = ImportPlan(history)
+        # Until the run is complete, the cluster answers with the number of rows that it has.
         answer: Answer = Received(0)
         while isinstance(answer, Received):
             answer = await self._sender.change(plan.piece(answer.rows))

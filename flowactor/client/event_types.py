@@ -23,6 +23,7 @@ T = TypeVar("T")
 _STEP_KEY: Final = re.compile(r"(?:[-\d.]+/)?(.*?)(?:#\d+)?", re.DOTALL)
 """Finds the name in the result of ``describe_key``."""
 _RESULTS: Final = frozenset({"completed", "step_completed", "update_completed", "child_ended"})
+"""The kinds of events whose payload is a return value rather than arguments."""
 
 
 class EventTypes:
@@ -42,7 +43,8 @@ class EventTypes:
                 child, _, name = event.detail.rpartition(": ")
                 self._children[child] = name
             elif event.kind == "child_ended":
-                name = self._children.pop(event.detail.rpartition(": ")[0], "")
+                child, _, _ = event.detail.rpartition(": ")
+                name = self._children.pop(child, "")
             if event.payload:
                 event._decode_with(partial(self._decode, event.kind, name))  # noqa: SLF001
 

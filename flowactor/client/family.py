@@ -13,7 +13,7 @@ from flowactor.protocol.run_views import RunView
 
 _RUNS_MAX: Final = 50
 RELATIVES_SECONDS: Final = 2.0
-"""A group without a quorum must not hide the rest: the reader may be looking for it."""
+"""How long to wait for related runs. A group without a quorum must not hide the other runs."""
 
 
 async def read_tree(client: Client, run: RunView, widest: int | None = None) -> list[Branch]:
@@ -21,7 +21,7 @@ async def read_tree(client: Client, run: RunView, widest: int | None = None) -> 
     descendant are left out if it has more than ``widest``.
     """
     tree: list[Branch] = []
-    parents = [(run, tree)]
+    parents = [(run, tree)]  # each run of one generation, and the list for its children
     room = _RUNS_MAX
     while parents and run.family.children:
         generation: list[Branch] = []
@@ -51,10 +51,11 @@ async def with_origins(client: Client, run: RunView) -> list[RunView]:
 
 
 def _chosen(children: tuple[ChildView, ...], count: int) -> list[ChildView]:
-    """Those that are pending, then the latest; in their order."""
-    past = [child for child in reversed(children) if not child.pending]
-    best = {*[*(child for child in children if child.pending), *past][:count]}
-    return [child for child in children if child in best]
+    """Choose ``count`` children, preferring pending and then recent ones. They keep their order."""
+    pending = [child for child in children if child.pending]
+    others_newest_first = [child for child in reversed(children) if not child.pending]
+    chosen = set((pending + others_newest_first)[:count])
+    return [child for child in children if child in chosen]
 
 
 async def _describe(client: Client, branch: Branch) -> None:

@@ -24,7 +24,7 @@ from flowactor.protocol.import_checks import check_piece
 
 
 class ImportPlan:
-    """The pieces of one run.
+    """Splits the history rows of one run into *pieces*, each of which is an ``ImportRun`` request.
 
     Raises:
         InvalidInput: it is not an export, or the exported run was open.
@@ -39,9 +39,9 @@ class ImportPlan:
         stamps = history.stamps or tuple(_estimated_stamps(history))
         details = history.details or _estimated_details(history, stamps[-1][0])
         self._rows: Final = tuple(
-            ImportedRow(fact, *stamp) for fact, stamp in zip(history.rows, stamps, strict=True)
+            ImportedRow(row, *stamp) for row, stamp in zip(history.rows, stamps, strict=True)
         )
-        self._sizes: Final[list[int]] = []
+        self._sizes: Final[list[int]] = []  # the encoded size of each row
         digest = blake2b(digest_size=16)
         try:
             for data in map(encode, self._rows):
@@ -49,7 +49,9 @@ class ImportPlan:
                 self._sizes.append(len(data))
         except InvalidInput as error:
             raise MalformedDataError(f"run {info.run_id} has an invalid value: {error}") from None
+        # The run's last command, which has its result or failure.
         self._end: Final = past[-1].commands[-1] if past and past[-1].commands else None
+        # The fields that all pieces share.
         self._empty: Final = ImportRun(
             info.workflow_id,
             info.run_id,
@@ -60,22 +62,27 @@ class ImportPlan:
             details,
             digest.digest(),
         )
+        # Check all pieces before any is sent. A partial import of a damaged file would block the
+        # import of an intact copy.
         after = 0
-        while after < len(self._rows):  # half a damaged file would stand in the way of a sound one
+        while after < len(self._rows):
             piece = self.piece(after)
             check_piece(piece, LEVEL)
             after += len(piece.rows)
 
     def piece(self, after: int) -> ImportRun:
-        """The request for a group that has so many rows. The first has only one, as the group may
-        have the run already, or a part of it.
+        """The next request for a group that already has the first ``after`` rows.
+
+        The first piece has only one row, because the group may already have all or part of the run.
         """
-        last = after + 1
-        room = IMPORT_PIECE_BYTES - sum(self._sizes[after : after + 1])
-        for size in self._sizes[last : after + IMPORT_PIECE_ROWS] if after else ():
-            if (room := room - size) < 0:
-                break
-            last += 1
+        last = after + 1  # exclusive; the first row is included however large it is
+        if after:
+            room = IMPORT_PIECE_BYTES - sum(self._sizes[after:last])
+            for size in self._sizes[last : after + IMPORT_PIECE_ROWS]:
+                room -= size
+                if room < 0:
+                    break
+                last += 1
         end = self._end if last == len(self._rows) else None
         return evolve(
             self._empty,

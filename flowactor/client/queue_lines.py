@@ -1,4 +1,8 @@
-"""What waits in a queue, and which limits hold it, for the dashboard and the command line."""
+"""Reads the backlog of a queue and the limits that cause it, for the dashboard and the CLI.
+
+A *line* is the work with one key, such as a customer's id. A queue is run by one or more built-in
+actors, its *shards*. Each shard is asked separately, and their answers are merged.
+"""
 
 import shlex
 from collections import Counter, defaultdict
@@ -21,7 +25,7 @@ from flowactor.workflow import QueueKeyView, QueueView
 # ruff: noqa: SLF001  # these functions are not methods, because they are not public
 
 _LINES_MAX: Final = 100
-"""For so many keys, the limits that hold the steps of one run are looked up."""
+"""The most lines that are looked up for one run."""
 
 
 @frozen
@@ -55,7 +59,8 @@ async def lines_of(client: Client, run: RunView) -> dict[str, Line]:
     """
     keys = defaultdict[str, list[str]](list)
     found = dict[tuple[str, str], Line]()
-    for shard, key in list(dict.fromkeys(each[1:] for each in run.in_line))[:_LINES_MAX]:
+    distinct_lines = list(dict.fromkeys((shard, key) for _, shard, key in run.in_line))
+    for shard, key in distinct_lines[:_LINES_MAX]:
         keys[shard].append(key)
     with anyio.move_on_after(RELATIVES_SECONDS), suppress(FlowactorError):
         for shard, wanted in keys.items():
@@ -74,27 +79,31 @@ async def longest_lines(client: Client, queue: QueueView, prefix: str, limit: in
     )
     own_keys = tuple(view.key for view in own)
     shards = [f"{QUEUE_TYPE}/{shard_id(queue.name, number)}" for number in range(queue.actors)]
-    counts: dict[str, Counter[str]] = defaultdict(Counter)
+    counts: dict[str, Counter[str]] = defaultdict(Counter)  # the backlog by shard and key
     try:
         for shard in shards if queue.waiting else ():
             body = ReadBacklog(shard, "", prefix, limit, own_keys)
             counts[shard].update(dict(expect(await client._sender.read(body), Backlog).counts))
         total = sum(counts.values(), Counter[str]())
         keys = [*dict.fromkeys((*(key for key, _ in total.most_common(limit)), *own_keys))]
-        parts = [await _read(client, shard, keys) for shard in shards if keys]
+        lines_by_shard = [await _read(client, shard, keys) for shard in shards if keys]
     except (NotFound, Refused):  # some nodes are too old to count
         return [Line(view) for view in own]
     lines = []
-    for key, *of_key in zip(keys, *filter(None, parts), strict=True):  # "" is in every shard
+    # Each shard has returned one line for each key. Work without a key ("") is in every shard.
+    for key, *shard_lines in zip(keys, *filter(None, lines_by_shard), strict=True):
+        # Show the limits of the shard with the largest backlog. In a tie, prefer a held line.
         ranks = [
-            (counts[x][key], bool(y.view.held_until)) for x, y in zip(shards, of_key, strict=False)
+            (counts[shard][key], bool(line.view.held_until))
+            for shard, line in zip(shards, shard_lines, strict=False)
         ]
-        main = of_key[ranks.index(max(ranks))]
-        view = evolve(main.view, running=sum(line.view.running for line in of_key))
+        main = shard_lines[ranks.index(max(ranks))]
+        view = evolve(main.view, running=sum(line.view.running for line in shard_lines))
         lines.append(Line(view, main.limits if total[key] else {}, total[key]))
     return lines
 
 
 async def _read(client: Client, shard: str, keys: list[str]) -> list[Line]:
     actors = BuiltInActors(client._sender, QUEUE_TYPE)
-    return [Line(*each) for each in await actors.query(actor_of(shard)[1], "view_limits", keys)]
+    _, actor_key = actor_of(shard)
+    return [Line(*each) for each in await actors.query(actor_key, "view_limits", keys)]

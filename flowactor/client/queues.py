@@ -1,4 +1,8 @@
-"""``client.queues``: queues at run time."""
+"""``client.queues``: inspects and changes queues at run time.
+
+A queue is run by one or more built-in keyed actors, its *shards*, and ``QueueView.actors`` is their
+number. The first shard's actor key is the queue's name, and the other keys contain a slash.
+"""
 
 from types import EllipsisType
 from typing import Any
@@ -104,14 +108,16 @@ class Queues:
         """
         if key is not None:
             return await self._tell(await self.describe(queue), "resume_key", (checked_key(key),))
-        return await self._tell(await self.describe(queue), "pause", (None,))
+        return await self._tell(await self.describe(queue), "pause", (None,))  # no note: not paused
 
     async def _tell(self, view: QueueView, name: str, args: tuple[Any, ...]) -> bool:
+        """Send the update ``name`` to every shard. Returns True if any of them has changed."""
         shards = [shard_id(view.name, shard) for shard in range(view.actors)]
         changed = [await self._actors.update(shard, name, *args) for shard in shards]
         return any(changed)
 
     async def _view(self, name: str) -> QueueView | None:
+        """Merge the views of a queue's shards. Returns None if the queue is not declared."""
         view: QueueView | None = await self._actors.view(name)
         if view is None:
             return None

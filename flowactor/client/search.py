@@ -33,6 +33,7 @@ _MOMENTS: Final = {
     "closed_since": "closed_since",
     "closed_before": "closed_before",
 }
+"""The terms that take a time, each with its parameter of ``Client.select``."""
 _FLAGS: Final = ("failing", "paused")
 _MARKED: Final = {
     f"@{name}": name
@@ -40,7 +41,9 @@ _MARKED: Final = {
 }
 """New criteria begin with ``@``, because a plain name already searches for an attribute."""
 _NAMES: Final = ("type", "status", "version", "id_prefix", "queue", *_FLAGS, *_MOMENTS, *_MARKED)
+"""The built-in criteria. Any other name is an attribute."""
 _ATTRIBUTE: Final = "attr."
+"""The prefix for an attribute that has the name of a built-in criterion: ``attr.status=paid``."""
 _STATUSES: Final = {
     "open": [status.value for status in RunStatus if status.is_open],
     "closed": [status.value for status in RunStatus if not status.is_open],
@@ -52,7 +55,7 @@ _NUMBER: Final = re.compile(r"[-+]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][-+]?[0-9]+)
 _MISTAKEN: Final = re.compile(
     r"(now|today|yesterday|tomorrow)([-+(].*)?|true|false|none|null|nan|inf", re.IGNORECASE
 )
-"""Bounds that are hardly meant as strings."""
+"""Words that are refused as unquoted bounds, because the user probably did not mean a string."""
 
 
 class QueueTerm(str):
@@ -77,15 +80,15 @@ def parse_terms(text: str, now: datetime) -> dict[str, Any]:
         name, operator, value = _split(term)
         into = options if name in _NAMES else attributes
         key = (_MOMENTS | _MARKED).get(name, name.removeprefix(_ATTRIBUTE))
+        # A name may be repeated only to give a range its other bound: amount>=100 amount<500.
         if key in into and (operator == "=" or not isinstance(into[key], Range)):
             raise InvalidInput(f"{name} occurs twice; type and status take a list: status=a,b")
         if operator == "=":
             into[key] = _value(name, value, now)
         else:
             is_quoted = re.match(r"[^<>]*[<>]=?['\"].", written) is not None
-            into[key] = _narrowed(
-                into.get(key), term, operator, _bound(term, operator, value, is_quoted, now)
-            )
+            bound = _bound(term, operator, value, is_quoted, now)
+            into[key] = _narrowed(into.get(key), term, operator, bound)
     return options | ({"attributes": attributes} if attributes else {})
 
 
@@ -96,7 +99,8 @@ def _split(term: str) -> tuple[str, str, str]:
     if name == "queue" and not value:  # only the attribute can be empty
         name = _ATTRIBUTE + name
     is_unknown = not name or (name.startswith("@") and name not in _MARKED)
-    if is_unknown or (name in _NAMES and not value and name != "@key"):
+    lacks_value = name in _NAMES and not value and name != "@key"  # a queue key may be empty
+    if is_unknown or lacks_value:
         raise InvalidInput(
             f"{term!r:.80} is not a valid search term: write NAME=VALUE, where NAME is an"
             f" attribute or one of: {', '.join(_NAMES)}. Attributes also take <, <=, > and >=,"
@@ -116,14 +120,16 @@ def _bound(
     """Parse a bound. A mistyped number or time must not be compared as a string."""
     with suppress(InvalidInput, ValueError, OverflowError):
         if re.match(r"[0-9]{4}-[0-9]{2}-[0-9]{2}", text):
+            # A date means the whole day: <= includes all of it, and > begins after its end.
             edge = last_moment if operator in ("<=", ">") else first_moment
             return edge(parse_day_or_time(text), UTC).astimezone(UTC)
         if not is_quoted and _NUMBER.fullmatch(text):
             return int(text) if text.lstrip("+-").isdecimal() else float(text)
         if not is_quoted and (relative := re.fullmatch(r"now(?:([-+])(.*))?", text)):
-            span = parse_span(relative[2] if relative[1] else "0s")
+            sign, offset = relative.groups()
+            span = parse_span(offset if sign else "0s")
             if span is not None:
-                return now - span if relative[1] == "-" else now + span
+                return now - span if sign == "-" else now + span
     if is_quoted or (text[:1].isalpha() and not _MISTAKEN.fullmatch(text)):
         return text
     raise InvalidInput(
@@ -154,7 +160,10 @@ def term_of(name: str, text: str) -> str:
 def parse_span(text: str) -> timedelta | None:
     """Parse a duration such as ``90s``, ``15m``, ``2h``, ``7d`` or ``1w``; None if invalid."""
     found = re.fullmatch(r"([0-9]{1,8}(?:\.[0-9]+)?)([smhdw])", text)
-    return timedelta(**{_UNITS[found[2]]: float(found[1])}) if found else None
+    if found is None:
+        return None
+    amount, unit = found.groups()
+    return timedelta(**{_UNITS[unit]: float(amount)})
 
 
 def _value(name: str, text: str, now: datetime) -> object:
@@ -268,4 +277,5 @@ def moment_ns(name: str, given: object) -> int:
             f"{name} is {given!r}, but it must be a datetime with a time zone, such as"
             " datetime.now(UTC) - timedelta(hours=2)"
         )
-    return min(max(1, (given - _EPOCH) // timedelta(microseconds=1) * 1000), REQUEST_NUMBER_MAX)
+    since_epoch_ns = (given - _EPOCH) // timedelta(microseconds=1) * 1000
+    return min(max(1, since_epoch_ns), REQUEST_NUMBER_MAX)  # at least 1, because 0 means None

@@ -1,4 +1,4 @@
-"""``Selection``: runs by what they are, to list them, count them and act on them."""
+"""``Selection``: the runs that match some criteria, which you can list, count and act on."""
 
 import logging
 from collections import deque
@@ -103,9 +103,12 @@ class Selection:
         criteria = reached_by(self._criteria, action)
         if action in ("signal", "update") and isinstance(arguments, str):
             arguments = attach_context_to_json(arguments)
-        given = (arguments, "") if isinstance(arguments, bytes) else (b"", arguments)
+        # Bytes are arguments that are already encoded, and a string is JSON.
+        payload, as_json = (arguments, "") if isinstance(arguments, bytes) else (b"", arguments)
         await self._sender.change(
-            StartBulk(*ids, criteria, action, reason, name, *given, version, option, repair)
+            StartBulk(
+                *ids, criteria, action, reason, name, payload, as_json, version, option, repair
+            )
         )
         return BulkOperation(WorkflowHandle(self._sender, *ids, BulkReport))
 

@@ -370,10 +370,14 @@ class WorkflowHandle(Generic[R]):
     ) -> list[ForkRun]:
         """The forks of the children that must be retried first, and then the run's own fork. All
         are planned before any is sent, so a plan that is refused changes nothing.
+
+        ``step`` is the option ``before``, or empty for a retry. ``name`` is the fork's workflow id.
         """
         check_forkable(view)
         origin, answers = read_origin(self._sender, view.workflow_id, view.run_id)
         origin = with_cause(origin, repair)
+        # Only a retry checks its relatives. ``newest`` is the latest run in its chain of forks,
+        # ``joins`` has the runs that continue its children, and ``failed`` the children to retry.
         newest, joins, failed = (
             (None, {}, []) if step else self._sender.run(check_retry, view, origin, name)
         )
@@ -511,6 +515,8 @@ def read_origin(
     run = WorkflowHandle[Any](sender, workflow_id, run_id, Any)
     origin = run._export(opened=True)  # noqa: SLF001
     for _ in range(FORK_READS_MAX):
+        # The era is 0 at first, and changes whenever the run continues as new. If that happens
+        # between the reads, the answers do not belong to the history, and are read again.
         if not (era := era_of(origin)):
             return origin, []
         answers = _read_answers(sender, workflow_id, run_id)
@@ -523,7 +529,7 @@ def read_origin(
 
 def _read_answers(sender: BlockingSender, workflow_id: str, run_id: str) -> list[AnswerUpdate]:
     answers: list[AnswerUpdate] = []
-    first = ""
+    first = ""  # where the next page begins; empty for the first page
     while True:
         try:
             page = expect(sender.read(ReadAnswers(workflow_id, run_id, first)), AnswersPage)

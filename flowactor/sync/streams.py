@@ -82,9 +82,10 @@ class EventStream(Iterator[EventView]):
             if not page.events:
                 self._mark_read(page.places)
         event = self._page.popleft()
-        self._mark_read(
-            (EventPlace(event.group, event.index, event.ordinal),) if self._page else self._page_end
-        )
+        if self._page:
+            self._mark_read((EventPlace(event.group, event.index, event.ordinal),))
+        else:  # the page's end also advances the groups that had no events in it
+            self._mark_read(self._page_end)
         return event
 
     def _mark_read(self, places: Iterable[EventPlace]) -> None:
@@ -132,7 +133,7 @@ class RunEventStream(Iterator[EventView]):
         self._run_id = run_id
         self._wait_seconds = POLL_SECONDS if follow else 0.0
         self._page: deque[EventView] = deque()
-        self._place = (0, 0)
+        self._place = (0, 0)  # ``next_after`` and ``next_offset`` of the previous page
         self._last_kind = ""
         self._types = EventTypes()
 
@@ -191,7 +192,7 @@ class StreamReader(Iterator[T]):
         self._decode = decode
         self._wait_seconds = POLL_SECONDS if follow else 0.0
         self._page: deque[bytes] = deque()
-        self._is_last = False
+        self._is_last = False  # no page follows the current one
 
     def __next__(self) -> T:
         while not self._page:
@@ -201,7 +202,9 @@ class StreamReader(Iterator[T]):
             body = ReadStream(self._workflow_id, self._run_id, self._name, self.offset, wait_ms)
             answer = self._sender.read(body, wait_seconds=self._wait_seconds)
             page = expect(answer, StreamPage)
-            self._run_id, self._is_last = page.run_id, page.is_last or not (page.values or wait_ms)
+            self._run_id = page.run_id  # the workflow id may get another run during the iteration
+            # A reader that does not follow the stream ends at the first empty page.
+            self._is_last = page.is_last or (not page.values and not wait_ms)
             self._page.extend(page.values)
         self.offset += 1
         return self._decode(self._page.popleft())
@@ -214,7 +217,7 @@ class VariableWatch(Iterator[Versioned[T]]):
         self._sender = sender
         self._name = name
         self._type = value_type
-        self._version = -1
+        self._version = -1  # no variable has this version, so the first read returns at once
 
     def __next__(self) -> Versioned[T]:
         while True:

@@ -145,10 +145,11 @@ async def create(
     for name in made.deleted:
         output.text(f"{deleted} {name}")
     for each in made.collected:
-        for name in each.deleted if dry_run else ():
-            output.text(f"{deleted} {name}")
+        if dry_run:
+            for name in each.deleted:
+                output.text(f"{deleted} {name}")
         if each.deleted or not each.warning:
-            count = f"{len(each.deleted)} blob{'s' * (len(each.deleted) != 1)}"
+            count = "1 blob" if len(each.deleted) == 1 else f"{len(each.deleted)} blobs"
             kept = "" if each.kept is None else f", keeping {each.kept}"
             output.text(f"{deleted} {count} ({decimal(each.size_bytes)}) from {each.where}{kept}")
     if made.warning:
@@ -178,7 +179,7 @@ def list_command(store: Store, as_json: bool) -> None:
             for each in catalog.backups
         ]
         columns = ("name", "time", "cluster", "size")
-        if any(each.keys != () for each in catalog.backups):
+        if any(each.keys != () for each in catalog.backups):  # None means that they are unknown
             keys = map(_keys_text, catalog.backups)
             output.table("", (*columns, "keys"), [(*row, next(keys)) for row in rows])
         elif rows:

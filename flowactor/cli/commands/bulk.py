@@ -24,10 +24,12 @@ from flowactor.client.forks.planning import Matching
 from flowactor.errors import InvalidInput
 
 _SHOWN: Final = 3
+"""The confirmation names this many of the matching runs."""
 _yes = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
 
 def _check_target(context: click.Context, _: click.Parameter, value: str | None) -> str | None:
+    """Require either ID or ``--where``. That option is eager, so it has already been parsed."""
     if (value is None) == (context.params.get("where") is None):
         raise click.UsageError("Missing argument 'ID'." if value is None else "Give ID or --where.")
     return value
@@ -59,7 +61,9 @@ async def act_on_all(
         return _show(output, None, BulkReport(action, "completed"), warning)
     if not yes:
         names = ", ".join(run.workflow_id for run in (await selection.page(_SHOWN)).runs)
-        what = f"{action} {count:,} run{'s' * (count > 1)} ({names}{', ...' * (count > _SHOWN)})"
+        noun = "runs" if count > 1 else "run"
+        more = ", ..." if count > _SHOWN else ""
+        what = f"{action} {count:,} {noun} ({names}{more})"
         if not is_terminal(sys.stdin):
             raise InvalidInput(f"this would {what}: add --yes to do it")
         output.complain(f"{what}? [y/N]")
@@ -81,11 +85,11 @@ async def act_on_all(
 async def _follow(
     client: Client, output: Output, operation: BulkOperation, warning: str = ""
 ) -> Exit:
-    told = {0}
+    printed_counts = {0}  # a count of 0 is not worth a line
 
     def print_progress(done: int, total: int) -> None:
-        if done not in told and done < total:
-            told.add(done)
+        if done not in printed_counts and done < total:
+            printed_counts.add(done)
             output.complain(f"{done:,} of {total:,}")
 
     report = await operation.wait(None if output.as_json else print_progress)

@@ -1,4 +1,9 @@
-"""``keys``: creates, rotates and distributes the keys that encrypt stored values."""
+"""``keys``: creates, rotates and distributes the keys that encrypt stored values.
+
+A ``KeyRing`` is the content of a key file. ``change_ring`` passes it to a function and stores the
+result. That function gets None if the file does not exist, so ``ring or read_ring(file)`` raises
+the usual error for a missing file.
+"""
 
 import shlex
 from collections.abc import Callable
@@ -131,6 +136,7 @@ def import_keys(file: Path, source: BinaryIO, foreign: bool, as_json: bool) -> N
 
 
 def _merged(ring: KeyRing, given: KeyRing, *, foreign: bool) -> KeyRing:
+    # The HMAC key is generated when a file is created, so only copies of one file share it.
     if ring.hmac_key != given.hmac_key and not foreign:
         raise ConfigurationError(
             "the two key files were created separately, but all nodes of a cluster need copies of"

@@ -446,13 +446,13 @@ async def serve(
     node = Node(app, config, embedded=False)
     stopped_at = inf
     # The time limit after the first signal. Leaving has none, because it hands over all data.
-    first = None if config.leave or isinf(config.drain) else config.drain + STOP_SECONDS
+    stop_limit = None if config.leave or isinf(config.drain) else config.drain + STOP_SECONDS
     try:
         with trio.open_signal_receiver(*SIGNALS) as signals, ExitStack() as stack:
             if supervised is None:
-                forced_end.follow(SIGNALS, (first, STOP_SECONDS))
+                forced_end.follow(SIGNALS, (stop_limit, STOP_SECONDS))
             else:
-                forced_end.follow([signal.SIGTERM], [first])
+                forced_end.follow([signal.SIGTERM], [stop_limit])
                 forced_end.follow([signal.SIGINT], [STOP_SECONDS])
             release_signals()
             async with trio.open_nursery() as nursery:
@@ -473,15 +473,20 @@ async def serve(
                 if config.drain <= DRAIN_SECONDS and not config.leave:
                     forced_end.shorten_exit(stopped_at + GRACE_SECONDS - trio.current_time())
                 nursery.cancel_scope.cancel()
-    except* Refused:
+    except* Refused:  # which is not an error for a node that has served and then left on request
         if not (serving.is_set() and has_left(node)):
             raise
     finally:
         if supervised is not None and node.gone is not None:
             supervised.report("gone")
+    return _report_end(node, config, output, has_served=serving.is_set())
+
+
+def _report_end(node: Node, config: NodeConfig, output: Output, *, has_served: bool) -> Exit:
+    """Say if the stopped node has left the cluster or failed to, and return the exit code."""
     if config.core and config.core.index:
         return Exit.OK  # the first process speaks for the machine
-    if serving.is_set() and has_left(node):
+    if has_served and has_left(node):
         output.complain(f"node {node.node_id} has left the cluster permanently")
     if has_left(node) or not config.leave:
         return Exit.OK
@@ -615,6 +620,7 @@ def _explain_import_error(module_name: str, error: Exception) -> str:
     if missing and module_name.endswith(".py"):
         dotted = module_name.removesuffix(".py").replace("/", ".")
         return f"write the name of the module, not of its file: {dotted}:ATTR"
+    # The module itself or one of its parent packages is missing, not something that it imports.
     if missing and (module_name + ".").startswith(missing + "."):
         return f"no module {missing!r} in {Path.cwd()} or on the Python path"
     last = traceback.extract_tb(error.__traceback__)[-1]

@@ -137,14 +137,16 @@ def _with_cores(folders: Sequence[Path], addresses: Sequence[str]) -> tuple[list
             f"there are {len(folders)} directories but {len(addresses)} addresses: give one"
             " address for each directory, in the same order"
         )
-    found = [
-        (number, index, path)
-        for number, folder in enumerate(folders)
+    # For each process: the position of its machine in ``folders``, its index, and its directory.
+    processes = [
+        (machine, index, path)
+        for machine, folder in enumerate(folders)
         for index, path in {0: folder, **core_directories(folder)}.items()
-        if not index or is_member(path)
+        if index == 0 or is_member(path)
     ]
-    moved = [shifted(addresses[number], index) for number, index, _ in found if addresses]
-    return _checked([path for _, _, path in found]), moved
+    # A process listens on its machine's port plus its index.
+    moved = [shifted(addresses[machine], index) for machine, index, _ in processes if addresses]
+    return _checked([path for _, _, path in processes]), moved
 
 
 def _missing_groups(directories: Sequence[Directory], plan: Plan) -> list[GroupId]:
@@ -192,10 +194,11 @@ def _missing_nodes(directories: Sequence[Directory], plan: Plan) -> list[NodeId]
 
 
 def _groups(directories: Sequence[Directory], plan: Plan) -> list[dict[str, Any]]:
-    replicas: Mapping[NodeId, Directory] = {d.identity.node: d for d in directories}
+    """For each group, the node whose log is used, and which of its voters are being restored."""
+    by_node: Mapping[NodeId, Directory] = {d.identity.node: d for d in directories}
     rows = []
     for group, node in plan.sources.items():
-        found = replicas[node].replicas[group]
+        found = by_node[node].replicas[group]
         here = [voter for voter in found.voters if voter in plan.nodes]
         rows.append(
             {

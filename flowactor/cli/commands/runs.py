@@ -174,6 +174,7 @@ def _attributes(given: tuple[str, ...]) -> dict[str, str]:
 
 
 def _retention(text: str) -> Retention:
+    """Parse ``AGE`` or ``COMPLETED_AGE,FAILED_AGE``. The age "forever" becomes None."""
     words = text.split(",", 1)
     if any(parse_span(word) is None and word != "forever" for word in words):
         raise InvalidInput(f"--retention {text:.80}: write an age such as 15m or 7d, or forever")
@@ -361,7 +362,7 @@ def control_command(control: type[RunControl]) -> click.Command:
             if "call" in given:
                 # All bulk actions share the same generic parameters. For reuse and rerun, ``name``
                 # carries --call, and ``option`` is "remaining" or empty.
-                given = {"name": given["call"], "option": "remaining" * given["remaining"]}
+                given = {"name": given["call"], "option": "remaining" if given["remaining"] else ""}
             return await act_on_all(client, output, control.command, where, yes, **given)
         handle = client.get_handle(workflow_id, run_id)
         # An id such as Cart/alice may belong to a keyed actor, which is deleted in its own way.
@@ -395,7 +396,7 @@ async def graph_of(handle: WorkflowHandle[object]) -> list[dict[str, Any]]:
     """The nodes of a run, from its query ``progress``.
 
     Raises:
-        NotFound: the run is not one of a graph.
+        NotFound: the run's workflow is not a graph.
     """
     try:
         nodes: list[dict[str, Any]] = await handle.query_json("progress", "[]")
@@ -413,10 +414,11 @@ def draw_graph(nodes: Sequence[Mapping[str, Any]]) -> Iterator[str]:
         depths[node["name"]] = 1 + max((depths.get(name, -1) for name in node["after"]), default=-1)
     names = [f"{'  ' * depths[node['name']]}{node['name']}" for node in nodes]
     sources = [", ".join(node["after"]) for node in nodes]
-    width, wide = max(map(len, names), default=0), max(map(len, sources), default=0)
+    name_width = max(map(len, names), default=0)
+    arrow_width = len("<- ") + max(map(len, sources), default=0)
     for node, name, source in zip(nodes, names, sources, strict=True):
         arrow = f"<- {source}" if source else ""
         mark = MARKS.get(node["state"], node["state"][:1])
-        yield f"[{mark}] {name:{width}}  {arrow:{wide + 3}}  {node['note']}".rstrip()
+        yield f"[{mark}] {name:{name_width}}  {arrow:{arrow_width}}  {node['note']}".rstrip()
     done = sum(node["state"] == "done" for node in nodes)
     yield f"{done} of {len(nodes)} nodes are done"

@@ -59,7 +59,7 @@ from flowactor.simulation.outcome import ENDLESS, Outcome
 from flowactor.simulation.real_steps.run import NOT_COMPARED
 from flowactor.simulation.scenario import Depth, Scenario
 from flowactor.simulation.shrink import BUDGET
-from flowactor.simulation.strike import STRIKES
+from flowactor.simulation.strike import STRIKES, Strike
 from flowactor.simulation.timeline import Timeline, render_html, render_svg, render_text
 
 SEEDS: Final = 100
@@ -325,7 +325,11 @@ def simulate(
 
 @frozen(eq=False)
 class _Session:
-    """One invocation of the command."""
+    """One invocation of the command.
+
+    The private fields are the options of the same names, and ``_budget`` is ``--shrink``. In the
+    methods, a ``page`` is the file with a timeline, and a ``point`` is a place for a strike.
+    """
 
     plan: SimulationPlan
     output: Output
@@ -441,7 +445,7 @@ class _Session:
             text(
                 f"{small} that fails this way, after {shrunk.executions} runs: "
                 f"{_count(scenario.faults, 'fault')}, {_count(scenario.acts, 'act')}, "
-                f"{scenario.nodes} node{'s' * (scenario.nodes > 1)}"
+                f"{scenario.nodes} node{'s' if scenario.nodes > 1 else ''}"
             )
         text("")
         self.output.block(found.schedule)
@@ -451,7 +455,8 @@ class _Session:
     def repeat(self, seed: int) -> Exit:
         """Simulate one seed and show what happens."""
         scenario = self.plan.draw(seed)
-        kept: list[Outcome] = []
+        # A campaign of one seed gives the same JSON as ``play``. Its callback captures the outcome.
+        outcomes: list[Outcome] = []
         campaign = run_campaign(
             map(self.plan.watch, (scenario,)),
             lambda _: scenario,
@@ -459,9 +464,9 @@ class _Session:
             script=self.plan.script,
             now=_now,
             budget=0,
-            progress=kept.append,
+            progress=outcomes.append,
         )
-        (outcome,) = kept
+        (outcome,) = outcomes
         page = self._draw_page(scenario, outcome, f"seed {seed}") if self._timeline else None
         if self.output.as_json:
             self.output.document(campaign.as_dict() | {"timeline": page and str(page)})
@@ -530,9 +535,7 @@ class _Session:
             rows = [
                 (
                     blow.strike.point,
-                    "workers"
-                    if blow.strike.kind == "worker-crash"
-                    else blow.strike.node or "owner",
+                    _victim_of(blow.strike),
                     blow.failure.checker if blow.failure else "",
                     blow.failure.message if blow.failure else "",
                 )
@@ -595,8 +598,15 @@ def _picture(scenario: Scenario, outcome: Outcome, title: str) -> Timeline:
     )
 
 
+def _victim_of(strike: Strike) -> int | str:
+    """What the fault hits. A strike that names no node hits the run's owner."""
+    if strike.kind == "worker-crash":
+        return "workers"
+    return strike.node or "owner"
+
+
 def _count(items: tuple[object, ...], noun: str) -> str:
-    return f"{len(items)} {noun}{'s' * (len(items) != 1)}"
+    return f"1 {noun}" if len(items) == 1 else f"{len(items)} {noun}s"
 
 
 def _now() -> float:

@@ -74,6 +74,7 @@ def supervise_if_needed(config: NodeConfig, cores: int, *, as_json: bool) -> Non
     check_directories(config.data)
     has_identity = (config.data / IDENTITY_FILE).exists()
     indexes = {*range(cores), *earlier}
+    # These processes need not wait for the first process, because they do not have to join it.
     joined = [0, *(index for index, data in earlier.items() if (data / IDENTITY_FILE).exists())]
     plan = {
         "count": cores,
@@ -105,25 +106,23 @@ def _check(config: NodeConfig, cores: int, earlier: dict[int, Path]) -> None:
             " lower --cores"
         )
     for address in filter(None, (config.listen, config.advertise)):
-        shifted(address, max(cores - 1, *earlier, 0))
+        shifted(address, max(cores - 1, *earlier, 0))  # raises if the last port is out of range
 
 
 def _with_port(address: str, count: int) -> str:
     """Replace port 0 by the first of ``count`` free ports."""
     host, port = parse_address(address)
+    if port:
+        return address
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    for _ in range(0 if port else _PORT_ATTEMPTS):
+    for _ in range(_PORT_ATTEMPTS):
         with suppress(OSError, OverflowError), ExitStack() as bound:
             first = bound.enter_context(socket.create_server((host, 0), family=family))
             for number in range(1, count):
                 next_port = first.getsockname()[1] + number
                 bound.enter_context(socket.create_server((host, next_port), family=family))
             return format_address(host, first.getsockname()[1])
-    if not port:
-        raise ConfigurationError(
-            f"cannot find {count} free ports at {host}: choose one in --listen"
-        )
-    return address
+    raise ConfigurationError(f"cannot find {count} free ports at {host}: choose one in --listen")
 
 
 class Supervised:
@@ -156,6 +155,7 @@ class Supervised:
         ).start()
 
     def _end_with_supervisor(self) -> None:
+        """Receive the permission to start, and kill this process when the link closes."""
         with suppress(OSError):
             while self._link.recv(1):
                 self._may_start = True
@@ -202,7 +202,8 @@ class Supervised:
         core = self._core
 
         def share(total: int) -> int:
-            return total // core.count + (core.index < total % core.count)
+            quotient, remainder = divmod(total, core.count)
+            return quotient + 1 if core.index < remainder else quotient
 
         own = evolve(
             whole,
@@ -250,6 +251,7 @@ class Supervised:
 
 
 def _has_slots(node: Node) -> bool:
+    """True if one of the node's groups has hash slots, and no hash slots are being moved."""
     topology = node.controller.topology
-    own = {group.id for group in topology.groups.values() if node.node_id in group.members}
-    return not topology.moves and not own.isdisjoint(topology.slots)
+    group_ids = {group.id for group in topology.groups.values() if node.node_id in group.members}
+    return not topology.moves and not group_ids.isdisjoint(topology.slots)

@@ -19,7 +19,11 @@ NODE_STYLES: Final = ("cyan", "magenta", "yellow", "green", "blue")
 
 @define
 class OrderState:
-    """An order. ``owner`` is 0 while it has none; ``ended`` is empty while it is open."""
+    """An order. ``owner`` is 0 while it has none; ``ended`` is empty while it is open.
+
+    ``recorded`` counts the completions of each step, and ``step`` is the latest scheduled step.
+    ``moved`` is true once the order has been taken from the killed node.
+    """
 
     owner: int = 0
     recorded: Counter[str] = field(factory=Counter)
@@ -30,7 +34,14 @@ class OrderState:
 
 @define
 class Board:
-    """The orders. Must get every event once, in order."""
+    """The orders. Must get every event once, in order.
+
+    Attributes:
+        notes: the messages that are shown below the table.
+        killed, killed_at: the id of the killed node, and the local time. Both are 0 until the kill.
+        reassigned_seconds: the time from the kill until the first order moved, once it has.
+        handover_seconds: the time from the kill until a moved order recorded a step, once one has.
+    """
 
     orders: dict[str, OrderState] = field(factory=dict)
     notes: list[str] = field(factory=list)
@@ -48,7 +59,8 @@ class Board:
             case "started":
                 order.owner = event.node
             case "owner_changed":
-                order.moved = order.moved or order.owner == self.killed != 0
+                if self.killed and order.owner == self.killed:
+                    order.moved = True
                 order.owner = event.node
             case "step_scheduled":
                 order.step = event.detail

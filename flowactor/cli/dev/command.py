@@ -102,6 +102,7 @@ class DevSupervisor:
             reloading.cancel()
 
     async def _run_until_changed(self, reloading: trio.CancelScope) -> None:
+        """Run one node process until an edit replaces it. ``reloading`` covers all such runs."""
         watcher = Watcher()
         async with self._node_process() as (process, reports), trio.open_nursery() as nursery:
             nursery.start_soon(self._follow, process, reports, watcher, reloading)
@@ -109,6 +110,7 @@ class DevSupervisor:
                 changed = await watcher.wait_for_changes()
                 discard_bytecode(changed)
                 errors = "".join(syntax_errors(changed))
+                # A syntax error prevents the reload only if there is a running node to protect.
                 if not errors or process.returncode is not None:
                     break
                 self.output.block(errors.rstrip(), to_stderr=True)
@@ -174,7 +176,8 @@ class DevSupervisor:
             await trio.sleep(DRAIN_SECONDS)
             nursery.cancel_scope.cancel()
         # An edit cannot fix a busy port or a locked data directory.
-        if not self.has_served and (code > child.CODE_FAILED or watcher.is_empty):
+        cannot_be_fixed_by_edit = code > child.CODE_FAILED or watcher.is_empty
+        if not self.has_served and cannot_be_fixed_by_edit:
             self._exit_code = Exit.NODE_FAILED
             reloading.cancel()
         elif ready.is_set() or code != child.CODE_FAILED:
@@ -201,7 +204,8 @@ class DevSupervisor:
         if self.has_served:
             self._say(f"Reloaded. Workflows: {workflows}")
             return
-        self.has_served, self.listen, self.web = True, ready["address"], ready["web"]
+        self.has_served = True
+        self.listen, self.web = ready["address"], ready["web"]  # later nodes keep these ports
         self._say(f"Workflows:  {workflows}")
         self._say(f"Dashboard:  http://{self.web}/")
         self._say(f"Node:       {self.listen}, data in {os.path.relpath(self.data)}")

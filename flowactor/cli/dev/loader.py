@@ -92,6 +92,7 @@ def import_until_run(target: Target) -> tuple[ModuleType, RunCalled | None]:
         with stopping_at_run():
             return _import(target), None
     except RunCalled as call:
+        # Only the target may stop halfway. Python discards any other module whose import raises.
         if len(call.module_frames) > 1 or target.module not in sys.modules:
             raise ConfigurationError(call.advice()) from None
         return sys.modules[target.module], call

@@ -152,6 +152,7 @@ async def make_backup(
         takes_over=take_over_blobs,
         ancestors=[each.cluster for each in view.restores],
     )
+    # The collector uses all these stores, so it needs a thread if any of them blocks.
     slowest = max((store, *blobs), key=lambda each: each.blocks)
     try:
         await off_loop(slowest, collector.begin)
@@ -219,7 +220,7 @@ class _Copy:
     """The copy of one group on one node.
 
     Attributes:
-        key: the fields that identify it in a request.
+        key: the fields that identify it in a request: a random id, the group and the node.
         copied: settled when the copy is complete.
         needs_log: the entries that follow the copy have not been read yet.
         is_gone: it was lost or dropped.
@@ -243,7 +244,7 @@ class _Attempt:
         self._random: Final = Random(entropy.seed())
         self._copies: Final[dict[GroupId, _Copy]] = {}
         self._done_bytes = self._total_bytes = 0
-        self._window = 1
+        self._window = 1  # how many chunks are requested at once; see ``WINDOW_SECONDS``
 
     async def run(self, store: Store, finish: Finish) -> Backup:
         """Make the backup, and drop all copies whatever the outcome."""
@@ -251,7 +252,8 @@ class _Attempt:
         try:
             async with trio.open_nursery() as self._tasks:
                 try:
-                    outcome.set(await self._store(store, finish, *await self._copy_and_cut()))
+                    cut, last_indexes = await self._copy_and_cut()
+                    outcome.set(await self._store(store, finish, cut, last_indexes))
                 except Exception as error:  # noqa: BLE001  # raised below, not in a group
                     outcome.fail(error)
                 self._tasks.cancel_scope.cancel()
@@ -290,6 +292,7 @@ class _Attempt:
         )
 
     def _missing(self, groups: Iterable[GroupId]) -> list[GroupId]:
+        """The groups that have no complete copy."""
         copies = self._copies
         return [
             group
@@ -345,6 +348,7 @@ class _Attempt:
     async def _store(
         self, store: Store, finish: Finish, cut: Cut, ends: Mapping[GroupId, int]
     ) -> Backup:
+        """Write each group's copy, and its log up to the group's index in ``ends``."""
         copied = {group: self._copies[group].copied.result() for group in ends}
         self._total_bytes = sum(each.size_bytes for each in copied.values())
         self._report(0)
@@ -400,6 +404,7 @@ class _Attempt:
     # -- requests ---------------------------------------------------------------------------------
 
     async def _ask(self, body: CopyRequest, wait_seconds: float = 0.0) -> Answer:
+        """Send a request about a copy. Raises ``_CopyLost`` if the copy is gone or unreachable."""
         try:
             return await self._read(body, wait_seconds)
         except NotFound as error:
@@ -475,9 +480,10 @@ class BackgroundBackup:
         self._progress: Final = progress
         self._outcome: Final[Promise[Backup]] = Promise()
         self._changed = trio.Event()
+        # The latest (stored bytes, total bytes), or None once ``next_report`` has returned them.
         self._unreported: tuple[int, int] | None = None
         self._scope: Final = trio.CancelScope()
-        self._token: trio.lowlevel.TrioToken | None = None
+        self._token: trio.lowlevel.TrioToken | None = None  # None until the first ``next_report``
         self._is_cancelled = False
 
     async def next_report(self, sender: RequestSender) -> tuple[int, int] | Backup:

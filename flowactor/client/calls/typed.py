@@ -99,7 +99,8 @@ def take_keywords(
         return {}
     definition = definition_of(workflow)
     names = definition.run.names
-    if both := [name for name in names[len(args) :] if name in given and name in options]:
+    not_positional = names[len(args) :]
+    if both := [name for name in not_positional if name in given and name in options]:
         raise TypeError(
             f"{both[0]!r} is both a parameter of {definition.name} and an option of the start:"
             " pass the argument by position, or rename the parameter"

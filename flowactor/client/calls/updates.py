@@ -1,4 +1,7 @@
-"""Sends an update and waits for its answer. In the event loop of the channel."""
+"""Sends an update (a request that a run answers) and waits for its answer.
+
+The coroutines must run in the event loop of the sender's channel.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -55,7 +58,8 @@ async def send_update(
         except ValidatorRefused as error:
             if not error.outcome_unknown:
                 return AnswerUpdate(body.id, failure=error.cause, refused=True, name=body.name)
-            # An earlier attempt may still reach the log. The first one there decides.
+            # An earlier attempt may still reach the log. So record the refusal there too, under the
+            # same update id. Whichever arrives first decides the answer.
             ids = (body.workflow_id, body.run_id, body.id)
             refusal = UpdateRun(*ids, body.name, b"", refusal=error.cause)
             with _may_have_effect(body.id):
@@ -81,6 +85,7 @@ async def wait_for_update(sender: RequestSender, get: GetUpdate, seconds: float)
 
 
 async def _poll(sender: RequestSender, get: GetUpdate, deadline: float) -> AnswerUpdate | None:
+    """Wait for the answer with long polls. Returns None if there is none by the deadline."""
     while True:
         left = max(0.0, deadline - trio.current_time())
         wait = min(left, POLL_SECONDS)
@@ -93,6 +98,7 @@ async def _poll(sender: RequestSender, get: GetUpdate, deadline: float) -> Answe
 
 @contextmanager
 def _may_have_effect(update: str) -> Iterator[None]:
+    """Mark the outcome of an error as unknown, because the update has already been sent."""
     try:
         yield
     except WorldError as error:

@@ -104,6 +104,7 @@ async def _connected(
     """Keep a client connected during the block. Without ``connect_timeout``, start it at once."""
     if isinstance(network, WebSocketTransport):
         await refuse_green_sockets()
+    # Inside ``skipping_time()``, clients reach the test's cluster instead of their addresses.
     if (redirected := CLIENT_REDIRECTION.instead_of(network)) is not None:
         network = redirected
         addresses = addresses[:1]

@@ -45,7 +45,7 @@ def checked_options(
     """
     connect_timeout, request_timeout = span_seconds(connect_timeout), span_seconds(request_timeout)
     for name, seconds in (("connect", connect_timeout), ("request", request_timeout)):
-        if not seconds >= 0:
+        if not seconds >= 0:  # unlike ``seconds < 0``, this also rejects NaN
             raise ConfigurationError(f"{name}_timeout must be 0 seconds or more, not {seconds!r}")
     known = parse_addresses(addresses)
     # A token read from a file ends with a newline. A blank token must not count as "no token".

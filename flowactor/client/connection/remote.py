@@ -81,6 +81,9 @@ class _Link:
     Attributes:
         outbox: the requests that have not been written yet.
         unanswered: all requests assigned to this link, including the ones in ``outbox``.
+        filled: where the writer waits while ``outbox`` is empty.
+        scope: cancelling it closes the connection.
+        since: when the connection was established.
         needs_replacement: set when the connection has broken or its node is cut off.
         answered: the number of answers that have arrived.
         is_suspect: a request became overdue without any answer, and none has arrived since.
@@ -145,12 +148,13 @@ class RemoteChannel(Channel):
         self._dial = dial
         self._levels = levels
         self._backoff = Backoff(random.Random(seed), seconds_max=backoff_seconds_max)
-        self._number = 0
-        self._pending: dict[int, _Pending] = {}
-        self._link: _Link | None = None
-        self._closed = self._is_lazy = False
+        self._number = 0  # of the latest request; a response repeats its request's number
+        self._pending: dict[int, _Pending] = {}  # by that number
+        self._link: _Link | None = None  # takes new requests; None while disconnected
+        self._closed = False  # ``run`` has ended
+        self._is_lazy = False  # see ``run_lazily``
         self.has_connected: Final = trio.Event()
-        self._errors: dict[str, WorldError] = {}
+        self._errors: dict[str, WorldError] = {}  # the latest connection error, by address
 
     async def request(self, request: Request) -> Answer:
         if self._closed:
@@ -219,7 +223,7 @@ class RemoteChannel(Channel):
                     task_status.started()
                     self.has_connected.set()
                 await link.needs_replacement.wait()
-                if link.answered:
+                if link.answered:  # a connection that never got an answer counts as a failure
                     self._backoff.reset()
                     failures = 0
                     continue
@@ -332,6 +336,7 @@ class RemoteChannel(Channel):
         pending.answer.set(answer)
 
     def _overdue(self, request: Request, pending: _Pending) -> WorldError:
+        """Return the error for a request that has timed out, and decide whether its link stays."""
         what = type(request.body).__name__
         if not pending.sent:
             return Unavailable(f"{what}: no node can be reached ({self.describe_errors()})")
@@ -358,8 +363,7 @@ class RemoteChannel(Channel):
             return None
         for pending in self._pending.values():
             refused = Refused(self.describe_errors())
-            refused.outcome_unknown = pending.sent > 0 and not isinstance(
-                pending.request.body, Read
-            )
+            is_change = not isinstance(pending.request.body, Read)
+            refused.outcome_unknown = pending.sent > 0 and is_change
             pending.answer.fail(refused)
         return Refused(self.describe_errors())

@@ -157,16 +157,21 @@ class RequestSender:
         self._direct = channel if isinstance(channel, DirectChannel) else None
         self.timeout = timeout_seconds
         self.lineage: tuple[str, str, tuple[float, ...]] | None = None  # see ``extending``
-        self.waits_for_groups = True
+        self.waits_for_groups = True  # if False, a request to a stopped group is not retried
         self.impatient_client: Any = None  # see ``client.impatient``
         attempt_seconds = min(timeout_seconds / ATTEMPTS_PER_CALL, ATTEMPT_SECONDS_MAX)
         self._attempt_ms = math.ceil(attempt_seconds * 1000)
+        # Each session is None until a change needs it.
         self._session: ClientSession | None = None
         self._management: ClientSession | None = None
-        self._opening = trio.Lock()
-        self._opening_error: FlowactorError | None = None
-        self._updaters: dict[str, _Updaters] = {}
-        self._small, self._large = Window(CLIENT_CHANGES_MAX), Window(CLIENT_CHANGE_BYTES_MAX)
+        self._opening = trio.Lock()  # held while ``_session`` is being opened
+        self._opening_error: FlowactorError | None = None  # for calls that time out at that lock
+        self._updaters: dict[str, _Updaters] = {}  # by the name of the variable
+        # The windows limit the changes in flight: small ones by number, and large ones by bytes.
+        self._small = Window(CLIENT_CHANGES_MAX)
+        self._large = Window(CLIENT_CHANGE_BYTES_MAX)
+        # Counts successful changes and "busy" answers. If it has grown while a change waited for
+        # room in a window, the cluster is overloaded rather than unreachable.
         self._answered_changes = 0
         # A change is not sent with less time left, because its outcome would probably be unknown.
         self._reserve_seconds = attempt_seconds / 2
@@ -304,6 +309,7 @@ class RequestSender:
             return await self.run(RequestSender.send_change, body, trace)
 
     def _change_directly(self, call: PortalCall, body: Mutation) -> None:
+        """Begin a ``DirectChange``, or take the normal path if a session must be opened first."""
         session = self._session
         now = trio.current_time()
         if session is None or session.is_full or now - session.used_at > SESSION_IDLE_SECONDS_MAX:
@@ -336,7 +342,7 @@ class RequestSender:
             return await self._change_in(self._management_session(), body, deadline)
         # Waiting starts must leave most of the window to other changes.
         waits = waits and self._small.size < CLIENT_CHANGES_MAX // 4
-        return await self._change_until(body, deadline, trace, _START_WAIT_MS * waits)
+        return await self._change_until(body, deadline, trace, _START_WAIT_MS if waits else 0)
 
     async def send_changes(self, bodies: Sequence[Mutation]) -> list[Answer | FlowactorError]:
         """Like ``send_change`` for all of them at once. Returns the answer or the error of each."""
@@ -361,6 +367,7 @@ class RequestSender:
     async def _change_until(
         self, body: Mutation, deadline: float, trace: str, wait_ms: int = 0
     ) -> Answer:
+        """Send a change in the current session, and replace that session if it has expired."""
         while True:
             session = self._session
             try:
@@ -389,11 +396,12 @@ class RequestSender:
         trace: str = "",
         wait_ms: int = 0,
     ) -> Answer:
+        """Wait for room in a window, take a sequence number in the session, and send the change."""
         session.used_at = trio.current_time()
-        key = object()
+        key = object()  # identifies this change in the window
         size = size_of(body)
         window, weight = (self._small, 1) if size < LARGE_BYTES_MIN else (self._large, size)
-        sequence = 0
+        sequence = 0  # none has been taken yet
         try:
             must_wait = not isinstance(body, ManagementBody) and not window.try_enter(key, weight)
             if must_wait:
@@ -507,15 +515,19 @@ class RequestSender:
                 answer = first or await self._channel.request(request)
                 first = None
                 if not isinstance(answer, Rejected):
-                    self._answered_changes += request.sequence > 0
+                    if request.sequence > 0:  # only changes have a sequence number
+                        self._answered_changes += 1
                     return answer
+                # A node says "try again" if the group is unavailable, or if it is overloaded.
                 is_stopped = answer.try_again and answer.code == Unavailable.__name__
                 is_busy = answer.try_again and not is_stopped
-                self._answered_changes += is_busy
+                if is_busy:
+                    self._answered_changes += 1
                 if is_stopped and place:
-                    place[0].leave(place[1])
+                    window, key = place
+                    window.leave(key)
                 if is_stopped and not self.waits_for_groups:
-                    deadline = -math.inf
+                    deadline = -math.inf  # leaves no time for another attempt
                 raise _to_error(answer)
             except FlowactorError as error:
                 unknown = error.outcome_unknown = unknown or error.outcome_unknown
@@ -523,20 +535,17 @@ class RequestSender:
                 now = trio.current_time()
                 # The attempt took far longer than its own timeout, so this process was probably
                 # paused. That time should not count against the request.
-                if (
-                    extensions_left
-                    and now > asked_at + request.timeout_ms / 1000 + STANDSTILL_SECONDS
-                ):
-                    extensions_left, deadline = (
-                        extensions_left - 1,
-                        max(deadline, now + self.timeout),
-                    )
+                was_paused = now > asked_at + request.timeout_ms / 1000 + STANDSTILL_SECONDS
+                if was_paused and extensions_left:
+                    extensions_left -= 1
+                    deadline = max(deadline, now + self.timeout)
                 left = deadline - now - seconds
                 if is_busy and left < self._reserve_seconds:
                     if unknown:  # ``Overloaded`` would say that nothing has happened
                         raise DeadlineExceeded(_BUSY_AND_UNKNOWN) from None
                     raise
-                if left <= 0 or not (is_busy or isinstance(error, Unavailable | DeadlineExceeded)):
+                is_retryable = is_busy or isinstance(error, Unavailable | DeadlineExceeded)
+                if left <= 0 or not is_retryable:
                     raise
             await trio.sleep(seconds)
             pause = min(pause * 2, PAUSE_SECONDS_MAX)

@@ -53,15 +53,18 @@ class BulkForks:
 
     A fork's run id is derived from the ids of the operation and the origin, so sending the request
     twice starts only one fork. ``now_ns`` is the log time at which the operation's step was called.
+
+    The fields of ``bulk`` are shared by all bulk actions. For forks, ``name`` is the option
+    ``before`` (empty for a retry), and ``option`` is ``matching`` (empty for the default).
     """
 
     def __init__(self, bulk: StartBulk, sender: RequestSender, now_ns: int) -> None:
         self._bulk: Final = bulk
         self._sender: Final = sender
         self._now_ns: Final = now_ns
-        self._restarts: Final[dict[RunId, set[str]]] = {}
+        self._restarts: Final[dict[RunId, set[str]]] = {}  # the cache of ``_restarted_by``
         self._relatives: Final = Relatives(sender)
-        self._reading: Final = trio.Lock()
+        self._reading: Final = trio.Lock()  # held while that cache is being filled
 
     async def prepare(
         self, workflow_id: str, run_id: str, above: tuple[str, ...] = ()
@@ -81,9 +84,11 @@ class BulkForks:
         if view.repair.replaced_by not in ("", new_id):
             return None
         check_forkable(view)
-        if not (above or view.repair.replaced_by) and await self._is_restarted(view):
+        is_forked = bool(view.repair.replaced_by)  # by this operation, in an earlier request
+        is_retry = not self._bulk.name
+        if not is_forked and not above and await self._is_restarted(view):
             return None
-        if not (self._bulk.name or view.repair.replaced_by) and await self._is_continued(view):
+        if not is_forked and is_retry and await self._is_continued(view):
             return None
         bulk = self._bulk
         origin, answers = await read_origin(self._sender, workflow_id, run_id)
@@ -99,9 +104,9 @@ class BulkForks:
             answers,
             matching=bulk.option or "checked",
         )
-        if view.repair.replaced_by or origin.status == "open":
+        if is_forked or origin.status == "open":
             return plan()  # an earlier attempt has sent it, or it is refused
-        if bulk.name:
+        if not is_retry:
             fork = plan()
             await self._fork_children(_awaited_children(fork), (*above, workflow_id))
             return fork
@@ -189,6 +194,7 @@ class BulkForks:
             return self._restarts[parent.run_id]
 
     async def _fork_child(self, workflow_id: str, above: tuple[str, ...]) -> None:
+        """Fork a child if it is selected and has ended without completing."""
         try:
             child = await WorkflowHandle[Any](self._sender, workflow_id, "", Any).describe()
         except NotFound:
@@ -200,7 +206,7 @@ class BulkForks:
             raise Refused(f"the fork of that child has ended as {child.status.value}")
         is_selected = await self._is_selected(child)
         if is_selected and (fork := await self.prepare(workflow_id, child.run_id, above)):
-            # Its sequence in the session of the operation is not known here.
+            # Its sequence in the operation's session is not known here, so it gets its own session.
             session = SessionId(BULK_SESSION + fork.run_id)
             await self._sender.send_as_it_is(
                 Request(
@@ -218,7 +224,7 @@ class BulkForks:
         criteria = self._bulk.criteria
         if not run.workflow_id.startswith(criteria.id_prefix):
             return False
-        # In the order of ids, the runs of this one come before all that only begin with it.
+        # One page is enough, because this exact id sorts before all longer ids with the prefix.
         body = SelectRuns(evolve(criteria, id_prefix=run.workflow_id), PAGE_ITEMS_MAX, 0)
         page = expect(await self._sender.send_read(body, 0), SelectedRuns)
         return any(found.run_id == run.run_id for found in page.runs)

@@ -42,9 +42,12 @@ def inherited_checkpoints(
     if not recorded:
         return ()
     steps = {row.step for row in recorded} - _not_resumed(origin, history, point, plan)
+    # A retry also resumes the unfinished steps after its fork point, which ``own_earlier`` lists.
+    # With checked matching, an empty ``first_key`` means that the step must start from scratch.
     resumable = (x for x in plan.own_earlier if x.first_key or not x.is_checked)
-    steps |= {call.key for call in resumable if not (call.outcome or call.target)}
-    # A checkpoint is valid only for the arguments with which its step was called.
+    steps |= {call.key for call in resumable if not (call.outcome or call.is_message)}
+    # A checkpoint is valid only for the arguments with which its step was called. Only a row that
+    # the origin has itself inherited has their digest; otherwise ``row.arguments`` is empty.
     digests = {
         each.step: digest_of_arguments(each) for each in _calls(history) if each.step in steps
     }
@@ -62,25 +65,26 @@ def with_resumed_steps(
     point: ForkPoint,
     plan: ForkPlan,
 ) -> ForkPlan:
-    """Fill in ``Forked.resumed``. If the origin is itself a fork, its own entries are passed on."""
+    """Fill in ``Forked.resumed``: the prefix of each resumed step's first idempotency key."""
     first = plan.events[0]
     origin_id = plan.origin.run_id
     if not isinstance(first, RunStarted) or first.level < RESUMED_STEPS:
         return plan
-    first_runs = {
+    key_prefixes = {
         call.step: key_prefix_of(origin_id, first.level, call) for call in _calls(history)
     }
+    # If the origin is itself a fork, the prefixes that it has inherited take precedence.
     for call in _calls(history):
         if call.earlier and call.earlier.first_key and call.earlier.key == call.step:
-            first_runs[call.step] = RunId(call.earlier.first_key)
+            key_prefixes[call.step] = RunId(call.earlier.first_key)
     for row in origin:
         match row:
             case Arrived(event=Forked() as earlier) if earlier.run_id == origin_id:
-                first_runs.update(earlier.resumed)
+                key_prefixes.update(earlier.resumed)
             case _:
                 pass
     dropped = _not_resumed(origin, history, point, plan)
-    resumed = tuple((step, run_id) for step, run_id in first_runs.items() if step not in dropped)
+    resumed = tuple((step, prefix) for step, prefix in key_prefixes.items() if step not in dropped)
     inbox = (evolve(e, resumed=resumed) if isinstance(e, Forked) else e for e in plan.inbox)
     return evolve(plan, inbox=tuple(inbox))
 
@@ -98,7 +102,7 @@ def _not_resumed(
     dropped.update(event.step for event in events if isinstance(event, StepCompleted))
     dropped.update(event.step for event in plan.events if isinstance(event, StepEnded))
     dropped.update(each.step for each in plan.commands if isinstance(each, CancelStep))
-    dropped.update(call.step for call in _calls(history[point.position + point.repeats :]))
+    dropped.update(call.step for call in _calls(history[point.received :]))
     return dropped
 
 

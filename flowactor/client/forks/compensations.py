@@ -39,8 +39,12 @@ class _Saga(NamedTuple):
     """A saga that has compensated. The numbers are positions of activations.
 
     Attributes:
+        mark: recorded when compensation began. Its ``scope`` is the path of the saga's task, and
+            its ``first`` is a command's number, not a position. If ``covered`` is not empty, it
+            lists exactly which calls have a compensation.
         first: the activation that issued the first command that may have been compensated.
-        failed, finished: the activations in which compensation began and ended.
+        failed, finished: the activations in which compensation began and ended. If it never ended,
+            ``finished`` is the length of the history.
     """
 
     mark: MarkUndo
@@ -68,9 +72,11 @@ def _is_within(key: StepKey, scope: tuple[int, ...], spawned: int) -> bool:
 
     The task's first ``spawned`` branches are excluded, because they began before the block.
     """
-    path = key[0]
+    path, _, _ = key
     depth = len(scope)
-    return path[:depth] == scope and not (len(path) > depth and path[depth] < spawned)
+    if path[:depth] != scope:
+        return False
+    return len(path) == depth or path[depth] >= spawned
 
 
 class Compensations:
@@ -89,11 +95,15 @@ class Compensations:
             for command in activated.commands
             if isinstance(command, MarkUndo)
         ]
+        # Pair each closing mark with the latest opening mark of the same task. Each task has a
+        # stack of indexes into ``_sagas``.
         unfinished: dict[tuple[int, ...], list[int]] = {}
         for position, mark in marks:
             indexes = unfinished.setdefault(mark.scope, [])
             if not mark.is_finished:
-                first = issued[mark.first][0] if 0 <= mark.first < len(issued) else position
+                first = position
+                if 0 <= mark.first < len(issued):
+                    first, _ = issued[mark.first]
                 indexes.append(len(self._sagas))
                 self._sagas.append(_Saga(mark, min(first, position), position, len(history)))
             elif indexes:
@@ -129,27 +139,34 @@ class Compensations:
         for saga in undone:
             self._check_explained(saga)
         last = max(failed, *(saga.finished for saga in undone))
-        # Moving the fork point back also discards work that parallel branches did in the meantime.
-        # That work was not compensated, so it must not be repeated.
-        own: list[RecordedEffect] = []
-        others: list[RecordedEffect] = []
+        return first, self._steps_to_redo(undone, first, last)
+
+    def _steps_to_redo(self, undone: Sequence[_Saga], first: int, last: int) -> tuple[StepKey, ...]:
+        """The sagas' steps in activation ``first``, if a parallel branch needs to keep it.
+
+        Moving the fork point back also discards the work that parallel branches did from ``first``
+        to ``last``. That work was not compensated, so this raises if it would be repeated.
+        """
+        in_sagas: list[RecordedEffect] = []
+        parallel: list[RecordedEffect] = []
         for effect in self._effects:
             if first <= effect.position <= last:
                 if self._is_own(effect, undone):
-                    own.append(effect)
+                    in_sagas.append(effect)
                 elif not effect.is_step or effect.key in self._completed:
-                    others.append(effect)
-        if not others:
-            return first, ()
-        called = [effect for effect in own if effect.position == first]
+                    parallel.append(effect)
+        if not parallel:
+            return ()
+        called = [effect for effect in in_sagas if effect.position == first]
+        # A fork can redo the steps of an activation that it keeps, but not the messages.
         can_keep = bool(called) and all(effect.is_step for effect in called)
-        if repeated := [effect for effect in others if effect.position > first or not can_keep]:
+        if repeated := [effect for effect in parallel if effect.position > first or not can_keep]:
             raise InvalidInput(
                 "a saga has compensated its steps, but a fork from before them would also repeat"
                 f" {describe_key(repeated[0].key)} in another branch, which was not compensated."
                 " Choose the fork point yourself with before="
             )
-        return first, tuple(effect.key for effect in called)
+        return tuple(effect.key for effect in called)
 
     def kept_at(self, point: ForkPoint) -> StepKey | None:
         """The first call that a fork at ``point`` keeps while dropping its saga's compensations."""
@@ -165,8 +182,8 @@ class Compensations:
         return next(kept, None)
 
     def undone(self, *, only_doubtful: bool = False) -> set[StepKey]:
-        """The calls that a saga may have compensated. With ``only_doubtful``, those of sagas that
-        have not recorded which calls they compensate.
+        """The calls that a saga may have compensated. With ``only_doubtful``, a saga counts only if
+        it has not recorded which calls it compensates.
         """
         return {
             effect.key
@@ -186,24 +203,30 @@ class Compensations:
         }
 
     def _between(self, start: int, stop: int) -> list[RecordedEffect]:
+        """The effects of the activations from ``start`` up to, but not including, ``stop``."""
         at = partial(bisect_left, self._effects, key=lambda effect: effect.position)
         return self._effects[at(start) : at(stop)]
 
     @staticmethod
     def _is_own(effect: RecordedEffect, sagas: Sequence[_Saga]) -> bool:
         """True if the effect is inside or after a saga, False if it is in a parallel branch."""
-        path = effect.key[0]
-        return effect.is_in_handler or any(
-            (saga.contains(effect.key) and effect.number >= saga.mark.first)
-            or (path == saga.mark.scope[: len(path)] and effect.position >= saga.finished)
-            for saga in sagas
-        )
+        if effect.is_in_handler:
+            return True
+        path, _, _ = effect.key
+        for saga in sagas:
+            if saga.contains(effect.key) and effect.number >= saga.mark.first:
+                return True
+            is_in_enclosing_task = path == saga.mark.scope[: len(path)]
+            if is_in_enclosing_task and effect.position >= saga.finished:
+                return True
+        return False
 
     def _check_explained(self, saga: _Saga) -> None:
         """Raise if an ``on_failure`` may have compensated a step from before the saga's block."""
         mark = saga.mark
         if mark.unexplained is None:
             return
+        # ``unexplained`` is the number of commands that preceded the call of ``on_failure``.
         earlier = [effect for effect in self._effects if effect.number < mark.first]
         inside = (e for e in self._effects if mark.first <= e.number < mark.unexplained)
         related = [e for e in earlier if _are_nested(e.key[0], mark.scope)]
@@ -253,13 +276,17 @@ class OldCompensations:
         self._failed: Final = failed
         self._earlier: Final = [each for each in calls if each.position < failed]
         # The suspects are the calls after the failure that may have been compensations.
-        self._suspects: Final = [
-            each
-            for each in calls
-            if each.position >= failed
-            and (each.key in completed if each.is_step else not _is_automatic(each.command))
-            and not any(at.path == each.key[0] and at.is_above(_site_of(each)) for at in waits)
-        ]
+        self._suspects: Final[list[RecordedEffect]] = []
+        for call in calls:
+            took_effect = call.key in completed if call.is_step else not _is_automatic(call.command)
+            if call.position < failed or not took_effect:
+                continue
+            site = _site_of(call)
+            is_in_except_or_finally = any(
+                at.path == site.path and at.is_above(site) for at in waits
+            )
+            if not is_in_except_or_finally:
+                self._suspects.append(call)
 
     def check(self, point: ForkPoint) -> None:
         """Raise ``InvalidInput`` if a fork at ``point`` keeps a possibly compensated call."""
@@ -305,14 +332,14 @@ def _interrupted(
     for position, command in issued:
         match command:
             case ScheduleStep(step=key) if key in steps:
-                yield _parse_site(key[0], command.site)
-            case ArmTimer(timer=key) if key in timers and key[1] != "deadline":
-                yield _parse_site(key[0], command.site)
+                yield _site_in_task(key, command.site)
+            case ArmTimer(timer=(path, kind, _)) if command.timer in timers and kind != "deadline":
+                yield _parse_site(path, command.site)
             # The result of ``start_child`` may be awaited elsewhere, for example in a saga.
             case Send(key=key, wanted=Wanted.REFUSAL) if key == reply:
-                yield _parse_site(key[0], command.site)
+                yield _site_in_task(key, command.site)
             case Send(key=key) if position == failed and _is_automatic(command):
-                yield _parse_site(key[0], command.site)
+                yield _site_in_task(key, command.site)
             case _:
                 pass
 
@@ -327,8 +354,13 @@ def _parse_site(path: tuple[int, ...], site: str) -> _CallSite:
     return _CallSite(path, function, int(line) if line.isdecimal() else 0)
 
 
+def _site_in_task(key: StepKey, site: str) -> _CallSite:
+    path, _, _ = key
+    return _parse_site(path, site)
+
+
 def _site_of(effect: RecordedEffect) -> _CallSite:
-    return _parse_site(effect.key[0], effect.command.site)
+    return _site_in_task(effect.key, effect.command.site)
 
 
 def _names(calls: Sequence[RecordedEffect]) -> str:

@@ -50,7 +50,7 @@ class RecordedEffect(NamedTuple):
         # skipped, because after a continue-as-new every path begins with (era, -1), where the era
         # counts the continuations. So (-2,) and (1, -1, -2) are handlers, but (1, -1) is the main
         # task.
-        path = self.key[0]
+        path, _, _ = self.key
         return any(number < 0 for number in (*path[:1], *path[2:]))
 
 
@@ -67,13 +67,18 @@ class ForkPoint(NamedTuple):
     repeats: bool = False
     redo: tuple[StepKey, ...] = ()
 
+    @property
+    def received(self) -> int:
+        """The number of the origin's activations whose events the fork receives in full."""
+        return self.position + 1 if self.repeats else self.position
+
     def keeps(self, effect: RecordedEffect) -> bool:
         """True if the fork relies on the origin's call instead of repeating it."""
         return effect.position < self.position and effect.key not in self.redo
 
     def reaches(self, position: int) -> bool:
         """True if the fork receives the events of this activation of the origin."""
-        return position < self.position + self.repeats
+        return position < self.received
 
 
 def issued_in(history: Sequence[Activated]) -> list[tuple[int, Command]]:
@@ -116,7 +121,9 @@ def check_repeats(origin: Iterable[HistoryRecord], plan: ForkPlan, before: str) 
     repeated = [call for call in calls if call.step not in settled]
     for call in repeated:
         key = describe_key(call.step)
-        is_asked = before in (call.name, key, f"{key}#0") or (before and call.step not in kept)
+        is_named = before in (call.name, key, f"{key}#0")
+        is_after_chosen_point = bool(before) and call.step not in kept
+        is_asked = is_named or is_after_chosen_point
         if call.retry.at_most_once and not is_asked:
             # Suggest this fork's own point, because a later point might skip compensated steps.
             first = call if call.step in kept else next(c for c in repeated if c.step not in kept)

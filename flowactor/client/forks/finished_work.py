@@ -6,6 +6,11 @@ history up to Bob's payment, which is the *fork point*. The calls from there on 
 calls*: Bob's without an outcome, so that it is repeated, and Cid's with its result. If that retry
 fails before it reaches Cid, his call is *unclaimed*, and is passed on to the next retry.
 
+An earlier call's ``first_key`` lets its receiver recognize a repetition: it is the prefix of a
+step's idempotency key, or the id of an update. It is cleared if the retry must not reuse it.
+``joins`` maps the workflow id of an unfinished child to the run that continues the child's work.
+See ``effects`` for the terms activation, position, number and key.
+
 **Why.** A retry must start before the failure, but the run may have finished other calls after it.
 Refusing all such retries would also refuse every run that has an ``except`` or ``finally`` block.
 """
@@ -72,10 +77,11 @@ class RunWork:
 
     Attributes:
         effects: the steps and the messages, in order.
-        outcomes: the outcomes of those that have completed.
+        outcomes: the outcomes of the calls that have completed.
         doubtful: completed calls that count as compensated only because they are in a saga's block.
         cleanup: the completed calls that cleaned up after the run's error. A retry repeats them.
         checkpointed: the steps that have checkpoints.
+        fork_position: if the run is a fork, the position of its first own activation; otherwise 0.
         unclaimed: if the run is a fork, the earlier calls that it has not made.
     """
 
@@ -89,7 +95,7 @@ class RunWork:
         self._level: Final = next((e.level for e in events if isinstance(e, RunStarted)), 1)
         self._replies: Final = {e.key: e for e in events if isinstance(e, ReplyReceived)}
         self._answers: Final = {e.key: e.answer for e in events if isinstance(e, MessageAnswered)}
-        self._every: Final = every
+        self._every: Final = every  # unlike ``effects``, with compensations and undone calls
         self._history: Final = history
         self._undone: Final = sagas.undone() - sagas.compensations()
         outcomes = dict(self._outcomes(every, events))
@@ -101,16 +107,19 @@ class RunWork:
         self.cleanup: Final = self.outcomes.keys() & _cleanup(end, events)
         self.checkpointed: Final = {row.step for row in run.rows if isinstance(row, Checkpoint)}
         self.fork_position: Final = _fork_position(run.run_id, [one.events for one in history])
+        # A call claims the earlier call that it has matched, by number, in its command or its note.
         claimed = {e.command.earlier.number for e in every if e.command.earlier is not None}
         notes = (e.command.note for e in every if e.position >= self.fork_position)
         claimed |= {note.earlier for note in notes if note}
         given = _given(run.run_id, events)
+        # True if this run is a retry that has used checked or strict matching.
         self._is_checked: Final = any(call.is_checked for call in given)
         self.unclaimed: Final = [c for c in given if c.number not in claimed and not c.is_kept]
 
     def _outcomes(
         self, effects: Sequence[RecordedEffect], events: Sequence[RunEvent]
     ) -> Iterator[tuple[StepKey, Outcome]]:
+        """Yield the completed calls. A child or an update needs a successful reply to count."""
         for event in events:
             if isinstance(event, StepCompleted):
                 yield event.step, Outcome(RunStatus.COMPLETED, event.result)
@@ -129,8 +138,8 @@ class RunWork:
 
     def calls(self) -> list[RecordedEffect]:
         """The calls that a retry may make again, including those that a saga has undone."""
-        own = {each.key for each in self.effects} | self._undone
-        return [each for each in self._every if each.key in own and _is_matched(each)]
+        keys = {each.key for each in self.effects} | self._undone
+        return [each for each in self._every if each.key in keys and _is_matched(each)]
 
     def described(self, effect: RecordedEffect) -> EarlierCall:
         """A call with its arguments and its context, for display."""
@@ -176,11 +185,15 @@ class RunWork:
         The calls of a step are normally numbered 0, 1, 2 and so on within their task. A fork can
         reproduce any other numbering only with the list from ``checked_calls``.
         """
-        counts = Counter[object]()
-        for key in (each.key for each in self._every if each.is_step and self._is_checked):
-            if key in keys and key[2] != counts[key[:2]]:
+        if not self._is_checked:
+            return False
+        next_occurrence = Counter[object]()
+        for key in (each.key for each in self._every if each.is_step):
+            path, name, occurrence = key
+            expected = next_occurrence[path, name]
+            if key in keys and occurrence != expected:
                 return True
-            counts[key[:2]] = max(counts[key[:2]], key[2] + 1)
+            next_occurrence[path, name] = max(expected, occurrence + 1)
         return False
 
     def earlier_calls(
@@ -197,15 +210,14 @@ class RunWork:
         later = [x for x in self.effects if x.position >= position and x.key not in self.cleanup]
         unclaimed = [without_later_fields(call, REUSED_CALLS) for call in self.unclaimed]
         calls = [self.as_earlier(each, joins) for each in later] + unclaimed
-        reused = {call.key[1] for call in calls if call.is_reused}
-        wanted = (
-            call
-            for call in calls
-            if call.target not in restarted or not call.is_reused
-            if call.key[1] in reused
-            or call.key in self.checkpointed
-            or (call.first_key and call.key not in resumed)
-        )
+        reused_names = {_name_of(call) for call in calls if call.is_reused}
+        wanted = []
+        for call in calls:
+            if call.is_reused and call.target in restarted:
+                continue  # the restarted child needs this message again
+            passes_on_key = call.first_key and call.key not in resumed
+            if _name_of(call) in reused_names or call.key in self.checkpointed or passes_on_key:
+                wanted.append(call)
         return tuple(evolve(call, number=number) for number, call in enumerate(wanted))
 
     def checked_calls(
@@ -230,32 +242,54 @@ class RunWork:
             for x in self._every
             if x.position >= point.position and x.number in calls
         ]
-        used = {each.key for each in self._every}
-        for call in self.unclaimed:  # another call may have taken its key
-            is_unique = call.is_unique or not call.is_checked
-            later.append(evolve(call, is_checked=True, is_unique=is_unique))
-            if call.key in used and not call.is_message:
-                later[-1] = evolve(later[-1], first_key="")
+        later += self._unclaimed_as_checked()
         later = [self._with_question(call, is_strict=is_strict) for call in later]
         if not any(
             x.is_reused or x.needs_decision or (x.first_key and x.key not in resumed) for x in later
         ):
             return ()
         counts = Counter(map(_sameness, (*calls.values(), *self.unclaimed)))
-        settled = self.settled_before(point)
-        kept = (
-            evolve(calls[x.number], is_kept=True, first_key="", run_id="", has_checkpoints=False)
-            for x in self._every
-            if x.position < point.position and x.number in calls and x.key not in self.outcomes
-            if x.key in point.redo or x.key not in settled
-        )
+        pending = self._pending_at(point, calls)
         return tuple(
             evolve(call, number=number, is_unique=call.is_unique and counts[_sameness(call)] == 1)
-            for number, call in enumerate((*kept, *later))
+            for number, call in enumerate((*pending, *later))
         )
 
+    def _unclaimed_as_checked(self) -> list[EarlierCall]:
+        """The unclaimed calls, in the form in which a checked retry gets them."""
+        used_keys = {each.key for each in self._every}
+        calls = []
+        for call in self.unclaimed:
+            # An unchecked call has no record of its uniqueness. ``checked_calls`` counts it later.
+            checked = evolve(call, is_checked=True, is_unique=call.is_unique or not call.is_checked)
+            if call.key in used_keys and not call.is_message:  # another call has taken its key
+                checked = evolve(checked, first_key="")
+            calls.append(checked)
+        return calls
+
+    def _pending_at(self, point: ForkPoint, calls: Mapping[int, EarlierCall]) -> list[EarlierCall]:
+        """The calls before the fork point that never completed, and that the retry executes again.
+
+        ``calls`` is indexed by the number of the command.
+        """
+        settled = self.settled_before(point)
+        pending = []
+        for effect in self._every:
+            call = calls.get(effect.number)
+            if call is None or effect.position >= point.position or effect.key in self.outcomes:
+                continue
+            if effect.key in point.redo or effect.key not in settled:
+                pending.append(
+                    evolve(call, is_kept=True, first_key="", run_id="", has_checkpoints=False)
+                )
+        return pending
+
     def _with_question(self, call: EarlierCall, *, is_strict: bool) -> EarlierCall:
-        """Mark a call if this retry must ask about it."""
+        """Mark a call if this retry must ask the user about it. Only a strict retry does.
+
+        It asks about a *closing* call, which may have needed the failed work (``publish()`` after a
+        loop), and about cleanup that has handled a batch of items (``finally: flush(rows)``).
+        """
         if is_strict and call.is_handling and call.key in self.cleanup and elements_of(call):
             call = evolve(call, role=CallRole.CLEANUP_BATCH)
         may_ask = call.role in (CallRole.CLOSING, CallRole.CLEANUP_BATCH)
@@ -264,7 +298,10 @@ class RunWork:
     def _with_roles(
         self, calls: Mapping[int, EarlierCall], point: ForkPoint
     ) -> dict[int, EarlierCall]:
-        """Give the calls their roles. Only the failures that the retry repeats count."""
+        """Give each call its ``CallRole``, which says how it relates to the failed calls.
+
+        Only the failures that the retry repeats count.
+        """
         repeated = {
             key: position
             for key, position in failed_calls(self._history).items()
@@ -289,12 +326,10 @@ class RunWork:
         call = self.as_earlier(effect, joins)
         note = effect.command.note or CallNote()
         is_cleanup = effect.key in self.cleanup
-        if (
-            is_cleanup
-            or effect.key in self._undone
-            or (call.target in restarted and call.is_reused)
-        ):
+        is_for_restarted_child = call.target in restarted and call.is_reused
+        if is_cleanup or effect.key in self._undone or is_for_restarted_child:
             call = evolve(call, outcome=None, run_id="", first_key="")
+        is_resumable = bool(call.first_key) and not call.outcome
         return evolve(
             call,
             is_checked=True,
@@ -302,14 +337,12 @@ class RunWork:
             is_handling=note.is_handling or is_cleanup,
             is_known=self._level >= CHECKED_RETRIES or effect.command.note is not None,
             is_unique=True,
-            has_checkpoints=bool(call.first_key)
-            and not call.outcome
-            and call.key in self.checkpointed,
+            has_checkpoints=is_resumable and call.key in self.checkpointed,
         )
 
     def settled_before(self, point: ForkPoint) -> set[StepKey]:
         """The calls whose end the fork keeps."""
-        received = self._history[: point.position + point.repeats]
+        received = self._history[: point.received]
         events = [event for one in received for event in one.events]
         commands = (each for one in self._history[: point.position] for each in one.commands)
         return {
@@ -329,12 +362,12 @@ class RunWork:
         return {target for _, target in starts} - joins.keys() - completed
 
     def as_earlier(self, effect: RecordedEffect, joins: Mapping[str, RunId]) -> EarlierCall:
-        """Describe a call for a fork."""
+        """Describe a call for a fork. Its number is 0 until the caller has built the whole list."""
         call = effect.command
         outcome = self.outcomes.get(effect.key)
-        first_key = (
-            call.earlier.first_key if call.earlier and call.earlier.key == effect.key else ""
-        )
+        first_key = ""
+        if call.earlier and call.earlier.key == effect.key:  # this run has itself resumed the call
+            first_key = call.earlier.first_key
         if isinstance(call, ScheduleStep):
             first_key = first_key or key_prefix_of(self._run_id, self._level, call)
             return EarlierCall(0, call.step, call.arguments, outcome, first_key=first_key)
@@ -343,6 +376,7 @@ class RunWork:
         if isinstance(call.message, StartChild):
             run_id = reply.run_id if reply and outcome else joins.get(call.target, "")
         elif isinstance(call.message, SendUpdate) and not (reply or self._is_refused(call)):
+            # An unanswered update may have been applied, so the retry must send the same id.
             first_key = call.message.id or first_key or id_of_message(self._run_id, call.key)
         else:
             first_key = ""
@@ -369,9 +403,14 @@ def _cleanup(end: Command | None, events: Sequence[RunEvent]) -> set[StepKey]:
 def _is_matched(effect: RecordedEffect) -> bool:
     """False for the messages that a retry sends without looking for an earlier one."""
     send = effect.command
-    return not isinstance(send, Send) or not (
-        send.wanted is Wanted.NONE or isinstance(send.message, AwaitEnd)
-    )
+    if not isinstance(send, Send):
+        return True
+    return send.wanted is not Wanted.NONE and not isinstance(send.message, AwaitEnd)
+
+
+def _name_of(call: EarlierCall) -> str:
+    _, name, _ = call.key
+    return name
 
 
 def _sameness(call: EarlierCall) -> tuple[object, ...]:
@@ -379,11 +418,8 @@ def _sameness(call: EarlierCall) -> tuple[object, ...]:
 
     The generated id of a child is left out, because the retry generates a different id.
     """
-    target = (
-        ""
-        if _GENERATED_ID.fullmatch(call.target) and call.key[1].startswith("start ")
-        else call.target
-    )
+    has_generated_id = _GENERATED_ID.fullmatch(call.target) and _name_of(call).startswith("start ")
+    target = "" if has_generated_id else call.target
     return call.kind, target, comparable(call.arguments), *sorted(context_in(call).items())
 
 
@@ -396,6 +432,7 @@ def _fork_position(run_id: RunId, events: Sequence[Sequence[RunEvent]]) -> int:
     for position, given in enumerate(events):
         if any(isinstance(event, Forked) and event.run_id == run_id for event in given):
             return position
+    # A fork that has not received its ``Forked`` event yet has only inherited activations.
     first = events[0][0] if events else None
     return len(events) if isinstance(first, RunStarted) and first.origin else 0
 

@@ -236,16 +236,37 @@ def fork_request(
             f"workflow id {workflow_id!r} has an open run: terminate it first, or give the fork"
             " another id"
         )
+    start = _start_request(origin, plan, forked, version, filing)
+    return ForkRun(start, plan, is_strict=matching == "strict")
+
+
+def _start_request(
+    origin: ExportedHistory,
+    plan: ForkPlan,
+    forked: events.Forked,
+    version: int,
+    filing: Filing | None,
+) -> StartRun:
+    """The start of the fork, with the origin's arguments, timeout and queue.
+
+    ``filing`` has the search attributes and the retention.
+    """
     first = plan.events[0]
     assert isinstance(first, events.RunStarted), "every history begins with this record"
-    code = (info.workflow_type, version or info.version)
-    start = StartRun(workflow_id, run_id, *code, first.arguments, NodeId(0), _timeout_ns(origin))
+    start = StartRun(
+        forked.workflow_id,
+        forked.run_id,
+        origin.info.workflow_type,
+        version or origin.info.version,
+        first.arguments,
+        NodeId(0),
+        _timeout_ns(origin),
+    )
     for row in origin.rows:
         if isinstance(row, Held):  # the fork waits in the same queue as its origin
             policy = StartPolicy(place=row.place) if row.place else start.policy
             start = evolve(start, policy=policy, timeout_ns=row.timeout_ns or start.timeout_ns)
-    start = evolve(start, filing=filing and evolve(filing, expires_ns=0))
-    return ForkRun(start, plan, is_strict=matching == "strict")
+    return evolve(start, filing=filing and evolve(filing, expires_ns=0))
 
 
 def _as_sent(plan: ForkPlan) -> ForkPlan:
@@ -266,11 +287,12 @@ def children_after(origin: ExportedHistory, before: str) -> set[str]:
     history = origin.activations()
     point = fork_point(history, origin.status, before)
     ending = _ending(history, origin.status)
-    if not before and ending and point == ending.point and _records_compensations(history):
+    later = _children_in(history[point.position :])
+    is_at_failure = not before and ending is not None and point == ending.point
+    if is_at_failure and _records_compensations(history):
+        # Nobody has moved the point back, so only the children that a saga has undone must wait.
         undone = Compensations(history).undone()
-        later = [each for each in _children_in(history[point.position :]) if each.key in undone]
-    else:
-        later = _children_in(history[point.position :])
+        later = [each for each in later if each.key in undone]
     return {send.target for send in later}
 
 
@@ -288,7 +310,7 @@ def restarted_children(origin: ExportedHistory) -> list[Send]:
     history = origin.activations()
     point = fork_point(history, origin.status, "")
     waits = _Waits(origin.run_id)
-    waits.inbox_at(point, history, origin)
+    waits.inbox_at(point, history, origin)  # this fills ``waits.sends``
     later = {send.key for send in _children_in(history[point.position :])}
     return [send for send in children if send.key in later or send.key in waits.sends]
 
@@ -321,14 +343,14 @@ def fork_point(history: Sequence[Activated], status: str, before: str) -> ForkPo
     if before and before != _FAILURE:
         calls = _calls_in(history)
         step = _last_call([command for _, command in calls.values()], before)
-        position = calls[step][0]
+        position, _ = calls[step]
         return _before_step(history, step, position, min(position + 1, len(history) - 1))
     if status == RunStatus.COMPLETED.value:
         raise InvalidInput("the run has completed: name the step before which to fork it")
     ending = _ending(history, status)
-    if ending is None:
+    if ending is None:  # for example, the run is open or was terminated
         return ForkPoint(len(history))
-    if before:
+    if before == _FAILURE:
         return ending.point
     if not _records_compensations(history):
         OldCompensations(history, ending.position, ending.cause).check(ending.point)
@@ -379,20 +401,23 @@ def _ending(history: Sequence[Activated], status: str) -> _Ending | None:
     position, cause = _cause(history, end)
     point = ForkPoint(position)
     if isinstance(cause, events.StepEnded):
-        point = _before_step(history, cause.step, _calls_in(history)[cause.step][0], position)
+        called_at, _ = _calls_in(history)[cause.step]
+        point = _before_step(history, cause.step, called_at, position)
     elif cause is None and not end.causes:
+        # The code raised the error itself. If a saga compensated for it, it was raised back then.
         position = Compensations(history).passed_through(set(_errors_in(end.failure))) or position
     return _Ending(point, position, cause)
 
 
 def _before_sagas(history: Sequence[Activated], ending: _Ending) -> ForkPoint:
     """Move the point back until the fork does not keep any step that was later compensated."""
-    found = Compensations(history).restart(ending.point.position, ending.position)
-    # A saga that began only after the failure must not make the fork keep that failure.
-    # ``found`` is the position of the first compensated call, and the steps to redo there.
-    if found is None or (ending.point.redo and found[0] == ending.point.position):
+    restart = Compensations(history).restart(ending.point.position, ending.position)
+    if restart is None:
         return ending.point
-    position, redo = found
+    position, redo = restart  # where the first compensated call is, and the steps to redo there
+    # A saga that began only after the failure must not make the fork keep that failure.
+    if ending.point.redo and position == ending.point.position:
+        return ending.point
     return ForkPoint(position + 1, redo=redo) if redo else ForkPoint(position, repeats=True)
 
 
@@ -400,7 +425,8 @@ def _last_call(calls: Sequence[ScheduleStep], name: str) -> StepKey:
     """Find a call by its step's name or by its key, such as ``charge#0`` for the first call."""
     for call in reversed(calls):
         key = describe_key(call.step)
-        if name in (call.name, call.step[1], key, f"{key}#0"):
+        _, name_in_key, _ = call.step
+        if name in (call.name, name_in_key, key, f"{key}#0"):
             return call.step
     known = ", ".join(dict.fromkeys(call.name for call in calls)) or "none"
     raise NotFound(f"the run has not called step {name!r}; it has called: {known:.500}")
@@ -444,8 +470,10 @@ def _cause_by_text(history: Sequence[Activated], end: Failure) -> tuple[int, Run
             failure = _failure_of(event)
             if failure is not None and (error := (failure.error_type, failure.message)) in errors:
                 arrivals.setdefault(error, []).append((position, event))
-    firsts = (found[-errors[error] :][0] for error, found in arrivals.items())
-    return min(firsts, key=lambda found: found[0], default=(len(history) - 1, None))
+    # An error that the failure contains n times is explained by its last n arrivals.
+    unhandled = (of_error[-errors[error] :] for error, of_error in arrivals.items())
+    firsts = (of_error[0] for of_error in unhandled)
+    return min(firsts, key=lambda arrival: arrival[0], default=(len(history) - 1, None))
 
 
 def _errors_in(failure: Failure) -> Iterator[tuple[str, str]]:
@@ -499,6 +527,7 @@ def _delayed_until_ns(origin: ExportedHistory) -> int:
 
 
 def _timeout_ns(origin: ExportedHistory) -> int:
+    """The origin's run timeout, recovered from its deadline. 0 if it had no deadline."""
     opened = origin.rows[0]
     assert isinstance(opened, Opened), "every history begins with this record"
     delays = [row.until_ns for row in origin.rows if isinstance(row, Held)]
@@ -539,6 +568,8 @@ def _plan(
     handled = {id(event) for one in history[point.position :] for event in one.events}
     if replayed := sum(id(event) in handled for event in inbox):
         forked = evolve(forked, replayed=replayed + 1)  # this event is among them
+    # The earlier calls go into the event at which the code gets the fork's own ids. That is
+    # ``Forked``, unless no activation is kept: then it is ``RunStarted``, the first in the inbox.
     if kept:
         first, *rest = kept[0].events
         kept[0] = evolve(kept[0], events=(_as_origin(first, origin, None), *rest))
@@ -602,7 +633,10 @@ def later_calls(
 def unexplained_failures(history: Sequence[Activated], point: ForkPoint) -> list[StepKey]:
     """The failed calls that a retry keeps as failures, if the run's error names no call."""
     end = _last_command(history)
-    if not isinstance(end, FailRun) or end.causes or _cause(history, end)[1] is not None:
+    if not isinstance(end, FailRun) or end.causes:
+        return []
+    _, cause = _cause(history, end)
+    if cause is not None:
         return []
     return [key for key, position in failed_calls(history).items() if point.reaches(position)]
 
@@ -618,7 +652,7 @@ def _check_unexplained(
     kept = unexplained_failures(history, point)
     if not kept:
         return
-    repeated = {key[1] for key in failed_calls(history[point.position + point.repeats :])}
+    repeated = {name for _, name, _ in failed_calls(history[point.received :])}
     if not any(name in repeated for _, name, _ in kept):
         return
     problem = f"the retry of {workflow_id!r} repeats only the last failure. {repair_advice(kept)}"
@@ -702,6 +736,7 @@ class _Waits:
         self._abandoned: Final[set[StepKey]] = set()
         # The messages that their targets refused after the fork point.
         self._refused: Final[set[StepKey]] = set()
+        # The run id that the code saw at this point. The ids of its updates are derived from it.
         self._sender = run_id
 
     def inbox_at(
@@ -718,15 +753,16 @@ class _Waits:
         self, issued: Sequence[commands.Command], joins: Mapping[str, RunId]
     ) -> tuple[commands.Command, ...]:
         """The kept commands. A start that is sent again names the run that continues its child."""
-        return tuple(
-            evolve(each, earlier=events.EarlierCall(-1, each.key, b"", None, each.target, run_id))
-            if isinstance(each, Send)
-            and isinstance(each.message, StartChild)
-            and each.key in self.sends
-            and (run_id := joins.get(each.target))
-            else without_earlier(each)
-            for each in issued
-        )
+        return tuple(self._copy_of(command, joins) for command in issued)
+
+    def _copy_of(self, command: commands.Command, joins: Mapping[str, RunId]) -> commands.Command:
+        if isinstance(command, Send) and isinstance(command.message, StartChild):
+            run_id = joins.get(command.target)
+            if run_id and command.key in self.sends:
+                # Its number is -1, because it is not in the fork's list of earlier calls.
+                joined = events.EarlierCall(-1, command.key, b"", None, command.target, run_id)
+                return evolve(command, earlier=joined)
+        return without_earlier(command)
 
     def _follow(self, activated: Activated) -> None:
         """Account for an activation that the fork keeps."""
@@ -769,6 +805,8 @@ class _Waits:
             case events.ReplyReceived():
                 self.sends.pop(event.key, None)
             case events.MessageAnswered() if event.key in self.sends:
+                # An answer only says whether the target has accepted the message. The result of a
+                # child or an update follows in a reply, so the code keeps waiting for that.
                 has_reply = isinstance(self.sends[event.key].message, _HAS_REPLY)
                 if not has_reply or not isinstance(event.answer, Done):
                     del self.sends[event.key]

@@ -14,7 +14,7 @@ beginning if it had finished nothing. In any other case the retry is refused.
 """
 
 from collections.abc import Collection
-from typing import Final
+from typing import Final, NamedTuple
 
 from flowactor.client.calls.histories import read_history
 from flowactor.client.connection.request_sender import RequestSender, expect
@@ -31,6 +31,11 @@ from flowactor.protocol.requests import DescribeRun
 from flowactor.protocol.run_views import RunView
 
 _OVERRIDE: Final = "To repeat that work, choose the fork point with before="
+
+
+class _ForkIds(NamedTuple):
+    workflow_id: str
+    run_id: str
 
 
 class Relatives:
@@ -57,11 +62,11 @@ class Relatives:
             InvalidInput: one of them has been deleted, so its work is unknown.
         """
         forks: dict[str, RunView] = {}
-        while (ids := _fork_of(run)) and ids[1] not in forks:
+        while (ids := _fork_of(run)) and ids.run_id not in forks:
             if (fork := await self.find(*ids)) is None:
                 raise InvalidInput(
-                    f"{run.workflow_id!r} was already retried as {ids[0]!r}, which has been deleted"
-                    f" (its status was {run.fork_status}). {_OVERRIDE}"
+                    f"{run.workflow_id!r} was already retried as {ids.workflow_id!r}, which has"
+                    f" been deleted (its status was {run.fork_status}). {_OVERRIDE}"
                 )
             forks[fork.run_id] = run = fork
         return list(forks.values())
@@ -73,7 +78,7 @@ class Relatives:
             seen.add(origin.run_id)
             if (ancestor := await self.find(origin.workflow_id, origin.run_id)) is None:
                 break
-            if (ids := _fork_of(ancestor)) and ids[1] not in seen:
+            if (ids := _fork_of(ancestor)) and ids.run_id not in seen:
                 return await self.forks_of(ancestor)
             run = ancestor
         return []
@@ -144,8 +149,9 @@ class Relatives:
         assert isinstance(start.message, StartChild), "only a start has a child"
         child = await self.find(start.target)
         if child is None or child.workflow_type != start.message.workflow_type:
-            is_deleted = parent.has_started(start)
-            return f"whatever {start.target!r} had finished before it was deleted" * is_deleted
+            if parent.has_started(start):
+                return f"whatever {start.target!r} had finished before it was deleted"
+            return ""
         for run in (child, *await self.forks_of(child)):
             if run is not child and run.status.is_open:
                 return f"the work of its fork {run.workflow_id!r}"
@@ -196,7 +202,7 @@ async def check_retry(
     return newest, *await relatives.children(origin, resumable_children(origin))
 
 
-def _fork_of(run: RunView) -> tuple[str, str] | None:
+def _fork_of(run: RunView) -> _ForkIds | None:
     """The workflow id and run id of the run's fork, or None if it was never forked.
 
     ``fork_status`` is set if there is a fork. Usually the fork has taken over the workflow id,
@@ -204,16 +210,16 @@ def _fork_of(run: RunView) -> tuple[str, str] | None:
     ``fork_id`` and ``fork_run_id`` name it.
     """
     if run.fork_id:
-        return run.fork_id, run.fork_run_id
-    return (run.workflow_id, run.repair.replaced_by) if run.fork_status else None
+        return _ForkIds(run.fork_id, run.fork_run_id)
+    return _ForkIds(run.workflow_id, run.repair.replaced_by) if run.fork_status else None
 
 
 def _continued(run: RunView, forks: list[RunView], why: str) -> InvalidInput:
     last = forks[-1]
     # An open or completed run cannot be retried, so the message must not suggest that.
-    is_over = last.status.is_open or last.status is RunStatus.COMPLETED
+    is_retryable = not last.status.is_open and last.status is not RunStatus.COMPLETED
     return InvalidInput(
         f"a retry of {run.workflow_id!r} could repeat finished work, because {why}. Its newest fork"
         f" is {last.workflow_id!r} (run {last.run_id}, {last.status.value})"
-        f"{'' if is_over else ': retry that run instead'}. {_OVERRIDE}"
+        f"{': retry that run instead' if is_retryable else ''}. {_OVERRIDE}"
     )
