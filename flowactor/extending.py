@@ -1,7 +1,6 @@
 """Tools for writing integrations, such as the modules of ``flowactor.ext``."""
 
 from collections.abc import Callable, Iterable, Iterator
-from contextvars import Context
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from attrs import astuple, evolve, frozen
@@ -14,6 +13,8 @@ from flowactor.client.messages import Message, send_message
 from flowactor.codec.deltas import apply_delta, base_number, make_delta
 from flowactor.codec.payloads import api as payloads
 from flowactor.codec.payloads.context import DESCRIBED_VALUES
+from flowactor.codec.payloads.json_like import JSON_LIKE
+from flowactor.codec.payloads.ordinary_code import call_as_ordinary_code
 from flowactor.errors import FlowactorError, InvalidInput
 from flowactor.identity import UNIQUE_ID_PREFIX
 from flowactor.machine.failure_members import members_of
@@ -25,7 +26,7 @@ from flowactor.protocol.run_views import RunView
 from flowactor.steps.django_connections import django_surroundings, leave_django_connections
 from flowactor.steps.inline_calls import OUTSIDE_BODY
 from flowactor.workflow.definition import as_job
-from flowactor.workflow.engine.context import ACTIVE, current
+from flowactor.workflow.engine.context import current
 from flowactor.workflow.engine.failures import encode_failure
 from flowactor.workflow.engine.readings import MISSING_CODE, park
 from flowactor.workflow.engine.run_level import has_level
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from flowactor.client import Client
 
 __all__ = [
+    "JSON_LIKE",
     "CheckpointScope",
     "OutboxReport",
     "RunView",
@@ -108,15 +110,12 @@ def require_code(find: Callable[[], T]) -> T | None:
     issue the same commands in both cases, because the replay of an older run is not parked.
     """
     scheduler = current("require_code")
-    ACTIVE.scheduler = None
     try:
-        return Context().run(find)
+        return call_as_ordinary_code(find)
     except LookupError as error:
         if scheduler.recorded is None or scheduler.level >= TASKS:
             park(scheduler, f"{MISSING_CODE}: {error}")
         return None
-    finally:
-        ACTIVE.scheduler = scheduler
 
 
 def encode_value(value: object, hint: Any = None, where: str = "value") -> bytes:

@@ -91,6 +91,7 @@ from flowactor.codec.payloads.forms import (
 )
 from flowactor.codec.payloads.guard import from_caller
 from flowactor.codec.payloads.input_shape import excess_in_json, excess_in_payload
+from flowactor.codec.payloads.json_like import is_json_like, without_missing_classes
 from flowactor.codec.payloads.types import TypeMismatch, bare
 from flowactor.codec.shortcuts import recent_values
 from flowactor.codec.shortcuts.common import tree_test
@@ -470,7 +471,8 @@ def decode_arguments(
     if may_reuse and (checked := recent_values.take_checked(data, parameters)):
         return tuple(checked)
     values = _decode_arguments(data, hints, required, where, strict, parameters)
-    if strict and parameters is not None:
+    # Checked values are kept for the run, unless the check may have left out their classes.
+    if strict and parameters is not None and not any(map(is_json_like, hints.values())):
         is_wire = split_description(without_context(data))[1] == parameters.tail_with(b"")
         is_wire = is_wire and all(map(_is_wire_form, values, hints.values()))
         recent_values.checked(data, [*values], parameters, where, is_wire=is_wire)
@@ -950,6 +952,9 @@ def _decode_value(
             )
         return from_caller(source, from_wire, plain, hint, source == "json", strict)
     except TypeMismatch as error:
+        if is_json_like(hint):
+            plain = without_missing_classes(plain, may_import=not source)
+            return _decode_value(plain, bare(hint), root, where, source, strict, short, undescribed)
         raise InvalidInput(f"{where}: {root}{error.path}: {error.text}") from error.__cause__
 
 

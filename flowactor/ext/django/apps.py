@@ -1,6 +1,5 @@
 """The Django app that owns the bookkeeping tables, and its system checks."""
 
-import sys
 from collections.abc import Iterator
 from typing import Final
 
@@ -13,8 +12,6 @@ from flowactor.ext.django import conf
 
 _POOL_SIZE: Final = 4
 """The default of psycopg's ``min_size``, which is in turn the default of ``max_size``."""
-SETUP_MODULES: Final[set[str]] = set()
-"""The modules that had been imported when the models were ready. See ``task_values``."""
 
 
 class FlowactorConfig(AppConfig):
@@ -25,7 +22,6 @@ class FlowactorConfig(AppConfig):
 
     def ready(self) -> None:
         """Let ``manage.py check`` validate the settings."""
-        SETUP_MODULES.update(set(sys.modules) - {"__main__"})
         checks.register(_check_settings)
         checks.register(_check_task_options)
 

@@ -13,7 +13,7 @@ import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Annotated, Any, Final, ParamSpec, TypeVar, cast
 
 import attrs
 from django.utils import timezone
@@ -44,11 +44,14 @@ from flowactor.ext.django.jobs import (
 from flowactor.ext.django.starts import start_row
 from flowactor.ext.django.tables import Tables
 from flowactor.ext.django.task_signals import signals_named
-from flowactor.extending import members_of
+from flowactor.ext.django.task_values import ReturnValue
+from flowactor.extending import JSON_LIKE, members_of
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
+_ARGUMENTS: Final[Any] = Annotated[tuple[Job], JSON_LIKE]
+"""The hint with which the input of a task's run is read."""
 _RESULT_ID: Final = re.compile(r"[!-~]{1,200}")
 """``enqueue`` chooses 32 hexadecimal digits, but schedules and callers of ``start`` do not."""
 _DELAY_SECONDS_MAX: Final = 70 * 365 * 86_400
@@ -123,7 +126,7 @@ def _in_outbox(result_id: str) -> tuple[Job, Progress] | None:
         for (data,) in tables.select("starts", ["call"], is_it) if tables.has("starts") else ():
             call = fa.Call.from_bytes(bytes(data))
             if call.name == run_task.name:
-                return fa.decode_value(call.arguments, tuple[Job])[0], Progress()
+                return fa.decode_value(call.arguments, _ARGUMENTS)[0], Progress()
     return None
 
 
@@ -132,9 +135,10 @@ def _in_cluster(result_id: str) -> tuple[Job, Progress]:
     if view.workflow_type != run_task.name:
         raise fa.NotFound(f"{result_id} is a run of {view.workflow_type}")
     # A run that waits in its queue answers no query, so the job is read from its history.
-    run = conf.get_client().get_handle(result_id, view.run_id)
+    result_type: Any = ReturnValue
+    run = conf.get_client().get_handle(result_id, view.run_id, result_type=result_type)
     events = run.history()
-    inputs = [event.value_as(tuple[Job])[0] for event in events if event.kind == "input"]
+    inputs = [event.value_as(_ARGUMENTS)[0] for event in events if event.kind == "input"]
     job = inputs[-1]  # a debounce replaces the input
     progress = Progress()
     if job.enqueued_at == NOT_ENQUEUED:

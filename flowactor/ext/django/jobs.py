@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field, fields
 from datetime import UTC, datetime
-from typing import Any, Final, NoReturn
+from typing import Annotated, Any, Final, NoReturn
 
 from django.conf import settings
 from django.utils import timezone
@@ -41,8 +41,8 @@ from flowactor.ext.django.task_arguments import (
 )
 from flowactor.ext.django.task_options import TaskOptions
 from flowactor.ext.django.task_signals import signals_named
-from flowactor.ext.django.task_values import portable
-from flowactor.extending import decide_retry, encode_value, is_retryable
+from flowactor.ext.django.task_values import ReturnValue, portable
+from flowactor.extending import JSON_LIKE, decide_retry, encode_value, is_retryable
 
 NOT_ENQUEUED: Final = datetime(1970, 1, 1, tzinfo=UTC)
 """The ``enqueued_at`` in a call that is stored, as by a schedule. Its run has the real time."""
@@ -197,7 +197,7 @@ def result_of(job: Job, result_id: str, progress: Progress) -> "TaskResult[..., 
 # One attempt is only the default. ``task_workflow`` calls this step with the retry policy from the
 # task's options, and ``decide_retry`` tells the engine whether a particular error is retryable.
 @fa.step(name="django_task", retry=fa.RetryPolicy(maximum_attempts=1))
-def run_task(job: Job) -> Any:
+def run_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
     """Call the task. It is retried if it asks for that, or if its options say so."""
     checks_arguments = fitted_at_enqueue(job.task)
     try:
@@ -246,6 +246,8 @@ def run_task(job: Job) -> Any:
         finish(TaskResultStatus.FAILED)
         raise
     finish(TaskResultStatus.SUCCESSFUL)
+    if options.policy is None:
+        decide_retry(is_retried=False)  # an ``around`` hook could still raise an error
     return progress.value
 
 

@@ -1,35 +1,34 @@
 """Prepares the arguments and the result of a task for another process.
 
 Django accepts subclasses of ``str``, ``int`` and ``float``, such as ``TextChoices``. flowactor
-stores a value with its class, but never imports a class because a value names it. So a node could
-not read a member of an enum that only the views import. Such a value loses its class here, as it
-does in JSON.
-
-A class that ``django.setup()`` has imported is known to every process of the project. Its values
-keep their class, because tasks that were written for version 0.6.0 may rely on that.
+stores such a value with its class, and the mark ``JSON_LIKE`` lets the reader import that class or
+do without it. A value whose class cannot be stored at all becomes plain here, as it does in JSON.
 """
 
 import sys
 from functools import reduce
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
-from flowactor.ext.django.apps import SETUP_MODULES
+import flowactor as fa
 from flowactor.ext.django.framework import normalize_json
+from flowactor.extending import JSON_LIKE, encode_value
 
+ReturnValue = Annotated[Any, JSON_LIKE]
+"""The hint with which the result of a task is read."""
 _PLAIN: Final = frozenset({str, int, float, bool, type(None)})
 
 
 def portable(value: object) -> Any:
     """Return an equal value that any process can read. Raises like ``normalize_json``."""
-    return _with_known_classes(normalize_json(value))
+    return _storable(normalize_json(value))
 
 
-def _with_known_classes(value: Any) -> Any:
+def _storable(value: Any) -> Any:
     if isinstance(value, list):
-        return [_with_known_classes(item) for item in value]
+        return [_storable(item) for item in value]
     if isinstance(value, dict):
-        return {_with_known_classes(key): _with_known_classes(item) for key, item in value.items()}
-    if type(value) in _PLAIN or _is_known_everywhere(type(value)):
+        return {_storable(key): _storable(item) for key, item in value.items()}
+    if type(value) in _PLAIN or (_has_global_name(type(value)) and _is_encodable(value)):
         return value
     # ``str(value)`` could be the name of an enum's member rather than its value.
     if isinstance(value, str):
@@ -37,9 +36,17 @@ def _with_known_classes(value: Any) -> Any:
     return int.__int__(value) if isinstance(value, int) else float.__float__(value)
 
 
-def _is_known_everywhere(cls: type) -> bool:
-    if cls.__module__ not in SETUP_MODULES:
-        return False
+def _has_global_name(cls: type) -> bool:
+    """False for a class that its name does not lead to, such as a class inside a function."""
     module: object = sys.modules.get(cls.__module__)
     names = cls.__qualname__.split(".")
     return reduce(lambda outer, name: getattr(outer, name, None), names, module) is cls
+
+
+def _is_encodable(value: object) -> bool:
+    """False if the value has an attribute that cannot be stored, for example."""
+    try:
+        encode_value(value)
+    except fa.InvalidInput:
+        return False
+    return True

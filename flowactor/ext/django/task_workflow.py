@@ -13,7 +13,7 @@ live in any module. A type would also say nothing about a new parameter.
 import dataclasses
 import functools
 from datetime import UTC, datetime
-from typing import Any
+from typing import Annotated, Any
 
 import attrs
 
@@ -28,7 +28,8 @@ from flowactor.ext.django.jobs import (
 )
 from flowactor.ext.django.task_arguments import fitted_at_enqueue
 from flowactor.ext.django.task_options import TaskOptions
-from flowactor.extending import as_job, require_code
+from flowactor.ext.django.task_values import ReturnValue
+from flowactor.extending import JSON_LIKE, as_job, require_code
 
 
 def task_workflow(config: conf.Config) -> object:
@@ -50,7 +51,7 @@ def task_workflow(config: conf.Config) -> object:
         return steps[key]
 
     @fa.workflow(name=run_task.name)
-    async def django_task(job: Job) -> Any:
+    async def django_task(job: Annotated[Job, JSON_LIKE]) -> ReturnValue:
         find = functools.partial(step_for, job, checks_arguments=fitted_at_enqueue(job.task))
         step = require_code(find) or run_task
         if job.enqueued_at == NOT_ENQUEUED:

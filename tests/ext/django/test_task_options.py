@@ -2,7 +2,7 @@
 
 import functools
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from datetime import timedelta
 
 import pytest
@@ -275,3 +275,19 @@ def test_an_infinite_duration_means_no_limit(stack):
     result = sleep.enqueue(0)
     node.run()
     assert outcome(result) is None
+
+
+def test_a_failing_hook_does_not_repeat_a_finished_task(stack):
+    """Without a retry policy, the body of a task runs once."""
+
+    @contextmanager
+    def report(call):
+        yield
+        if call.kind == "step" and call.name == "django_task":
+            raise ConnectionError("the monitoring service is down")
+
+    node = node_with(stack, {}, around=[report])
+    result = sleep.enqueue(0)
+    node.run(10)
+    assert EVENTS == ["began", "ended"]
+    assert outcome(result) is ConnectionError
