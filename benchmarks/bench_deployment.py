@@ -6,6 +6,10 @@ outbox, under a steady load with bursts. A seeded schedule kills single processe
 workers of gunicorn, database connections and the database. Some runs fail until their bug is fixed,
 and are then retried in bulk.
 
+Every few minutes, a rolling deploy brings a new release of the site. It is not an outage, so it
+must not repeat any step. Tasks have their own options, and a periodic task hangs in a process.
+Many trials sleep throughout the soak. One of them is woken every few seconds.
+
 With ``--upgrade-from``, everything starts on that release. The machines are upgraded one by one,
 and then the site. Each of these restarts meets a burst, and the mixed clusters get faults too.
 
@@ -16,7 +20,7 @@ the soak continues. The exit code is then 1, and the logs and the data are kept.
     sudo apt-get install postgresql
     pip install -e . 'django>=6' 'psycopg[binary]' 'gunicorn>=26'
 
-    python benchmarks/bench_deployment.py [--minutes 60] [--rate 1] [--upgrade-from 0d47621d]
+    python benchmarks/bench_deployment.py [--minutes 60] [--rate 1] [--upgrade-from e2527789]
 """
 
 import argparse
@@ -28,7 +32,9 @@ import signal
 import sys
 import time
 from collections import defaultdict
+from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
@@ -44,7 +50,7 @@ from soaks.harness import (
     python,
 )
 from soaks.ledger import FOLDER
-from soaks.orders import Effect, Fate, Sale, fix_below, peaks
+from soaks.orders import REPORTS, Effect, Fate, Sale, fix_below, peaks
 from support.programs import POSTGRES, Postgres, free_ports, send
 
 from flowactor.extending import RunView
@@ -75,6 +81,8 @@ class Deployment(Soak):
         self.servers = [*self.machines, self.site]
         self.database = Postgres(options.postgres, FOLDER / "postgres", postgres)
         self.customers, self.repairing = asyncio.Semaphore(CUSTOMERS), asyncio.Lock()
+        self.sleeping = self.random.sample(range(options.trials), options.trials)
+        """The numbers of the trials that have not been woken, in random order."""
 
     def close(self) -> None:
         super().close()
@@ -134,6 +142,25 @@ class Deployment(Soak):
         while await self.pause(self.options.every):
             self.burst()
 
+    async def start_trials(self) -> None:
+        async def start_each(numbers: Iterator[int]) -> None:
+            for number in numbers:
+                await insist(partial(self.client.start, "Trial", number, id=f"trial-{number}"))
+
+        numbers = iter(self.sleeping)
+        await asyncio.gather(*(start_each(numbers) for _ in range(32)))
+        self.say(f"{len(self.sleeping)} trials are sleeping")
+
+    async def keep_waking_trials(self) -> None:
+        while self.sleeping and await self.pause(3):
+            number = self.sleeping.pop()
+            run = self.client.get_handle(f"trial-{number}")
+            with self.checking(run.id):
+                await insist(partial(run.signal, "subscribe", "gold", id="subscription"))
+                if (result := await insist(partial(run.result, timeout=60))) != f"{number}: gold":
+                    self.wrong(f"{run.id} has the result {result!r}")
+                self.counts["woken trials"] += 1
+
     async def repair(self, below: int) -> None:
         """Fix the bug for some orders, and retry all failed runs. The others fail again."""
         async with self.repairing:
@@ -150,7 +177,7 @@ class Deployment(Soak):
         return [run async for run in runs if not run.repair.replaced_by]
 
     async def count_failure(self, run: RunView) -> None:
-        """A task has only one attempt, so it also fails if it loses its connection."""
+        """A task without a retry policy also fails if it loses its connection."""
         handle = self.client.get_handle(run.workflow_id, run.run_id)
         error = (await insist(handle.wait)).failure.error_type
         self.counts[f"runs that failed with {error.rpartition('.')[2]}"] += 1
@@ -215,6 +242,22 @@ class Deployment(Soak):
         await self.restart(self.site, is_old=False)
         await self.check_levels(is_cluster_old=False)
 
+    async def deploy(self) -> None:
+        """Restart every server with the next release of the site, in a random order."""
+        release = self.site.release + 1
+        for server in self.random.sample(self.servers, len(self.servers)):
+            await self.restart(server, release=release)
+            self.outages.pop()  # so that it excuses neither a repeated step nor a failed task
+        with self.checking("the periodic task"):
+            await insist(self.check_reports, NotYetError)
+        self.counts["deploys"] += 1
+
+    async def kill_and_deploy(self) -> None:
+        end = time.monotonic() + 60 * self.options.minutes
+        while (left := end - time.monotonic()) > 0:
+            await self.kill_for(min(left, self.options.deploy_every))
+            await self.deploy()
+
     # -- checks -----------------------------------------------------------------------------------
 
     async def check_levels(self, *, is_cluster_old: bool) -> None:
@@ -256,6 +299,15 @@ class Deployment(Soak):
             with self.checking(f"the invoice of {sale.id}"):
                 await insist(check, NotYetError)
 
+    async def check_reports(self) -> None:
+        """The schedule has followed the deploy, and no killed attempt has left an effect."""
+        rows = await self.sql("SELECT what, run FROM shop_effect WHERE number = %s", REPORTS)
+        if len(set(rows)) < len(rows):
+            raise ValueError(f"a report has a repeated effect: {rows}")
+        if all(int(release) != self.site.release for release, _ in rows):
+            raise NotYetError(f"release {self.site.release} has written no report")
+        self.counts["reports"] = len(rows)
+
     def unfinished(self) -> list[Sale]:
         return [sale for sale in self.sales if sale.finished == math.inf]
 
@@ -265,12 +317,13 @@ class Deployment(Soak):
                 await self.check_effects(self.unfinished())
 
     async def check_drained(self) -> None:
-        """Nothing stays in the outbox, open or failed, and every order has finished."""
+        """Nothing stays in the outbox, open or failed, except for the sleeping trials."""
         for table in ("flowactor_start", "flowactor_message"):
             if rows := await self.sql(f"SELECT workflow_id, error FROM {table}"):  # noqa: S608
                 raise NotYetError(f"{table} has {len(rows)} rows: {rows[:5]}")
-        if count := await self.client.search("status=open").count():
-            raise NotYetError(f"{count} runs are open")
+        for query in ("status=open", "type=Trial status=running"):
+            if (count := await self.client.search(query).count()) != len(self.sleeping):
+                raise NotYetError(f"{count} runs have {query}, instead of {len(self.sleeping)}")
         if count := len(await self.failed()):
             await self.repair(len(self.sales))
             raise NotYetError(f"{count} runs have failed")
@@ -302,14 +355,16 @@ class Deployment(Soak):
             server.start()
         async with connected(self.peers) as self.client:
             await insist(self.check_whole, NotYetError)
+            await self.start_trials()
             async with asyncio.TaskGroup() as self.tasks:
+                self.tasks.create_task(self.keep_waking_trials())
                 for task in (self.sell(), self.watch(), self.report("postgres")):
                     self.tasks.create_task(task)
                 if self.options.upgrade_from:
                     await self.upgrade()
                 for task in (self.keep_bursting(), self.keep_repairing()):
                     self.tasks.create_task(task)
-                await self.kill_for(60 * self.options.minutes)
+                await self.kill_and_deploy()
                 self.is_over.set()
             with self.checking("the cluster at the end"):
                 await insist(self.check_drained, NotYetError)
@@ -321,6 +376,8 @@ if __name__ == "__main__":
     parser = option_parser(__doc__, rate=1)
     parser.add_argument("--burst", type=int, default=200, help="the orders in a burst")
     parser.add_argument("--every", type=float, default=300, help="seconds between bursts")
+    parser.add_argument("--trials", type=int, default=50_000, help="the sleeping runs")
+    parser.add_argument("--deploy-every", type=float, default=240, help="seconds between deploys")
     parser.add_argument("--postgres", type=Path, default=POSTGRES, help="the folder of pg_ctl")
     if (chosen := parser.parse_args()).postgres is None:
         parser.error("this needs PostgreSQL: install it, or pass --postgres")

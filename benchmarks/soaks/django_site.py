@@ -1,7 +1,9 @@
-"""The Django site of ``bench_deployment.py``, and its ``manage.py``. It also runs on 0.5.0.
+"""The Django site of ``bench_deployment.py``, and its ``manage.py``. It runs on 0.5.0 and later.
 
 Transactional steps and tasks insert an ``Effect``, and plain ones append to the ledger. No
 constraint hides a duplicate, or an effect of an order that was rolled back.
+
+Each deploy raises ``RELEASE``, which edits a schedule. The first also patches ``Trial``.
 """
 
 import os
@@ -21,7 +23,17 @@ from django.urls import path
 import flowactor as fa
 from flowactor.limits import LEVEL
 from soaks.ledger import in_ledger
-from soaks.orders import MAILS, PARCELS, RETENTION_SECONDS, TIMER_SECONDS, Fate, Stage, fixed_below
+from soaks.orders import (
+    FIRST_RELEASE,
+    MAILS,
+    PARCELS,
+    REPORTS,
+    RETENTION_SECONDS,
+    TIMER_SECONDS,
+    Fate,
+    Stage,
+    fixed_below,
+)
 
 if __name__ == "__main__":
     from soaks import django_site  # noqa: F401, PLW0406  # nodes find the tasks under this name
@@ -30,6 +42,21 @@ if __name__ == "__main__":
     sys.exit()
 
 RETENTION = fa.Retention(completed=RETENTION_SECONDS)
+RELEASE = int(os.environ["SOAK_RELEASE"])
+TASK_OPTIONS = {
+    "*.invoice": {
+        "retry": fa.RetryPolicy(maximum_interval=5),
+        "retry_on": ["django.db.OperationalError"],
+    },
+    "*.mail": {"start_to_close": 120, "expires": 3600},
+    "*.report": {
+        "schedule": {"every": 15, "args": [RELEASE]},
+        "retry": fa.RetryPolicy(maximum_interval=5),
+        "process": True,
+        "start_to_close": 5,
+    },
+}
+HAS_TASK_OPTIONS = LEVEL >= 10
 settings.configure(
     ALLOWED_HOSTS=["127.0.0.1"],
     DATABASES={
@@ -57,7 +84,11 @@ settings.configure(
         "default": {
             "BACKEND": "flowactor.ext.django.Backend",
             "QUEUES": ["default", "mails"],
-            "OPTIONS": {"concurrency": {"default": 10, "mails": MAILS}, "retention": RETENTION},
+            "OPTIONS": {
+                "concurrency": {"default": 10, "mails": MAILS},
+                "retention": RETENTION,
+                **({"tasks": TASK_OPTIONS} if HAS_TASK_OPTIONS else {}),
+            },
         }
     },
     TIME_ZONE="UTC",
@@ -139,6 +170,15 @@ def mail(number: int, stage: int) -> None:
     work(number, Stage(stage))
 
 
+@task(takes_context=True)
+@once
+def report(context, release: int) -> None:
+    """The first attempt hangs in its transaction, so only its time limit lets it succeed."""
+    write(REPORTS, str(release))
+    if context.attempt == 1:
+        time.sleep(86_400)
+
+
 @fa.step
 def validate(number: int) -> None:
     work(number, Stage.VALIDATE)
@@ -203,7 +243,24 @@ class Checkout:
         self.payments.append(part)
 
 
-app = make_app([Checkout], queues=[CHECKOUTS, CARRIER], retention=RETENTION)
+@fa.workflow
+class Trial:
+    """Sleeps for a month, unless the customer subscribes."""
+
+    plan = ""
+
+    async def run(self, number: int) -> str:
+        await fa.wait_condition(lambda: bool(self.plan), timeout=30 * 86_400)
+        if RELEASE > FIRST_RELEASE and fa.patched("grace period"):
+            await fa.sleep(TIMER_SECONDS)
+        return f"{number}: {self.plan}"
+
+    @fa.signal
+    def subscribe(self, plan: str) -> None:
+        self.plan = plan
+
+
+app = make_app([Checkout, Trial], queues=[CHECKOUTS, CARRIER], retention=RETENTION)
 
 
 # -- views, which a client may repeat if it got no answer -----------------------------------------

@@ -13,6 +13,10 @@ RETENTION_SECONDS = 600
 TIMER_SECONDS = 2
 MAILS, PARCELS = 4, 3
 """The limits of a queue of tasks, and of a queue of steps."""
+FIRST_RELEASE = 2
+"""The release of the site's own code before the first deploy."""
+REPORTS = -1
+"""The effects of the periodic task have this in place of an order's number."""
 
 
 class Fate(Enum):
