@@ -220,6 +220,7 @@ def run(  # type: ignore[misc]  # mypy compares *Ts with *Any argument by argume
         KeyMissing: the run is encrypted with a key that is not in ``keys``. The run is kept.
         StorageRefused: another call or node is using the data directory.
     """
+    # The ``OMITTED`` defaults let ``check_keywords`` see which options the caller has passed.
     named: dict[str, Any] = {"id": id, "app": app, "data": data, "keys": keys, "compress": compress}
     id, app, data, keys, compress = map(value_of, named.values())  # noqa: A001
     if _STOPS_AT_RUN.get():
@@ -271,7 +272,11 @@ def _start(request: Call, client: sync.Client, **more: Any) -> sync.WorkflowHand
 
 @contextmanager
 def _noting_interruption(journal: ScriptJournal | None) -> Iterator[None]:
-    """A script that catches Ctrl-C during a call, and then exits, has not ended normally."""
+    """Set ``is_in_call`` during a call, and leave it set after Ctrl-C or ``SystemExit``.
+
+    A script that catches Ctrl-C during a call, and then exits, has not ended normally. That is why
+    the flag is not cleared in a ``finally`` block.
+    """
     if journal is None:
         yield
         return
@@ -347,6 +352,15 @@ class _ScriptCall:
             name = f"{name.rpartition('-')[0]}-{_digest(name.encode())}"
         if name not in awaited:
             name = _claim_id(client, start, name, awaited, foreign_ids)
+        self._record_caller(client, name, command, awaited)
+        return name
+
+    def _record_caller(
+        self, client: sync.Client, name: str, command: str, awaited: list[str]
+    ) -> None:
+        """Store the context and the command line with which the run ``name`` starts. If the run is
+        being continued instead, warn if they differ from the stored ones.
+        """
         variable = client.variable(_CALLERS, dict[str, dict[str, str]])
         callers = {x: each for x, each in (variable.read().value or {}).items() if x in awaited}
         caller = {**context_of(self.request.arguments), _COMMAND: command}
@@ -363,7 +377,6 @@ class _ScriptCall:
                     for x in names
                 ),
             )
-        return name
 
     def _finish(self, client: sync.Client, start: _Start, name: str) -> FinishedCall:
         """Continue the last run with this id, or start a new one if its outcome was delivered.
@@ -380,6 +393,7 @@ class _ScriptCall:
 
     @contextmanager
     def _node(self) -> Iterator[sync.Client]:
+        """Run a temporary node, and yield its client."""
         node = sync.Node(self.app, self.config)
         with ExitStack() as stack:
             log_filter = _LogFilter()
@@ -396,6 +410,7 @@ class _ScriptCall:
                 ) from None
             yield client
             if client.variable(_AWAITED, list[str]).read().value:
+                # The node has also resumed other interrupted runs. Let their steps finish.
                 with suppress(DeadlineExceeded):
                     node.drain(_DRAIN_SECONDS)
 
@@ -419,7 +434,8 @@ def _claim_id(
 ) -> str:
     """The id of an interrupted call with the same input, or else ``name``, which is then awaited.
 
-    The same input can have other bytes, and so another hash. Only a start can tell.
+    The same input can have other bytes, and so another hash. Only a start can tell: it attaches to
+    a run with the same input, and raises ``AlreadyExists`` otherwise.
     """
     prefix = name.rpartition("-")[0]
     others = [x for x in awaited if x.rpartition("-")[0] == prefix and _is_awaited(client, x)]
@@ -449,6 +465,7 @@ def _deliver(client: sync.Client, finished: FinishedCall) -> Ended:
 
 
 def _delivered(client: sync.Client, workflow_id: str) -> sync.ClusterVariable[str]:
+    """The variable with the id of the last run that was delivered under this workflow id."""
     return client.variable(f"flowactor.run/{_digest(workflow_id.encode())}", str)
 
 
@@ -457,12 +474,17 @@ def _awaited_ids(client: sync.Client) -> list[str]:
     listed = client.variable(_AWAITED, list[str]).read().value
     if listed is not None:
         return listed
-    ids = {run.workflow_id: run.workflow_type for run in client.select(actors=False)}
-    own = (x for x, name in ids.items() if re.fullmatch(re.escape(name[:200]) + _HASH, x))
-    return [workflow_id for workflow_id in own if _is_awaited(client, workflow_id)]
+    types = {run.workflow_id: run.workflow_type for run in client.select(actors=False)}
+    default_ids = (
+        workflow_id
+        for workflow_id, name in types.items()
+        if re.fullmatch(re.escape(name[:200]) + _HASH, workflow_id)  # see ``_default_id``
+    )
+    return [workflow_id for workflow_id in default_ids if _is_awaited(client, workflow_id)]
 
 
 def _is_awaited(client: sync.Client, workflow_id: str) -> bool:
+    """True if a run has this id, and its outcome has not been delivered."""
     try:
         run_id = client.get_handle(workflow_id).describe().run_id
     except NotFound:
@@ -497,6 +519,7 @@ def _check_caller() -> None:
         raise WorkflowMisuse(
             "fa.run does not work inside a workflow: use await fa.execute_child(...)"
         )
+    # multiprocessing sets this private flag while a new child process imports the main module.
     if getattr(multiprocessing.current_process(), "_inheriting", False):
         raise WorkflowMisuse(
             "a worker process is importing this script, and must not run the workflow again: call"

@@ -133,6 +133,7 @@ class NodeRecord:
         return dict(self.labels).get(name, "")
 
     def _number(self, name: str) -> int:
+        """Return the value of a numeric label, or 0 if it is missing or not a number."""
         return int(value) if (value := self.label(name)).isdecimal() else 0
 
 
@@ -235,8 +236,8 @@ class Topology:
 
     @property
     def common_level(self) -> int:
-        """The highest level that all present nodes have announced. ``feature_level`` is the highest
-        value that this had at any announcement.
+        """The highest level that all present nodes have announced. Unlike this value,
+        ``feature_level`` never falls: it is the highest common level at any announcement so far.
         """
         return min(node.feature_level for node in self.nodes.values() if not node.state.is_gone)
 
@@ -327,9 +328,10 @@ class Topology:
         removal may not have been reported yet.
         """
         report = self.reports.get(group.id)
-        known = 1 if report is None else report.version
-        inside = self.actual_members(group).members.union(group.members)
-        return node in inside or (node in group.dismissed and known < group.version)
+        if node in self.actual_members(group).members.union(group.members):
+            return True
+        reported_version = 1 if report is None else report.version  # groups begin at version 1
+        return node in group.dismissed and reported_version < group.version
 
     def has_ended(self, group: GroupId) -> bool:
         """Return True if the group existed and has ended. False for a future group, which a node

@@ -165,11 +165,12 @@ def rows_of(topology: Topology, clock_ns: int) -> Iterator[Row]:
 
 def read_clock_ns(rows: RowReader) -> int:
     """Return the log time in the rows."""
-    clock_ns: int = _read_meta(rows)[1]
+    _schema, clock_ns, *_ = _read_meta(rows)
     return clock_ns
 
 
 def _read_meta(rows: RowReader) -> Sequence[int]:
+    """Return the values of the ``meta`` row, or their initial values if nothing is stored yet."""
     meta = rows.get("meta", META_KEY) or (SCHEMA_VERSION, 0, 0, 0, 0, 0, 1)
     if meta[0] != SCHEMA_VERSION:
         raise StorageRefused(
@@ -219,13 +220,15 @@ def _slot_ranges(topology: Topology) -> Iterator[tuple[int, int, GroupId, int]]:
     """
     first = 0
     for version, same_version in groupby(topology.slot_versions):
-        for owner, equal in groupby(topology.slots[first : first + len(list(same_version))]):
-            last = first + len(list(equal)) - 1
+        end = first + len(list(same_version))
+        for owner, same_owner in groupby(topology.slots[first:end]):
+            last = first + len(list(same_owner)) - 1
             yield first, last, owner, version
             first = last + 1
 
 
 def _read_settings(rows: RowReader) -> Settings:
+    """Read the settings. All are stored as integers, so each gets the type of its default."""
     stored = dict(rows.scan("settings"))
     known = Settings()
     kinds = {field.name: type(getattr(known, field.name)) for field in attrs.fields(Settings)}

@@ -29,7 +29,7 @@ def tolerance_of(topology: Topology) -> Tolerance:
     present = [node for node in topology.nodes.values() if not node.state.is_gone]
     zones = {topology.zone_of(node.id) for node in present}
     needed = {zone for voters in electorates for zone in needed_zones(topology, voters)}
-    needed |= zones & {""}  # these machines may be in any zone
+    needed |= zones & {""}  # machines that have not named a zone may be in any zone
     return Tolerance(
         len({node.machine for node in present}),
         min((tolerated(topology, voters) for voters in electorates), default=0),
@@ -48,13 +48,14 @@ def _electorates(topology: Topology) -> Iterator[tuple[NodeId, ...]]:
 
 def tolerated(topology: Topology, voters: Collection[NodeId]) -> int:
     """Return how many machines these voters can lose without losing their majority."""
-    there = _present(topology, voters)
-    votes = Counter(topology.nodes[node].machine for node in there)
-    left = len(there)
+    present = _present(topology, voters)
+    votes = Counter(topology.nodes[node].machine for node in present)
+    votes_left = len(present)
     lost = 0
+    # In the worst case, the machines with the most votes fail first.
     for _, count in votes.most_common():
-        left -= count
-        if 2 * left <= len(voters):
+        votes_left -= count
+        if 2 * votes_left <= len(voters):
             break
         lost += 1
     return lost
@@ -97,9 +98,13 @@ def wanted_failures(topology: Topology) -> int:
         return settings.failures
     usual = usual_failures(len(machines))
     if settings.has_own_target:
+        # An operator has set the size of groups, which implies how many failures they survive.
         return max(0, (min(settings.group_size_target, len(machines)) - 1) // 2)
     is_lopsided = has_zones(machines.values()) and not zone_limit(machines.values(), 2 * usual + 1)
-    return min(usual, max(1, planned_failures(topology))) if is_lopsided else usual
+    if is_lopsided:
+        # Do not grow the groups further, but keep the tolerance that they already have.
+        return min(usual, max(1, planned_failures(topology)))
+    return usual
 
 
 def planned_failures(topology: Topology) -> int:
@@ -119,8 +124,11 @@ def replicas_of(topology: Topology) -> int:
     size = 2 * wanted_failures(topology) + 1
     if settings.failures == AUTOMATIC:
         size = settings.group_size_target if settings.has_own_target else max(size, 3)
-    is_even = machines > 2 and machines % 2 == 0
-    return size if size <= machines else machines - is_even
+    if size <= machines:
+        return size
+    if machines > 2 and machines % 2 == 0:
+        return machines - 1  # four voters survive no more failures than three
+    return machines
 
 
 def has_zones(zones: Iterable[str]) -> bool:
@@ -145,11 +153,13 @@ def plans_by_machines(topology: Topology) -> bool:
     """
     settings = topology.settings
     nodes = topology.nodes.values()
-    if topology.feature_level < MACHINES or not settings.has_own_sizes:
-        return topology.feature_level >= MACHINES
-    of_target = (settings.group_size_target - 1) // 2
+    if topology.feature_level < MACHINES:
+        return False
+    if not settings.has_own_sizes:
+        return True
+    failures_at_target_size = (settings.group_size_target - 1) // 2
     return (
-        settings.failures not in {AUTOMATIC, of_target}
-        or wanted_failures(topology) > of_target
+        settings.failures not in {AUTOMATIC, failures_at_target_size}
+        or wanted_failures(topology) > failures_at_target_size
         or any(node.core or node.zone for node in nodes if not node.state.is_gone)
     )

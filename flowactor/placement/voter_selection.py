@@ -33,7 +33,9 @@ def choose_voters(topology: Topology) -> frozenset[NodeId]:
     able = [node for node in members if node.pin is not Pin.LEARNER] or members
     count = min(len(able), max(settings.management_voters_max, 2 * settings.failures + 1))
     pinned = sum(node.pin is Pin.VOTER for node in able)
-    count = max(count - (count % 2 == 0), pinned, 0)
+    if count % 2 == 0:
+        count -= 1  # four voters survive no more failures than three
+    count = max(count, pinned, 0)
     able.sort(
         key=lambda node: (
             node.pin is not Pin.VOTER,
@@ -45,6 +47,7 @@ def choose_voters(topology: Topology) -> frozenset[NodeId]:
     )
     zones = [node.zone for node in able if node.liveness is not Liveness.DEAD]
     if topology.feature_level >= MACHINES and has_zones(zones):
+        # Accept fewer voters if that lets the group survive the loss of any zone.
         least = max(pinned, min(count, replicas_of(topology)))
         for size in range(count, least - 1, -2):
             if limit := zone_limit(zones, size):
@@ -101,23 +104,28 @@ def next_membership(
     """
     if not desired.voters:
         return None
-    for node in sorted((desired.members - actual.members) & reachable):
-        return _sorted(actual.voters, (*actual.learners, node))
+    if newcomers := (desired.members - actual.members) & reachable:
+        return _sorted(actual.voters, (*actual.learners, min(newcomers)))
+    # Promote the learners that are waiting for a vote.
     waiting = sorted(set(actual.learners) & set(desired.voters) & reachable)
-    swaps = topology is not None and topology.feature_level >= MACHINES
-    if swaps and topology is not None:
+    swaps_voters = topology is not None and topology.feature_level >= MACHINES
+    if swaps_voters and topology is not None:
         voters = next_voters(topology, desired, actual, caught_up.intersection(waiting))
         if voters != actual.voters and _has_quorum(voters, reachable):
             demoted = set(actual.voters).intersection(desired.learners)
             return _sorted(voters, demoted.union(actual.learners).difference(voters))
-    for node in () if swaps else waiting:
-        grown = (*actual.voters, node)
-        if node in caught_up and _has_quorum(grown, reachable):
-            return _sorted(grown, _without(actual.learners, node))
+    else:
+        for node in waiting:
+            grown = (*actual.voters, node)
+            if node in caught_up and _has_quorum(grown, reachable):
+                return _sorted(grown, _without(actual.learners, node))
+    # Remove a learner that is no longer wanted.
     for node in sorted(set(actual.learners) - desired.members):
         if not patient or node in caught_up or node not in reachable:
             return _sorted(actual.voters, _without(actual.learners, node))
-    return None if waiting or swaps else _shrink(desired, actual, reachable)
+    if waiting or swaps_voters:
+        return None  # surplus voters leave after the promotions, or as part of a swap
+    return _shrink(desired, actual, reachable)
 
 
 def next_voters(
@@ -135,9 +143,12 @@ def next_voters(
     is_hopeless = all(node.liveness is Liveness.DEAD for node in missing)
     states = [topology.nodes[node].state for node in actual.voters if node in topology.nodes]
     lost = sum(each.is_gone or (is_hopeless and each is NodeState.LEAVING) for each in states)
+    # Wait for more successors rather than shrink the group. Lost voters need no successor yet.
     if len(voters) < min(len(actual.voters) - lost, len(desired.voters)):
         return actual.voters
     if missing and not lost and needed_zones(topology, voters):
+        # After this partial swap, losing one zone would stop the group. Accept that only if the
+        # group already depends on a zone.
         was_safe = not needed_zones(topology, actual.voters)
         return actual.voters if was_safe else voters
     return voters

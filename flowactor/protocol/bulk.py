@@ -26,7 +26,7 @@ from flowactor.security import Role
 
 BULK_TYPE: Final = "flowactor.Bulk"
 BULK_SESSION: Final = "bulk "
-"""With the run id of an operation, the session of its requests."""
+"""A bulk operation sends its requests in a session named by this prefix and its run id."""
 _ACTIONS: Final = ("fork", "signal", "update", *(control.command for control in CONTROLS))
 _DECISIONS: Final = (ReuseCall.command, RerunCall.command)
 _OPTIONS: Final = (
@@ -92,12 +92,15 @@ class StartBulk:
 
 
 def reached_by(criteria: Criteria, action: str) -> Criteria:
-    """Unless the criteria name statuses, narrow them to those that the action is for."""
-    statuses = [each for each in RunStatus if each.is_open != (action in ("fork", "delete"))]
+    """Narrow the criteria to the runs that the action applies to. Explicit statuses are kept."""
     if action == "fork":
         statuses = [RunStatus.FAILED]  # others have ended as somebody wanted
-    if action in _DECISIONS:
-        statuses = [RunStatus.PARKED]
+    elif action == "delete":
+        statuses = [each for each in RunStatus if not each.is_open]
+    elif action in _DECISIONS:
+        statuses = [RunStatus.PARKED]  # a retry is parked while it waits for a decision
+    else:
+        statuses = [each for each in RunStatus if each.is_open]
     if action in (RedeliverMessages.command, DiscardMessages.command):
         criteria = evolve(criteria, failing=True)  # this includes deleted actors
     return evolve(criteria, statuses=criteria.statuses or tuple(each.value for each in statuses))

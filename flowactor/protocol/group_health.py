@@ -18,7 +18,7 @@ class GroupHealth:
         removed: voters that were removed from the cluster and will never return.
         silent: voters that do not answer.
         blocked: voters that answer, but cannot write to their disks.
-        stalled_seconds: see ``GroupView``.
+        stalled_seconds: how long the group has been unable to commit, or 0 (see ``GroupView``).
     """
 
     group: int
@@ -32,7 +32,8 @@ class GroupHealth:
     def spare(self) -> int:
         """How many more voters may fail. Negative if the majority is lost."""
         majority = len(self.voters) // 2 + 1
-        return len(self.voters) - len((*self.removed, *self.silent, *self.blocked)) - majority
+        unavailable = len(self.removed) + len(self.silent) + len(self.blocked)
+        return len(self.voters) - unavailable - majority
 
     @property
     def has_majority(self) -> bool:
@@ -99,18 +100,18 @@ def health_of_groups(view: ClusterView) -> dict[int, GroupHealth]:
     return {
         group: GroupHealth(
             group,
-            chosen,
-            tuple(node for node in chosen if node not in known),
-            tuple(node for node in chosen if node in silent),
-            tuple(node for node in chosen if node in blocked),
-            stalls.get(group, 0),
+            voters=chosen,
+            removed=tuple(node for node in chosen if node not in known),
+            silent=tuple(node for node in chosen if node in silent),
+            blocked=tuple(node for node in chosen if node in blocked),
+            stalled_seconds=stalls.get(group, 0),
         )
         for group, chosen in sorted(voters.items())
     }
 
 
 def is_silent(view: NodeView) -> bool:
-    """True if neither the contacted node nor the leader of the management group can reach it."""
+    """True if the contacted node or the leader of the management group cannot reach this node."""
     return not view.reachable or view.liveness not in {"", Liveness.ALIVE.value}
 
 

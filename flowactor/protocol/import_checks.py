@@ -51,13 +51,15 @@ def check_piece(piece: ImportRun, level: int) -> None:
 
 def _fits(piece: ImportRun, number: int, fact: HistoryRecord) -> bool:
     """True if this record is allowed as row ``number`` of the imported history."""
+    # The first row must be ``Opened``, and no other row may be.
     if isinstance(fact, Opened) != (number == 1):
         return False
     match fact:
         case Opened():
-            own = (piece.workflow_id, piece.workflow_type, piece.version)
-            return (fact.workflow_id, fact.workflow_type, fact.version) == own
+            expected = (piece.workflow_id, piece.workflow_type, piece.version)
+            return (fact.workflow_id, fact.workflow_type, fact.version) == expected
         case Closed():
+            # It must end the piece, and the piece must carry the outcome that its status implies.
             return (
                 number == piece.after + len(piece.rows)
                 and not fact.status.is_open

@@ -58,6 +58,7 @@ _Serve = Callable[[Request], Awaitable[Answer]]
 T = TypeVar("T")
 
 _HIDDEN_OF_START: Final = ("scheduled", "identity", "generation")
+"""The fields of ``RunStarted`` that an old client may not have seen."""
 
 
 async def serve_old_client(serve: _Serve, request: Request) -> Answer:
@@ -95,6 +96,7 @@ def without_logs(record: T) -> T:
 
 
 def _readable(data: bytes) -> bytes:
+    """Convert a payload to the encoding that clients below level 6 can decode."""
     return without_short_models(without_descriptions(data))
 
 
@@ -158,7 +160,9 @@ async def _whole_rows(serve: _Serve, request: Request, asked: ExportHistory) -> 
         if not isinstance(part, HistoryPart) or not part.pieces:
             return part
         pieces = (begun + part.pieces[0], *part.pieces[1:])
-        if whole := pieces[: len(pieces) - bool(part.next_offset)]:
+        # A ``next_offset`` means that the last piece is only the beginning of a row.
+        whole = pieces[:-1] if part.next_offset else pieces
+        if whole:
             return evolve(part, pieces=whole, next_offset=0)
         begun = pieces[0]
         asked = evolve(asked, run_id=part.run_id, offset=part.next_offset)
@@ -204,7 +208,11 @@ def _command(command: Command) -> Command:
 
 
 async def _fork(serve: _Serve, request: Request, fork: ForkRun) -> Answer:
-    """Restore what was missing in the history that the client has read."""
+    """Serve an old client's fork request, after restoring the fields that it could not see.
+
+    The original run's history supplies the hidden fields of the start event. From level
+    ``STABLE_KEYS`` on, it also supplies the prefixes of the steps' idempotency keys.
+    """
     first = None if fork.malformed() else fork.plan.events[0]
     if not isinstance(first, RunStarted) or first.level < SCHEDULED_TIMES:
         return await serve(request)
@@ -212,6 +220,7 @@ async def _fork(serve: _Serve, request: Request, fork: ForkRun) -> Answer:
     origin = fork.plan.origin
     asked = ExportHistory(origin.workflow_id, origin.run_id, after=1, offset=0, opened=True)
     prefixes: dict[StepKey, RunId] = {}
+    # If the original run is itself a fork, the steps that it resumed keep their older prefixes.
     inherited: dict[StepKey, RunId] = {}
     with suppress(NotFound):  # a repeated request may find its origin deleted
         while True:
@@ -221,14 +230,18 @@ async def _fork(serve: _Serve, request: Request, fork: ForkRun) -> Answer:
             if not isinstance(part, HistoryPart) or not part.pieces:
                 break
             for row in map(records.decode, part.pieces):
-                if isinstance(row, Arrived) and isinstance(recorded := row.event, RunStarted):
-                    known = {name: getattr(recorded, name) for name in _HIDDEN_OF_START}
-                    plan = _with_start(plan, evolve(first, **known))
-                elif isinstance(row, Arrived) and isinstance(earlier := row.event, Forked):
-                    inherited = dict(earlier.resumed) if earlier.run_id == origin.run_id else {}
-                for call in row.commands if isinstance(row, Advance) else ():
-                    if isinstance(call, ScheduleStep):
-                        prefixes[call.step] = key_prefix_of(origin.run_id, first.level, call)
+                match row:
+                    case Arrived(event=RunStarted() as recorded):
+                        hidden = {name: getattr(recorded, name) for name in _HIDDEN_OF_START}
+                        plan = _with_start(plan, evolve(first, **hidden))
+                    case Arrived(event=Forked() as earlier):
+                        inherited = dict(earlier.resumed) if earlier.run_id == origin.run_id else {}
+                    case Advance(commands=commands):
+                        for call in (each for each in commands if isinstance(each, ScheduleStep)):
+                            prefixes[call.step] = key_prefix_of(origin.run_id, first.level, call)
+                    case _:
+                        pass
+            # Below ``STABLE_KEYS``, only the start event is needed, which is on the first page.
             if part.next_after >= part.rows or first.level < STABLE_KEYS:
                 break
             asked = evolve(asked, after=part.next_after)
@@ -252,6 +265,9 @@ def _with_prefixes(plan: ForkPlan, prefixes: dict[StepKey, RunId]) -> ForkPlan:
 
 
 def _with_start(plan: ForkPlan, started: RunStarted) -> ForkPlan:
+    """Replace the start event. It is in the first activation that the fork keeps, or in the inbox
+    if the fork keeps none.
+    """
     if not plan.kept:
         return evolve(plan, inbox=(started, *plan.inbox[1:]))
     first, *rest = plan.kept

@@ -148,6 +148,7 @@ def problems_of_keys(view: KeysView) -> Iterator[Problem]:
 
 
 def _differences(nodes: Sequence[NodeKeys]) -> Iterator[Problem]:
+    """Compare the key files of nodes: their origin, each key's fingerprint, and the key in use."""
     if found := _disagreement((each.family, each.node) for each in nodes):
         summary = f"the key files of the nodes were created separately ({found})"
         advice = (
@@ -253,7 +254,10 @@ def _of_outboxes(view: ClusterView) -> Iterator[Problem]:
 
 
 def _of_groups(view: ClusterView) -> Iterator[Problem]:
-    """A cluster of a single machine is not meant to survive a failure, so that is not a problem."""
+    """Yield a problem for each group that cannot commit, or that one more failure would stop.
+
+    A cluster of a single machine is not meant to survive a failure, so its groups are not at risk.
+    """
     for health in health_of_groups(view).values():
         name = str(health.group)
         if health.has_lost_majority:
@@ -266,7 +270,7 @@ def _of_groups(view: ClusterView) -> Iterator[Problem]:
 
 
 def _of_zones(view: ClusterView) -> Iterator[Problem]:
-    """A cluster in a single zone is not meant to survive its loss."""
+    """Yield a problem for each zone that the cluster depends on, unless it has only one zone."""
     known = view.tolerance
     if known is None or len(known.zones) < 2 or not known.expects_replicas:
         return
@@ -355,6 +359,7 @@ def _repair(health: GroupHealth, view: ClusterView) -> str:
     if down := sorted(machines - running):
         steps.append(f"Start or reconnect {named(down)}.")
     if health.stalled_seconds and health.spare >= 0:
+        # A majority of the voters is available, and yet the group does not commit.
         steps.append("Check that the voters can reach each other, and are not overloaded.")
     if down and health.has_majority:
         steps.append(
@@ -376,6 +381,7 @@ def _combined(view: ClusterView) -> list[Finding]:
 
 
 def _problem(found: Finding) -> Problem:
+    """Describe a finding. Its ``detail`` is a piece of text whose meaning depends on the cause."""
     name = found.name
     count = found.count
     detail = found.detail

@@ -190,7 +190,8 @@ def _joined_task(parts: Sequence[TaskStatistics]) -> TaskStatistics:
 def _joined_errors(found: Iterable[ErrorCount]) -> tuple[ErrorCount, ...]:
     errors: dict[tuple[str, str], ErrorCount] = {}
     for error in found:
-        known = errors.get(key := (error.workflow_type, error.error_type))
+        key = error.workflow_type, error.error_type
+        known = errors.get(key)
         errors[key] = error if known is None else _joined_error(known, error)
     return tuple(sorted((errors[key] for key in sorted(errors)), key=lambda error: -error.count))
 
@@ -203,7 +204,11 @@ def _joined_error(first: ErrorCount, second: ErrorCount) -> ErrorCount:
 
 
 def _joined_type(parts: Sequence[TypeStatistics]) -> TypeStatistics:
-    """If a part has left out older runs, only as many runs as it names are surely the newest."""
+    """Add up the statistics of one workflow type.
+
+    If a part lists only its newest n runs, the combined list is also cut to n. Beyond that, it
+    might lack runs that the part has left out.
+    """
     cut_off = (len(part.recent) for part in parts if len(part.recent) < part.completed)
     recent = sorted((run for part in parts for run in part.recent), reverse=True)
     return TypeStatistics(

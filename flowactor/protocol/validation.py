@@ -193,7 +193,8 @@ def check_limits(request: Request) -> None:
     for holder, fields in ((request, _REQUEST_FIELDS), (request.body, _fields(cls))):
         for name, kind in fields:
             value = getattr(holder, name)
-            if value or (value is not None and type(value) is not kind):  # most are empty
+            # Most fields are empty. An empty value needs a check only if it has another type.
+            if value or (value is not None and type(value) is not kind):
                 _check(name, value, kind)
 
 
@@ -205,6 +206,7 @@ def _fields(cls: type) -> tuple[tuple[str, type], ...]:
 
 
 def _plain(hint: Any) -> type:
+    """Reduce a hint to a class, by removing ``| None``, a ``NewType`` or type arguments."""
     if typing.get_origin(hint) in (types.UnionType, typing.Union):
         (hint,) = (member for member in typing.get_args(hint) if member is not type(None))
     plain: type = getattr(hint, "__supertype__", None) or typing.get_origin(hint) or hint
@@ -215,8 +217,8 @@ def _check(name: str, value: Any, kind: type) -> None:
     """Check the type and size of one field, including the records inside it."""
     if value is None:
         return
-    is_exact = type(value) is kind
-    if is_exact and (  # most values are within the smallest limit of their type
+    # A fast path: most values are within the smallest limit of their type.
+    if type(value) is kind and (
         (kind is str and len(value) <= NAME_BYTES_MAX and value.isascii())
         or (kind is int and 0 <= value <= REQUEST_NUMBER_MAX)
         or (kind is bytes and len(value) <= PAYLOAD_BYTES_MAX)
@@ -232,7 +234,8 @@ def _check(name: str, value: Any, kind: type) -> None:
             raise InvalidInput(f"{name} has {size} bytes, but the limit is {limit}{advice}")
     elif isinstance(value, bytes):
         # The result of an imported run may be sealed, which adds some bytes.
-        if (plain_size(value) if name == "result" else len(value)) > PAYLOAD_BYTES_MAX:
+        size = plain_size(value) if name == "result" else len(value)
+        if size > PAYLOAD_BYTES_MAX:
             raise InvalidInput(
                 f"{name}: {len(value)} bytes are more than the {PAYLOAD_BYTES_MAX} allowed"
                 + blob_advice()
@@ -247,7 +250,7 @@ def _check(name: str, value: Any, kind: type) -> None:
     elif isinstance(value, tuple | StartRun | RunDetails | ForkedFrom):
         items = value if isinstance(value, tuple) else (value,)
         for text in filter(lambda item: isinstance(item, str), items):
-            _utf8_bytes(name, text)
+            _utf8_bytes(name, text)  # raises if the string cannot be encoded
         for item in filter(lambda item: attrs.has(type(item)), items):
             cls: type = type(item)
             for inner, inner_kind in _fields(cls):
@@ -278,6 +281,7 @@ def check_request_class(cls: type) -> None:
 
 
 def _check_nested(name: str, plain: tuple[Any, ...], depth: int = 1) -> None:
+    """Limit the depth and the integers of a record that ``to_plain`` has turned into tuples."""
     if depth > _NESTING_MAX:
         raise InvalidInput(f"{name} is nested more than {_NESTING_MAX} levels deep")
     for item in plain:
@@ -309,6 +313,8 @@ def check_copied_filing(filing: Filing | None) -> None:
     may each have given it attributes.
     """
     filing = filing or Filing()
+    # Together they may exceed the limit for one source, so check them in parts. Without attributes,
+    # one pass still checks the other fields.
     for first in range(0, len(filing.attributes) or 1, ATTRIBUTES_MAX):
         part = filing.attributes[first : first + ATTRIBUTES_MAX]
         check_filing(attrs.evolve(filing, attributes=part))
@@ -403,6 +409,7 @@ def query_error(name: str, error: BaseException) -> FlowactorError:
     """The error to report for a failed query. Errors of flowactor travel as they are; any other is
     a failure of the user's code.
     """
+    # Only the name of the class is sent, so the client must be able to rebuild the class from it.
     if isinstance(error, FlowactorError) and type(by_code(type(error).__name__, "")) is type(error):
         return error
     return QueryFailed(f"query {name}: {_text_of(error)}")
@@ -492,8 +499,8 @@ async def respond(
     wrap: Callable[[Response], object] = lambda response: response,
 ) -> bytes:
     """Answer a request and return the encoded response, wrapped by ``wrap``. If the answer is too
-    large for a message, the response is a refusal. So it is after an unexpected exception, which
-    must not affect other requests.
+    large for a message, the response is a refusal. An unexpected exception also becomes a refusal,
+    so that it does not affect other requests.
     """
     try:
         data = encode(wrap(Response(request.number, await serve(request))))

@@ -45,12 +45,14 @@ def change(state: RaftState, event: ChangeConfiguration) -> None:
         state.effects.refused.append((event.token, RefusalReason.CHANGE_PENDING))
     elif not _is_refused(state, event):
         assert isinstance(role, Leader)
-        role.round += bool(_promoted(state, event.wanted))
+        if _promoted(state, event.wanted):
+            role.round += 1
         # ``settle`` begins the change once the new voters have confirmed their logs in this round.
         role.change = event, role.round
 
 
 def _is_refused(state: RaftState, event: ChangeConfiguration) -> bool:
+    """Emit a refusal and return True if the change may not begin now."""
     reason = _objection(state, event.wanted)
     if reason is not None:
         state.effects.refused.append((event.token, reason))
@@ -118,6 +120,7 @@ def has_caught_up(state: RaftState, role: Leader, node: NodeId) -> bool:
 
 
 def _configure(state: RaftState, role: Leader, configuration: Configuration) -> None:
+    """Append a configuration, which takes effect at once, and start replicating to new members."""
     entry = configuration_entry(state.term, state.log.last_index + 1, configuration)
     before = state.membership.peers
     append(state, role, [entry])

@@ -104,9 +104,10 @@ class Raft:
         )
         membership.committed(self._state.commit)
         self._state.restart_election_clock()
-        self._status: Status | None = None
+        self._status: Status | None = None  # caches ``status()`` until the next step
         self._landmarks = self._find_landmarks()  # as of the end of the last step
-        self._excused: dict[NodeId, int] = {}  # ``Receiving`` events since an append or its reply
+        # For each peer, how many ``Receiving`` events came since its last append or append reply.
+        self._excused: dict[NodeId, int] = {}
 
     def step(self, events: Iterable[RaftEvent]) -> Effects:
         """Handle all events since the last step, in order, and return the resulting effects.
@@ -144,6 +145,7 @@ class Raft:
         elif isinstance(event, Propose):
             replication.propose(state, event)
         elif isinstance(event, WritePersisted):
+            # If this write makes a new term or vote durable, measure how slow the disk was.
             had_term = state.term_is_durable
             took_ticks = 0 if had_term else state.durable.waiting_ticks(state.ticks)
             state.durable.persisted(event.number)
@@ -241,6 +243,7 @@ class Raft:
             if role.transfer is not None:
                 handover.leave_if_removed(state, role)
         self._emit_committed()
+        # Drop emitted entries from memory. Without peers, no follower will ask for them.
         if log.bytes > state.config.cache_bytes_max:
             log.shrink(state.config.cache_bytes_max * 3 // 4, state.emitted)
         elif log.bytes > LOG_CACHE_ALONE_BYTES_MAX and not state.membership.peers:

@@ -1,4 +1,10 @@
-"""The durable part of this node's Raft state, and the writes in flight."""
+"""The durable part of this node's Raft state, and the writes in flight.
+
+The *hard state* is the term, the vote and the commit index. ``flush`` hands out a numbered write,
+and ``persisted`` reports that it is on disk. For example, write 7 carries the entries up to 10.
+Before it completes, a new leader replaces the entries from 9 on. ``persisted(7)`` then raises
+``index`` only to 8, because entries 9 and 10 on disk are no longer the entries in memory.
+"""
 
 from collections import deque
 
@@ -71,6 +77,7 @@ class Durability:
         self.submitted_index = snapshot.index
 
     def _vouch_up_to(self, index: int) -> None:
+        """Count no entry after ``index`` as durable, even when the writes in flight complete."""
         self.index = min(self.index, index)
         for write in self.pending:
             write.last_index = min(write.last_index, index)
@@ -83,14 +90,15 @@ class Durability:
         A new commit index alone causes no write.
         """
         submitted = self.submitted
-        entries = log.last_index > self.submitted_index
-        changed = entries or self.truncate_from or self.snapshot is not None
-        if not changed and submitted.term == term and submitted.vote == vote:
+        has_entries = log.last_index > self.submitted_index
+        log_changed = has_entries or self.truncate_from or self.snapshot is not None
+        term_or_vote_changed = submitted.term != term or submitted.vote != vote
+        if not log_changed and not term_or_vote_changed:
             return None
-        new = tuple(log.between(self.submitted_index + 1, log.last_index)) if entries else ()
+        new = tuple(log.between(self.submitted_index + 1, log.last_index)) if has_entries else ()
         hard_state = None
-        is_due = submitted.commit != commit and self._includes_commit(tick, new)
-        if is_due or submitted.term != term or submitted.vote != vote:
+        is_commit_due = submitted.commit != commit and self._includes_commit(tick, new)
+        if is_commit_due or term_or_vote_changed:
             hard_state = self.submitted = HardState(term, vote, commit)
             self.submitted_tick = tick
         self.number += 1
@@ -102,8 +110,11 @@ class Durability:
         return write
 
     def _includes_commit(self, tick: int, entries: tuple[Entry, ...]) -> bool:
-        """The commit index is a hint for restarts, and one more page to sync. So it goes with one
-        write in each tick, and with a configuration, as it tells that the one before is committed.
+        """True if the next write should also store the commit index.
+
+        The index is only a hint for restarts, and costs one more page to sync, so it is written
+        once per tick. It also goes with a snapshot, and with a configuration entry, where it shows
+        that the previous configuration is committed.
         """
         if tick != self.submitted_tick or self.snapshot is not None:
             return True

@@ -55,8 +55,8 @@ def tick(state: RaftState) -> None:
 
 
 def _may_campaign(state: RaftState) -> bool:
-    writes = state.term_is_durable and not state.disk_stalled
-    return writes and state.membership.may_campaign and state.has_recovered
+    is_disk_ready = state.term_is_durable and not state.disk_stalled
+    return is_disk_ready and state.membership.may_campaign and state.has_recovered
 
 
 def _start_pre_vote(state: RaftState) -> None:
@@ -143,8 +143,9 @@ def on_vote(state: RaftState, sender: NodeId, vote: Vote) -> None:
         if state.in_lease and not vote.transfer:
             return  # rule disruptive_server_ignored: no answer, no new term
         state.adopt(vote.term)
-    free = state.vote == sender or (state.vote == NOBODY and state.leader == NOBODY)
-    granted = vote.term == state.term and free and _is_up_to_date(state, vote)
+    # A repeated request may get the vote again. A new vote is pointless once the term has a leader.
+    may_vote = state.vote == sender or (state.vote == NOBODY and state.leader == NOBODY)
+    granted = vote.term == state.term and may_vote and _is_up_to_date(state, vote)
     if granted:
         state.vote = sender
         state.restart_election_clock()
@@ -153,11 +154,13 @@ def on_vote(state: RaftState, sender: NodeId, vote: Vote) -> None:
 
 def _on_pre_vote(state: RaftState, sender: NodeId, vote: Vote) -> None:
     """Answer how this node would vote, without any change here (rule *prevote_carries_term*)."""
-    free = state.term_is_durable and not state.in_lease
-    if vote.term > state.term and free and _is_up_to_date(state, vote):
+    may_vote = state.term_is_durable and not state.in_lease
+    if vote.term > state.term and may_vote and _is_up_to_date(state, vote):
         state.send(sender, VoteReply(vote.term, granted=True, pre=True))
         return
     state.send(sender, VoteReply(state.term, granted=False, pre=True))
+    # A pre-vote proposes its sender's term plus one. A sender in a later term than this leader must
+    # get no appends, because its answer would depose the leader.
     if isinstance(state.role, Leader) and vote.term <= state.term + 1:
         replication.inform_removed_node(state, state.role, sender)
 

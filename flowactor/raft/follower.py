@@ -26,7 +26,9 @@ def on_append(state: RaftState, sender: NodeId, append: Append) -> None:
         state.quiet = False
         role.refusal = _refusal(state, append)
         return
-    role.answer_due |= not _append_new(state, append.entries)
+    will_write = _append_new(state, append.entries)
+    if not will_write:
+        role.answer_due = True  # otherwise the completed write triggers the answer
     matched = append.previous_index + len(append.entries)
     if matched > role.matched:
         role.matched = matched
@@ -78,15 +80,15 @@ def _follow_sender(state: RaftState, sender: NodeId, message: Append | InstallSn
 
 
 def _matches(state: RaftState, append: Append) -> bool:
-    """True if the log has the entry before the new ones. Below the window everything is committed,
-    and so part of every later leader's log (rule *truncate_only_on_conflict*).
+    """True if the log has the entry before the new ones. Entries that are no longer in memory are
+    committed, and so part of every later leader's log (rule *truncate_only_on_conflict*).
     """
     index = append.previous_index
     log = state.log
     if index > log.last_index:
         return False
     matches = index < log.previous_index or log.term_at(index) == append.previous_term
-    if not (matches or index > state.commit):
+    if not matches and index <= state.commit:
         raise AssertionError(f"the leader of term {append.term} lacks entry {index}")
     return matches
 
@@ -132,6 +134,7 @@ def answer(state: RaftState, role: Follower) -> None:
         state.send(state.leader, role.refusal)
         role.refusal = None
     index = role.matched if role.matched < state.durable.index else state.durable.index
+    # ``synced`` means that a write has completed, and ``acked`` is the index of the last answer.
     if role.answer_due or (role.synced and index > role.acked):
         state.send(
             state.leader, AppendReply(state.term, True, index, role.round, quiet=state.quiet)

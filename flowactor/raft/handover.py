@@ -45,7 +45,10 @@ def _best_target(state: RaftState, role: Leader) -> NodeId:
         for peer, progress in role.peers.items()
         if state.membership.current.votes(peer)
     ]
-    return min(ranks)[2] if ranks else NOBODY
+    if not ranks:
+        return NOBODY
+    _, _, best = min(ranks)
+    return best
 
 
 def tick(state: RaftState, role: Leader) -> None:

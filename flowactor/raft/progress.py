@@ -103,15 +103,16 @@ class FollowerProgress:
 
         A probe stays unanswered if the answer confirms less than the position it asked about.
         """
-        news = index > self.match_index
+        has_advanced = index > self.match_index
         if index >= self.match_index and round_ > self.round_matched:
             self.round_matched = round_
-        if news:
+        if has_advanced:
             self.match_index = index
             while self.inflight and self.inflight[0][0] <= index:
-                self.inflight_bytes -= self.inflight.popleft()[1]
-        probed = self.mode is ReplicationMode.PROBE and index >= self.next_index - 1
-        if self.mode is not ReplicationMode.REPLICATE and (news or probed):
+                _, size = self.inflight.popleft()
+                self.inflight_bytes -= size
+        answers_probe = self.mode is ReplicationMode.PROBE and index >= self.next_index - 1
+        if self.mode is not ReplicationMode.REPLICATE and (has_advanced or answers_probe):
             self.mode = ReplicationMode.REPLICATE
             self.probe_sent = False
             self.next_index = self.match_index + 1
@@ -135,6 +136,7 @@ class FollowerProgress:
         )
         if stale or self.mode is ReplicationMode.SNAPSHOT:
             return
+        # Continue after the hint, but go back at least one entry, and never into confirmed entries.
         self._probe_from(max(self.match_index + 1, min(at, hint + 1)))
 
     def await_snapshot(self) -> None:

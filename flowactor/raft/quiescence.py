@@ -61,8 +61,9 @@ def _is_relevant(state: RaftState, sender: NodeId, message: Message) -> bool:
     the current members.
     """
     if isinstance(message, AppendReply):
-        quiet = message.quiet and message.term == state.term
-        return state.quiet and not quiet and sender in state.membership.peers
+        # A leader that is awake expects answers to its heartbeats, so they do not count as work.
+        sender_is_quiet = message.quiet and message.term == state.term
+        return state.quiet and not sender_is_quiet and sender in state.membership.peers
     if isinstance(message, Append):
         current = message.term == state.term and sender == state.leader
         return not (message.quiet and current)
@@ -73,6 +74,7 @@ def _is_relevant(state: RaftState, sender: NodeId, message: Message) -> bool:
 
 
 def _wake(state: RaftState) -> None:
+    """Restart a leader's count of idle ticks. If the node is quiet, also wake it."""
     role = state.role
     if isinstance(role, Leader):
         role.idle_ticks = role.quiet_round = 0
@@ -150,6 +152,6 @@ def go_quiet_if_asked(state: RaftState, append: Append) -> None:
     """Go quiet if the leader asks for it and this node has the same log, all committed. Otherwise
     stay awake, which the answer tells the leader.
     """
-    place = (append.previous_index, append.commit)
-    same = place == (state.log.last_index, state.log.last_index) and not append.entries
-    state.quiet = append.quiet and same and _is_settled(state)
+    last = state.log.last_index
+    has_same_log = append.previous_index == append.commit == last and not append.entries
+    state.quiet = append.quiet and has_same_log and _is_settled(state)

@@ -87,6 +87,7 @@ def propose(state: RaftState, event: Propose) -> None:
         state.effects.refused.append((event.token, RefusalReason.TRANSFERRING))
         return
     size = sum(map(len, event.payloads)) + ENTRY_OVERHEAD_BYTES * len(event.payloads)
+    # With nothing uncommitted, any size is accepted. Otherwise a large proposal could never pass.
     if role.uncommitted_bytes and (
         role.uncommitted_bytes + size > state.config.uncommitted_bytes_max
     ):
@@ -128,7 +129,9 @@ def tick(state: RaftState, role: Leader) -> None:
         state.follow(NOBODY)
         return
     if role.ticks % state.config.election_ticks_min == 0:
-        role.commit_samples = (role.commit_samples[1], max(role.first_index, state.commit))
+        # ``changes.has_caught_up`` needs the commit index of an election timeout ago.
+        _, newer_sample = role.commit_samples
+        role.commit_samples = (newer_sample, max(role.first_index, state.commit))
     handover.tick(state, role)
     quiescence.tick(state, role)
     role.heartbeat_elapsed += 1
@@ -141,8 +144,11 @@ def _time_commits(state: RaftState, role: Leader) -> None:
     """Measure how long commits take, one entry at a time. ``commit_ticks`` is the longest recent
     time; it shrinks by a quarter with each faster commit.
     """
-    if role.timed is not None and state.commit >= role.timed[0]:
-        role.commit_ticks = max(role.ticks - role.timed[1], role.commit_ticks * 3 // 4)
+    if role.timed is None:
+        return
+    timed_index, appended_tick = role.timed
+    if state.commit >= timed_index:
+        role.commit_ticks = max(role.ticks - appended_tick, role.commit_ticks * 3 // 4)
         role.timed = None
 
 
@@ -180,6 +186,7 @@ def on_append_reply(state: RaftState, sender: NodeId, reply: AppendReply) -> Non
     else:
         hint = reply.index
         if state.log.previous_index < hint:
+            # Entries of later terms than the follower's entry at the hint cannot match.
             hint, _ = state.log.last_not_above(hint, reply.hint_term)
         progress.rejected(reply.rejected_index, hint)
 
@@ -229,6 +236,7 @@ def on_entries_loaded(state: RaftState, event: EntriesLoaded) -> None:
     assert isinstance(role, Leader)
     progress.loading = False
     if not event.entries:
+        # The entries are no longer on disk. A follower that still needs them gets a snapshot.
         if (
             progress.next_index < state.log.first_index
             and progress.mode is not ReplicationMode.SNAPSHOT
@@ -281,6 +289,8 @@ def settle(state: RaftState, role: Leader) -> None:
     if state.commit < state.log.last_index:
         _advance_commit(state, role)
     reads = role.reads
+    # The commit index is only known to be current once an entry of this term is committed. A new
+    # round then proves that this node was still the leader after the reads arrived.
     if reads.asked and state.commit >= role.first_index:
         role.round += 1
         reads.begin(state.commit, role.round)
@@ -307,7 +317,7 @@ def send_appends(state: RaftState, role: Leader) -> None:
     """Send each follower as many entries as its window allows. Without entries, send a heartbeat if
     a new round has begun or clients there wait for the commit index.
     """
-    built: dict[tuple[int, int], Batch] = {}
+    built: dict[tuple[int, int], Batch] = {}  # by first index and size limit
     last = state.log.last_index
     for peer, progress in role.peers.items():
         sent = False
@@ -321,7 +331,9 @@ def send_appends(state: RaftState, role: Leader) -> None:
             batch = built.get(key)
             if batch is None:
                 batch = built[key] = _build(state, role, *key)
-            if batch[1] > room and progress.inflight:
+            _, size = batch
+            # An entry that exceeds the room is sent only when nothing else is in flight.
+            if size > room and progress.inflight:
                 break
             _send(state, role, peer, batch)
             # Entries replace the heartbeat only for a follower that has answered recently.
@@ -368,7 +380,7 @@ def _send(state: RaftState, role: Leader, peer: NodeId, batch: Batch) -> None:
 
 
 def _load(state: RaftState, role: Leader, peer: NodeId, progress: FollowerProgress) -> None:
-    """Request entries below the window from disk, with at most one load in flight per follower."""
+    """Request entries that are no longer in memory from disk, one load at a time per follower."""
     if progress.loading or role.round < progress.load_round:
         return
     progress.loading = True

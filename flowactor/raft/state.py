@@ -32,6 +32,8 @@ class RaftState:
             ``previous_leader``. Not used while this node leads.
         ticks: ticks since this process started.
         election_elapsed: ticks since a message of the leader, a granted vote, or a campaign.
+            It is negative while ``delay_next_campaign`` postpones a campaign.
+        election_ticks: the value of ``election_elapsed`` at which this node campaigns.
         deleted: (term, index) of the last entry of a log that this node deleted.
         quiet: the group is idle, and this node ignores ticks (see ``quiescence``).
         restoring: a snapshot whose write is in flight. Nothing is emitted until it is durable.
@@ -113,11 +115,13 @@ class RaftState:
                 (token, RefusalReason.LOST_LEADERSHIP) for token in self.role.reads.abandon()
             )
             if self.role.change is not None:
-                token = self.role.change[0].token
-                self.effects.refused.append((token, RefusalReason.NOT_LEADER))
+                request, _ = self.role.change
+                self.effects.refused.append((request.token, RefusalReason.NOT_LEADER))
         if not isinstance(self.role, Follower):
             self.restart_election_clock()
-            self.held = [held for held in self.held if not isinstance(held[1], Vote)]
+            self.held = [
+                (peer, message) for peer, message in self.held if not isinstance(message, Vote)
+            ]
         self.role = Follower()
         self.quiet = False
         self.set_leader(leader)

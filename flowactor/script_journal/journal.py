@@ -135,19 +135,22 @@ class ScriptJournal:
         self._path: Final = path
         self._process: Final = os.getpid()
         self._mutex: Final = Lock()
+        # None until ``_open`` succeeds. Until then, ``_earlier`` is empty and nothing is recorded.
         self._file: JournalFile | None = None
         # True if another execution has locked the file.
         self._is_foreign = False
         self._choice, self._is_strict = parse_variable(os.environ.get(VARIABLE, ""))
-        self._question = ""
+        self._question = ""  # empty until this execution asks a question, and never cleared
         self._command: Final = records.encode_plain(self.command)
         self._earlier = JournaledCalls((), self._command)
-        self._loops: Final[dict[tuple[object, ...], Loop]] = {}
-        self._failed: Final[set[RunId]] = set()
+        self._loops: Final[dict[tuple[object, ...], Loop]] = {}  # by workflow name and stack
+        self._failed: Final[set[RunId]] = set()  # the runs, new or reused, that did not complete
         # The runs of earlier executions whose stored outcomes were matched with calls.
         self._taken: Final[list[RunId]] = []
         self._warnings: Final[set[str]] = set()
-        self._calls = self._reused = self._completed = 0
+        self._calls = 0  # how many calls have begun, which is also the number of the latest call
+        self._reused = 0  # how many calls got a stored outcome
+        self._completed = 0  # how many calls got a successful outcome, stored or new
 
     def begin(
         self,
@@ -158,7 +161,9 @@ class ScriptJournal:
         reuses: bool,
         declared: AfterRepair | None = None,
     ) -> JournaledCall:
-        """Note a call, and look for its outcome. Without ``reuses``, that is dropped instead.
+        """Note a call, and look for its stored outcome.
+
+        ``reuses`` is False for ``if_running="replace"``, which discards a stored outcome.
         ``declared`` is the ``after_repair`` option, if the call runs a single step.
 
         Raises:
@@ -211,27 +216,34 @@ class ScriptJournal:
         reuses: bool,
         is_handling: bool,
     ) -> CallMatch:
-        """A script may catch the error about a doubt, so all its later calls raise it too."""
-        if not self._question:
-            earlier = self._earlier
-            choice = (
-                self._choice if earlier.doubted and earlier.doubted.number == self._calls else ""
-            )
-            choice = choice if reuses else "rerun"
-            match = earlier.take_in_retry(
-                call,
-                signature,
-                stack,
-                choice,
-                number=self._calls,
-                is_handling=is_handling,
-                declared=declared,
-            )
-            if match is None or not match.question:
-                return match or earlier.take(call, signature)
+        """Match the latest call with the journal, or raise a question for the user."""
+        if self._question:
+            # The script has caught the error about a doubt, so all its later calls raise it too.
+            raise DeterminismViolation(self._question)
+        earlier = self._earlier
+        if not reuses:
+            choice = "rerun"
+        elif earlier.doubted and earlier.doubted.number == self._calls:
+            # The choice answers only the call that the previous execution has asked about.
+            choice = self._choice
+        else:
+            choice = ""
+        match = earlier.take_in_retry(
+            call,
+            signature,
+            stack,
+            choice,
+            number=self._calls,
+            is_handling=is_handling,
+            declared=declared,
+        )
+        if match is None:
+            return earlier.take(call, signature)
+        if match.question:
             self._ask(match.question, self._calls, match.earlier or ())
             _LOGGER.error("%s", self._question)
-        raise DeterminismViolation(self._question)
+            raise DeterminismViolation(self._question)
+        return match
 
     def _ask(self, question: str, number: int, offered: tuple[int, ...]) -> None:
         """Record a question, which the next execution can answer."""
@@ -283,8 +295,10 @@ class ScriptJournal:
         error = getattr(sys, "last_exc", None) or getattr(sys, "last_value", None)
         if self.is_in_call or isinstance(error, KeyboardInterrupt) or _signals().is_stopping():
             return
-        # Keep the completed runs for the next execution, which repeats only the failed ones.
-        if error and (self._earlier.has_unused_outcomes or self._calls > max(self._reused, 1)):
+        # The script has made several calls, and at least one of them had no stored outcome.
+        has_got_further = self._calls > 1 and self._calls > self._reused
+        if error and (self._earlier.has_unused_outcomes or has_got_further):
+            # Keep the completed runs for the next execution, which repeats only the failed ones.
             self._append(CallsReusable(tuple(sorted(self._failed)), are_reusable=False))
             return
         if not error:
@@ -326,10 +340,15 @@ class ScriptJournal:
         return loop, entries
 
     def _beginning(self, begun: JournaledCall) -> list[Entry]:
-        """The file can only be created once the node has created its directory."""
+        """Return the call's ``CallBegun`` entry if it is due, and mark the call as recorded.
+
+        The file can only be created once the node has created its directory. So if ``begin`` had no
+        file yet, ``claimed`` tries again. The calls of an endless polling loop are not recorded.
+        """
         if self._file is None or begun.is_recorded or begun.loop.is_endless:
             return []
-        begun.is_recorded, call = True, begun.call
+        begun.is_recorded = True
+        call = begun.call
         entry = CallBegun(
             self._earlier.execution,
             begun.number,

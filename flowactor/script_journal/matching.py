@@ -13,7 +13,10 @@ matters. It shows that in two ways:
 - A name has had the same value in this execution and in an earlier one, so it is not a fresh id.
 - Only their contexts told the calls of a workflow apart, and this call has none of their values.
 
-Once a call of a job has failed, order is not enough, and ``retries`` decides.
+Once a call of a job has failed, order is not enough, because the script may take another path when
+that call succeeds. The next execution is then a *retry*, and uses ``take_in_retry``, which lets
+``ScriptRetry`` decide. The journal identifies a call by (execution, number in that execution),
+whereas ``ScriptRetry`` identifies it by its *position* in ``JournaledCalls._order``.
 """
 
 from collections import Counter
@@ -29,7 +32,7 @@ from flowactor.codec.payloads.context_envelope import (
     with_context,
     without_context,
 )
-from flowactor.identity import RunId
+from flowactor.identity import RunId, StepKey
 from flowactor.machine.commands import Likeness
 from flowactor.machine.events import CallRole, EarlierCall, Outcome
 from flowactor.machine.replies import RunStatus
@@ -59,6 +62,7 @@ from flowactor.workflow.starting.same_input import is_same_input
 
 _COMPARED_MAX: Final = 1000
 """How many calls are decoded to find one with the same input, if none has the same bytes."""
+_NO_POSITION: Final = -1
 
 
 @define(eq=False)
@@ -66,8 +70,14 @@ class _EarlierCall:
     """A call in the journal.
 
     Attributes:
-        command: None in an older journal, which has no command lines and no contexts.
+        command: a digest of the command line. None in an older journal, which has no command lines
+            and no contexts.
+        arguments: the encoded input, without the context.
+        workflow_id: empty if the script ended before it had chosen an id.
         finished: its outcome, even if that must not be reused.
+        is_reusable: False if the outcome was discarded, for example to try a failed call again.
+        is_polling: it was part of a polling loop, which needs fresh outcomes.
+        is_handling: the script made it while handling an error.
         begun: the execution that has run it, and its number there.
         made: the latest execution that has made or reused it, and its number there.
         is_repeated, is_chosen, is_rerun: see ``CallProgress``.
@@ -92,19 +102,29 @@ class _EarlierCall:
     @property
     def has_failed(self) -> bool:
         """True if it is tried again because of its error."""
-        ended = None if self.is_reusable or not self.finished else self.finished.ended
-        return ended is not None and ended.status is not RunStatus.COMPLETED
+        if self.is_reusable or self.finished is None:
+            return False
+        return self.finished.ended.status is not RunStatus.COMPLETED
+
+    @property
+    def last_execution(self) -> int:
+        """The latest execution that has made or reused the call."""
+        execution, _ = self.made
+        return execution
 
     @property
     def sameness(self) -> tuple[object, ...]:
+        """A key that is equal for calls with the same workflow, argument bytes and context."""
         return self.name, self.arguments, *sorted(self.context.items())
 
     @property
     def outcome(self) -> FinishedCall | None:
+        """The stored outcome, if a later execution may reuse it."""
         return self.finished if self.is_reusable and not self.is_polling else None
 
     @property
     def open_id(self) -> str:
+        """The workflow id of the call's interrupted run, or an empty string."""
         return "" if self.finished else self.workflow_id
 
 
@@ -119,10 +139,12 @@ class CallMatch:
         other_values: the names in the context that had other values for ``finished``.
         is_polling: the call had finished, but looked like polling.
         is_done_elsewhere: it had finished only with another command line or context.
-        earlier, is_chosen: see ``CallMatched``.
+        earlier: in a retry, the execution and the number of the call that it has matched.
+        is_chosen: the user has decided to reuse that call.
         question: set if the call must not run without a decision. ``earlier`` is then offered.
-        is_rerun: see ``CallBegun``.
-        is_outdated: ``finished`` belongs to a closing call that nobody has decided about.
+        is_rerun: it runs because of a decision or a declaration, perhaps for a finished call.
+        is_outdated: ``finished`` belongs to a closing call, such as a final report, that ran
+            without the repaired work. Nobody has decided whether it must run again.
     """
 
     finished: FinishedCall | None = None
@@ -163,14 +185,17 @@ class JournaledCalls:
         self.undelivered: Final[set[RunId]] = set()
         self.continued: Final[list[int]] = []
         self._command: Final = command
-        self._jobs: Final[dict[int, int]] = {}  # by execution; finished jobs are left out
+        # The job of each execution. A job has the number of the latest execution that continued
+        # it. Finished jobs are left out. ``_replay`` fills this and the fields above.
+        self._jobs: Final[dict[int, int]] = {}
         calls = [each for each in self._replay(entries) if each.execution in self._jobs]
         self._all: Final = calls
         # The calls that this execution has not matched yet, as an ordered set.
         self._left: Final = dict.fromkeys(calls)
         # The last call of each job. An execution that repeats it continues that job.
         self._last: Final = {self._jobs[each.execution]: each for each in calls}
-        self._used_jobs: Final[set[int]] = set()
+        self._used_jobs: Final[set[int]] = set()  # the jobs of the calls matched so far
+        # All (name, value) pairs in the contexts of earlier calls with this command line.
         self._values: Final = {
             x for each in calls if self._is_own(each) for x in each.context.items()
         }
@@ -181,50 +206,60 @@ class JournaledCalls:
         self._telling: Final[dict[tuple[int, str], set[str]]] = {}
         own = [each for each in calls if each.command == command]
         is_retry = any(each.has_failed or each.is_repeated for each in own)
+        # Outside a retry, or if the user wants matching by arguments alone, these are [] and None.
         self._order: Final = self._in_order(own) if is_retry and choice != BY_ARGUMENTS else []
         self._retry: Final = self._as_retry() if self._order else None
 
     def _in_order(self, calls: list[_EarlierCall]) -> list[_EarlierCall]:
-        """The calls of the latest retry come first, and then those that it has not reached. A
+        """Return the calls in the order in which this execution is expected to make them.
+
+        The calls of the latest retry come first, and then the calls that it has not reached. A
         failed call is left out if the script itself has tried it again at once.
         """
-        calls = sorted(
-            calls, key=lambda x: (-x.made[0], x.made[1]) if x.made[0] in self._retried else (0, 0)
-        )
+
+        def latest_retry_first(call: _EarlierCall) -> tuple[int, int]:
+            execution, number = call.made
+            if execution in self._retried:
+                return -execution, number
+            return 0, 0  # these sort last, and keep the order of the journal
+
+        calls = sorted(calls, key=latest_retry_first)
         return [
             call
-            for call, after in zip(calls, [*calls[1:], None], strict=True)
-            if not (call.has_failed and after and after.sameness == call.sameness)
+            for call, following in zip(calls, [*calls[1:], None], strict=True)
+            if not (call.has_failed and following and following.sameness == call.sameness)
         ]
 
     def _as_retry(self) -> ScriptRetry:
         """Convert the journal's calls to the form that the retry rule for workflows expects."""
         counts = Counter(each.sameness for each in self._order)
-        latest = max((x.made[0] for x in self._order if x.made[0] in self._retried), default=0)
-        calls = [
-            EarlierCall(
-                number,
-                ((), each.name, 0),
-                with_context(each.arguments, each.context),
-                Outcome(each.outcome.ended.status, each.outcome.ended.result)
-                if each.outcome
-                else None,
-                run_id=each.open_id,
-                is_handling=each.is_handling or each.is_polling,
-                is_unique=counts[each.sameness] == 1,
+        executions = {call.last_execution for call in self._order}
+        latest_retry = max(executions & self._retried, default=0)  # 0: this is the first retry
+        calls = []
+        progress = []
+        for position, call in enumerate(self._order):
+            stored = call.outcome
+            calls.append(
+                EarlierCall(
+                    number=position,
+                    key=_step_key(call.name),
+                    arguments=with_context(call.arguments, call.context),
+                    outcome=Outcome(stored.ended.status, stored.ended.result) if stored else None,
+                    run_id=call.open_id,
+                    # Like cleanup, a poll is repeated without being taken for a failed call.
+                    is_handling=call.is_handling or call.is_polling,
+                    is_unique=counts[call.sameness] == 1,
+                )
             )
-            for number, each in enumerate(self._order)
-        ]
-        progress = [
-            CallProgress(
-                latest in (0, x.made[0]),
-                x.execution in self._retried,
-                x.is_repeated,
-                x.is_chosen,
-                x.is_rerun,
+            progress.append(
+                CallProgress(
+                    is_latest=latest_retry in (0, call.last_execution),
+                    is_new=call.execution in self._retried,
+                    is_repeated=call.is_repeated,
+                    is_chosen=call.is_chosen,
+                    is_rerun=call.is_rerun,
+                )
             )
-            for x in self._order
-        ]
         return ScriptRetry(calls, progress, is_strict=self._is_strict)
 
     def take_in_retry(
@@ -238,51 +273,120 @@ class JournaledCalls:
         is_handling: bool,
         declared: AfterRepair | None,
     ) -> CallMatch | None:
-        """Like ``take``, for the call with this number. None unless an unfinished job failed."""
-        if self._retry is None:
+        """Find the earlier call that this call repeats, or the question to ask the user.
+
+        Returns None if this execution is not a retry. The caller then uses ``take``.
+
+        Args:
+            call: the call that the script is making.
+            signature: the signature of its workflow, by which inputs are compared.
+            stack: where the script makes it.
+            choice: the user's decision about this call, such as ``"reuse"``, or an empty string.
+            number: its number in this execution, from 1.
+            is_handling: the script is handling an error.
+            declared: the ``after_repair`` option, if the call runs a single step.
+        """
+        retry = self._retry
+        if retry is None:
             return None
         given, context = without_context(call.arguments), context_of(call.arguments)
-        self._stable.update(name for name, _ in self._values.intersection(context.items()))
-        numbers = {
-            x: at for at, x in enumerate(self._order) if x.name == call.name and x in self._left
-        }
-        equal = list(_with_input([x for x in numbers if x.context == context], given, signature))
+        self._note_stable_names(context)
+        positions = self._unmatched_positions(call.name)
+        same_context = [each for each in positions if each.context == context]
+        equal = list(_with_input(same_context, given, signature))
         if not equal:
-            expected = self._retry.expected
-            similar = [
-                x
-                for x in numbers
-                if self._may_be_meant(x, context, signature)
-                if (expected and numbers[x] == expected.number)
-                or self._fresh.issuperset(differing_names(x.context, context))
-            ]
-            equal = list(_with_input(similar, given, signature))
-            self._fresh.update(name for x in equal for name in differing_names(x.context, context))
-        new = EarlierCall(-1, ((), call.name, 0), call.arguments, is_handling=is_handling)
-        offered = self.doubted and self.doubted.number == number and self.doubted.offered
-        answer = RetryAnswer(
-            choice, next((at for x, at in numbers.items() if x.begun == offered), None)
-        )
-        verdict = self._retry.match(new, sorted(numbers[x] for x in equal), stack, answer, declared)
-        if isinstance(verdict, Doubt):
-            rival = self._order[verdict.rival.number].begun if verdict.rival else None
-            return CallMatch(
-                question=self._retry.question(new, signature.names, verdict), earlier=rival
+            equal = self._equal_despite_context(
+                positions, retry.expected, given, context, signature
             )
+
+        # ``ScriptRetry`` describes a new call with the same class as the earlier calls.
+        new = EarlierCall(
+            _NO_POSITION, _step_key(call.name), call.arguments, is_handling=is_handling
+        )
+        answer = RetryAnswer(choice, self._offered_position(number, positions))
+        equal_positions = sorted(positions[each] for each in equal)
+        verdict = retry.match(new, equal_positions, stack, answer, declared)
+        if isinstance(verdict, Doubt):
+            offered = self._order[verdict.rival.number].begun if verdict.rival else None
+            question = retry.question(new, signature.names, verdict)
+            return CallMatch(question=question, earlier=offered)
         earlier, likeness = verdict
         if earlier is None:
-            return CallMatch(is_rerun=self._retry.was_rerun)
-        found = self._order[earlier.number]
-        match = self._taken([found], context)
+            return CallMatch(is_rerun=retry.was_rerun)
+        return self._take_matched(retry, earlier, likeness, context, declared)
+
+    def _note_stable_names(self, context: Mapping[str, str]) -> None:
+        """Remember the names whose values an earlier execution had too: they are not fresh ids."""
+        self._stable.update(name for name, _ in self._values.intersection(context.items()))
+
+    def _unmatched_positions(self, name: str) -> dict[_EarlierCall, int]:
+        """Return the unmatched calls of a workflow, each with its position in ``_order``."""
+        return {
+            call: position
+            for position, call in enumerate(self._order)
+            if call.name == name and call in self._left
+        }
+
+    def _equal_despite_context(
+        self,
+        positions: Mapping[_EarlierCall, int],
+        expected: EarlierCall | None,
+        given: bytes,
+        context: Mapping[str, str],
+        signature: Signature,
+    ) -> list[_EarlierCall]:
+        """Return the calls with the ``given`` input whose contexts differ only in fresh ids.
+
+        Only the ``expected`` call, which comes next in the earlier order, can show that a name is a
+        fresh id. If it differs in ``request_id``, that name is added to ``_fresh``, and from then
+        on calls at any position may differ in it.
+        """
+        candidates = []
+        for call, position in positions.items():
+            if not self._may_be_meant(call, context, signature):
+                continue
+            is_expected = expected is not None and position == expected.number
+            if is_expected or self._fresh.issuperset(differing_names(call.context, context)):
+                candidates.append(call)
+        equal = list(_with_input(candidates, given, signature))
+        for call in equal:
+            self._fresh.update(differing_names(call.context, context))
+        return equal
+
+    def _offered_position(self, number: int, positions: Mapping[_EarlierCall, int]) -> int | None:
+        """If the previous execution asked about its call ``number``, return the position of the
+        call that it offered for reuse, provided that it is among ``positions``.
+        """
+        if self.doubted is None or self.doubted.number != number:
+            return None
+        for call, position in positions.items():
+            if call.begun == self.doubted.offered:
+                return position
+        return None
+
+    def _take_matched(
+        self,
+        retry: ScriptRetry,
+        earlier: EarlierCall,
+        likeness: Likeness,
+        context: Mapping[str, str],
+        declared: AfterRepair | None,
+    ) -> CallMatch:
+        """Mark the call that ``retry`` has just matched, and return what the new call gets."""
+        journaled = self._order[earlier.number]
+        match = self._taken([journaled], context)
         if likeness is Likeness.CHANGED:
+            # The new call runs in place of the earlier call, without its outcome or its run.
             match = evolve(match, finished=None, workflow_id="", other_values=())
-        is_unasked = likeness is Likeness.EQUAL and not (declared or self._retry.is_in_step)
+        is_undecided = likeness is Likeness.EQUAL and not declared
+        # An execution that is still in step has completed no work that a closing call could lack.
+        may_lack_work = earlier.role is CallRole.CLOSING and not retry.is_in_step
         return evolve(
             match,
-            earlier=found.begun,
+            earlier=journaled.begun,
             is_chosen=likeness is Likeness.CHOSEN,
-            is_rerun=self._retry.was_rerun,
-            is_outdated=is_unasked and earlier.role is CallRole.CLOSING,
+            is_rerun=retry.was_rerun,
+            is_outdated=is_undecided and may_lack_work,
         )
 
     def question_about_end(self) -> str:
@@ -296,21 +400,24 @@ class JournaledCalls:
     def take(self, call: Call, signature: Signature) -> CallMatch:
         """Find the earlier call that this one repeats. Each is found only once."""
         given, context = without_context(call.arguments), context_of(call.arguments)
-        self._stable.update(name for name, _ in self._values.intersection(context.items()))
-        named = [each for each in self._left if each.name == call.name]
-        own = [each for each in named if self._is_own(each)]
-        equal = [each for each in own if each.command is None or each.context == context]
-        found = self._first(equal, given, signature)
-        if not found:
-            similar = [each for each in own if self._may_be_meant(each, context, signature)]
-            found = self._first(similar, given, signature)
-        if not found:
-            done = _with_input([each for each in named if each.outcome], given, signature)
+        self._note_stable_names(context)
+        same_workflow = [each for each in self._left if each.name == call.name]
+        same_command = [each for each in same_workflow if self._is_own(each)]
+        same_context = [x for x in same_command if x.command is None or x.context == context]
+        matched = self._first(same_context, given, signature)
+        if not matched:
+            similar = [x for x in same_command if self._may_be_meant(x, context, signature)]
+            matched = self._first(similar, given, signature)
+        if not matched:
+            done = _with_input([each for each in same_workflow if each.outcome], given, signature)
             return CallMatch(is_done_elsewhere=any(done))
-        return self._taken(found, context)
+        return self._taken(matched, context)
 
     def _taken(self, found: list[_EarlierCall], context: Mapping[str, str]) -> CallMatch:
-        """Mark these calls as matched, and return the outcome to reuse or the run to continue."""
+        """Mark these calls as matched, and return the outcome to reuse or the run to continue.
+
+        ``found`` is either one call with an outcome, or equal calls of which none has an outcome.
+        """
         for each in found:
             del self._left[each]
             self._used_jobs.add(self._jobs[each.execution])
@@ -346,6 +453,7 @@ class JournaledCalls:
         return any(self._jobs[each.execution] not in self.continued for each in self._left)
 
     def _is_own(self, call: _EarlierCall) -> bool:
+        """True if the call had this command line, or its journal is too old to tell."""
         return call.command in (None, self._command)
 
     def _first(
@@ -362,7 +470,10 @@ class JournaledCalls:
     def _may_be_meant(
         self, earlier: _EarlierCall, context: Mapping[str, str], signature: Signature
     ) -> bool:
-        """True unless the journal shows that the differences between two contexts matter."""
+        """True if the contexts differ, but the journal does not show that the difference matters.
+
+        The module docstring lists the two ways in which it can show that.
+        """
         names = differing_names(earlier.context, context)
         if not names or earlier.command is None or self._stable.intersection(names):
             return False
@@ -372,13 +483,18 @@ class JournaledCalls:
             is_alike = all(is_same_input(signature, x.arguments, earlier.arguments) for x in calls)
             varying = {x for each in calls for x in differing_names(each.context, earlier.context)}
             self._telling[key] = varying if is_alike else set()
-        return not (self._telling[key] and self._telling[key].issubset(names))
+        telling_names = self._telling[key]
+        if not telling_names:
+            return True
+        # For example, ``report()`` ran once for each tenant, and this call has another tenant.
+        differs_in_all = telling_names.issubset(names)
+        return not differs_in_all
 
     def _replay(self, entries: Iterable[Entry]) -> list[_EarlierCall]:
         # Rebuild the earlier calls and their jobs from the entries of the journal.
         calls: list[_EarlierCall] = []
-        numbered: dict[tuple[int, int], _EarlierCall] = {}
-        claims: dict[str, _EarlierCall] = {}
+        numbered: dict[tuple[int, int], _EarlierCall] = {}  # by (execution, number)
+        claims: dict[str, _EarlierCall] = {}  # the unfinished calls, by workflow id
         runs: dict[RunId, _EarlierCall] = {}
         reusable: dict[RunId, bool] = {}  # older journals have a run's mark before its outcome
         polling: dict[RunId, bool] = {}
@@ -404,6 +520,7 @@ class JournaledCalls:
                     claims[workflow_id].workflow_id = workflow_id
                 case FinishedCall(name, arguments, workflow_id, ended):
                     if workflow_id not in claims:
+                        # An older journal has no claims. Its calls count as execution 0.
                         calls.append(_EarlierCall(0, None, name, arguments, NO_CONTEXT))
                         self._add_execution(0)
                     runs[ended.run_id] = claims.pop(workflow_id, calls[-1])
@@ -427,24 +544,31 @@ class JournaledCalls:
             call.is_reusable = reusable.get(run_id, True)
             call.is_polling = polling.get(run_id, False)
         if self.doubted and self.doubted.execution != self.execution - 1:
-            self.doubted = None
+            self.doubted = None  # only the very next execution can answer a question
         replaced = self._follow_matches(matches, numbered)
         return [each for each in calls if each not in replaced]
 
     def _follow_matches(
         self, matches: list[CallMatched], numbered: Mapping[tuple[int, int], _EarlierCall]
     ) -> set[_EarlierCall]:
-        """Returns the calls that were run again, and so have a later entry."""
-        has_run = {execution for execution, _ in numbered}
-        has_run |= {each.execution for each in matches if each.is_chosen}
-        self._retried.update(each.execution for each in matches if each.execution in has_run)
+        """Apply the matches of previous retries to the calls, and fill ``_retried``.
+
+        Returns the calls that were run again, and so are superseded by a later entry.
+        """
+        # An execution has made progress if it has begun a call or applied a decision. An execution
+        # that has only read stored outcomes does not change the expected order.
+        progressed = {execution for execution, _ in numbered}
+        progressed |= {each.execution for each in matches if each.is_chosen}
+        self._retried.update(each.execution for each in matches if each.execution in progressed)
         replaced = set()
         for each in matches:
-            earlier, made = numbered[each.earlier], (each.execution, each.number)
-            if made in numbered:
+            earlier = numbered[each.earlier]
+            made = each.execution, each.number
+            was_run_again = made in numbered
+            if was_run_again:
                 replaced.add(earlier)
                 numbered[made].is_repeated = earlier.has_failed or earlier.is_repeated
-            elif each.execution in has_run:
+            elif each.execution in progressed:
                 earlier.made = made
             earlier.is_chosen |= each.is_chosen
         return replaced
@@ -452,6 +576,11 @@ class JournaledCalls:
     def _add_execution(self, number: int) -> None:
         self._jobs.setdefault(number, number)
         self.execution = max(self.execution, number + 1)
+
+
+def _step_key(name: str) -> StepKey:
+    """Return (task path, name, occurrence) for a call. In a script, only the name varies."""
+    return (), name, 0
 
 
 def _with_input(

@@ -42,7 +42,7 @@ class Loop:
         self._keys: Final[list[bytes]] = []
         self._runs: Final[dict[int, RunId]] = {}
         self._indexes: Final[dict[bytes, int]] = {}
-        self._latest: tuple[bytes, bytes] | None = None
+        self._latest: tuple[bytes, bytes] | None = None  # the latest call's arguments and digest
         # The runs that are currently marked as polling.
         self._polls: list[RunId] = []
 
@@ -66,7 +66,11 @@ class Loop:
         else:
             entries += self.leave()
             self._polls = []
-            self.period, self._repeated = (0, 0) if before is None else (index - before, 1)
+            if before is None:
+                self.period = self._repeated = 0
+            else:  # this may be the first call of a second round
+                self.period = index - before
+                self._repeated = 1
         self._keys.append(key)
         self._indexes[key] = index
         return entries
@@ -78,7 +82,8 @@ class Loop:
     def finished(self, run_id: RunId) -> list[Entry]:
         """The latest call has got a new outcome."""
         self.reused(run_id)
-        if not 0 < self.period <= self._repeated:
+        has_repeated_a_round = 0 < self.period <= self._repeated
+        if not has_repeated_a_round:
             return []
         # When polling is first recognized, also mark the calls that led up to it.
         count = 1 if self._polls else self._repeated + self.period

@@ -11,6 +11,9 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+# Columns of ``/proc/net/tcp``.
+_STATE: Final = 3
+_INODE: Final = 9
 _LISTENING: Final = "0A"
 """The state of a listening socket in ``/proc/net/tcp``."""
 _STOPPING: Final = frozenset({signal.SIGINT, signal.SIGTERM, signal.SIGHUP})
@@ -34,8 +37,10 @@ class SignalWatch:
         warnings.filterwarnings("ignore", "It looks like Trio's signal handling", RuntimeWarning)
 
     def start(self) -> None:
-        """A call begins. Watch for signals, unless an event loop has the descriptor. The script
-        has survived earlier ones, unless this call is part of its cleanup.
+        """Watch for signals as an ``fa.run`` call begins, unless an event loop has the descriptor.
+
+        Earlier signals are forgotten, since the script has evidently survived them. They still
+        count if this call is part of the script's cleanup.
         """
         if self.is_stopping() and not isinstance(sys.exception(), KeyboardInterrupt | SystemExit):
             self._numbers.clear()
@@ -53,6 +58,7 @@ class SignalWatch:
         self._replace(-1)
 
     def _replace(self, descriptor: int) -> None:
+        """Set the wakeup descriptor (-1 for none), but restore one that other code has set."""
         other = signal.set_wakeup_fd(descriptor, warn_on_full_buffer=False)
         if other not in (-1, self._writer):
             with suppress(OSError, ValueError):  # its owner has closed it
@@ -94,8 +100,11 @@ def _is_listening() -> bool:
     for table in ("tcp", "tcp6"):
         with suppress(OSError):
             rows = map(str.split, Path("/proc/self/net", table).read_text().splitlines()[1:])
-            sockets |= {f"socket:[{row[9]}]" for row in rows if row[3] == _LISTENING}
-    for descriptor in Path("/proc/self/fd").iterdir() if sockets else ():
+            sockets |= {f"socket:[{row[_INODE]}]" for row in rows if row[_STATE] == _LISTENING}
+    if not sockets:
+        return False
+    # The tables also list the sockets of other processes.
+    for descriptor in Path("/proc/self/fd").iterdir():
         with suppress(OSError):  # it has been closed
             if str(descriptor.readlink()) in sockets:
                 return True

@@ -55,10 +55,19 @@ _LOOPS: Final = (
 Stack = tuple[tuple[str, int], ...]
 """The file and the line of each frame, outermost first."""
 
+_Verdict = tuple[EarlierCall | None, Likeness]
+"""The earlier call that a new call has matched, and what follows from the match:
+
+- ``(None, any likeness)``: the call is new work, and runs.
+- ``(call, EQUAL)``: it gets the outcome of the earlier call, or repeats it if there is no outcome.
+- ``(call, CHOSEN)``: it takes over the work of the earlier call, because the user has decided so.
+- ``(call, CHANGED)``: it runs from scratch in place of the earlier call.
+"""
+
 
 @frozen
 class CallProgress:
-    """How an earlier call came to its place in the order.
+    """What previous retries did with an earlier call.
 
     Attributes:
         is_latest: the latest execution that made progress has made it.
@@ -88,9 +97,12 @@ class RetryAnswer:
         A choice to reuse does not apply to a rival other than the call that was offered.
         """
         reuses = self.choice.startswith("reuse")
-        if not self.choice or (reuses and doubt.rival and doubt.rival.number != self.offered):
+        if not self.choice:
             return None
-        return CallDecided("", reuses, self.choice.endswith("-remaining"), "")
+        if reuses and doubt.rival and doubt.rival.number != self.offered:
+            return None
+        is_for_remaining = self.choice.endswith("-remaining")
+        return CallDecided(call="", reuses=reuses, is_for_remaining=is_for_remaining, run_id="")
 
 
 def parse_variable(value: str) -> tuple[str, bool]:
@@ -112,28 +124,36 @@ class ScriptRetry:
     """Matches the calls of one execution with ``calls``, which are numbered from 0.
 
     Attributes:
-        is_in_step: it has made the earlier calls in their order, and with the same outcomes.
-        was_rerun: the latest call runs, or once ran, because of a decision or a declaration.
+        is_in_step: this execution has made the earlier calls in their order, and with the same
+            outcomes. ``JournaledCalls`` clears the flag when a run completes. It is never set
+            again.
+        was_rerun: the call that ``match`` has decided last runs, or once ran, because the user
+            chose ``rerun`` or its step declares ``after_repair="rerun"``.
     """
 
     def __init__(
         self, calls: Sequence[EarlierCall], progress: Sequence[CallProgress], *, is_strict: bool
     ) -> None:
         calls = _with_roles(calls, progress, is_strict=is_strict)
+        # The text that precedes a choice in the advice of a question.
         self._setting: Final = f"{VARIABLE}={STRICT}," if is_strict else f"{VARIABLE}="
+        # Both sequences are indexed by the number of a call.
         self._calls: Final = calls
         self._progress: Final = progress
-        self._matching: Final = Matching(calls)
-        self._place: Final = TaskCursor()
+        self._matching: Final = Matching(calls)  # its ``left`` has the calls not matched yet
+        self._place: Final = TaskCursor()  # how far the script has got among the earlier calls
         self.is_in_step = True
         self.was_rerun = False
+        # Where this execution has made the calls that had failed before.
         self._failed_at: Final[set[Stack]] = set()
 
     @property
     def expected(self) -> EarlierCall | None:
         """The call that comes next, if this execution has so far been like the latest one."""
         call = next(iter(self._matching.left.values()), None)
-        return call if call and self.is_in_step and self._progress[call.number].is_latest else None
+        if call is None or not self.is_in_step:
+            return None
+        return call if self._progress[call.number].is_latest else None
 
     def match(
         self,
@@ -142,9 +162,10 @@ class ScriptRetry:
         stack: Stack,
         answer: RetryAnswer,
         declared: AfterRepair | None,
-    ) -> tuple[EarlierCall | None, Likeness] | Doubt:
-        """The earlier call that ``new`` repeats, if there is one. A call that a person has decided
-        to reuse is ``CHOSEN``, even if it is equal.
+    ) -> _Verdict | Doubt:
+        """Decide which earlier call ``new`` repeats, if any, and advance past the call.
+
+        If the user has to decide, return the doubt and do not advance.
 
         Args:
             new: the call.
@@ -153,41 +174,72 @@ class ScriptRetry:
             answer: set if the previous execution has asked about this call.
             declared: the ``after_repair`` option, if the call runs a single step.
         """
-        place = self._place
-        matching = self._matching
         # A repair outside this loop may have added an item to it, and so shifted its positions.
         is_in_loop = bool(self._failed_at) and all(_is_in_loop(stack, x) for x in self._failed_at)
-        known = Evidence([self._calls[x] for x in equal], is_in_loop, declared=declared)
-        verdict = self._next_in_step(new, known)
-        if (
-            not verdict
-            and len(matching.left) == len(self._calls)
-            and not equal
-            and not self._resembles(new)
-        ):
-            verdict = None, Likeness.EQUAL  # so far, this is another job
-        if not verdict:
-            judged = matching.judge(place, new, known)
-            if judged is None and answer.offered is not None:
-                # The journal has changed since the question, but that does not answer it.
-                judged = Doubt("it may stand for a finished call", self._calls[answer.offered])
-            if not isinstance(judged, Doubt):
-                verdict = judged, Likeness.EQUAL if judged in known.equal else Likeness.CHANGED
-            elif not (verdict := matching.resolve(place, new, known, judged, answer.to(judged))):
-                return judged
-            elif verdict[0] and verdict[0].is_reused and verdict[1] is not Likeness.CHANGED:
-                verdict = verdict[0], Likeness.CHOSEN
-        found, likeness = verdict
-        if found is None:
-            standing = matching.for_remaining.get(new.kind)
-            is_chosen = answer.choice.startswith("rerun") or bool(standing and not standing.reuses)
-            self.was_rerun = is_chosen or declared == "rerun"
+        known = Evidence([self._calls[number] for number in equal], is_in_loop, declared=declared)
+        verdict = self._decide(new, known, answer)
+        if isinstance(verdict, Doubt):
+            return verdict
+
+        earlier, likeness = verdict
+        if earlier is None:
+            self.was_rerun = self._is_rerun_requested(new, answer, declared)
         else:
-            self.was_rerun = self._progress[found.number].is_rerun
-        chosen = found if likeness is Likeness.CHOSEN else None
-        matching.note_call(place, new, chosen, is_rerun=self.was_rerun)
-        self._follow(found, stack)
+            self.was_rerun = self._progress[earlier.number].is_rerun
+        chosen = earlier if likeness is Likeness.CHOSEN else None
+        self._matching.note_call(self._place, new, chosen, is_rerun=self.was_rerun)
+        self._follow(earlier, stack)
         return verdict
+
+    def _decide(self, new: EarlierCall, known: Evidence, answer: RetryAnswer) -> _Verdict | Doubt:
+        """Try the two shortcuts that only scripts have, and then the rule for workflows."""
+        verdict = self._next_in_step(new, known)
+        if verdict is not None:
+            return verdict
+        if self._is_unrelated_work(new, known):
+            return None, Likeness.EQUAL
+
+        judged = self._matching.judge(self._place, new, known)
+        if judged is None and answer.offered is not None:
+            # The call looks new now, but the previous execution has asked about it. A change of the
+            # journal since then does not answer that question.
+            judged = Doubt("it may stand for a finished call", self._calls[answer.offered])
+        if isinstance(judged, Doubt):
+            return self._resolve(new, known, judged, answer)
+        likeness = Likeness.EQUAL if judged in known.equal else Likeness.CHANGED
+        return judged, likeness
+
+    def _is_unrelated_work(self, new: EarlierCall, known: Evidence) -> bool:
+        """True if no call has matched so far, and this call is unlike the earlier calls too.
+
+        The script may be processing other data this time, which should not raise questions.
+        """
+        has_matched_a_call = len(self._matching.left) != len(self._calls)
+        if has_matched_a_call or known.equal:
+            return False
+        return not self._resembles(new)
+
+    def _resolve(
+        self, new: EarlierCall, known: Evidence, doubt: Doubt, answer: RetryAnswer
+    ) -> _Verdict | Doubt:
+        """Apply the user's decision or the step's declaration. Return the doubt if it remains."""
+        verdict = self._matching.resolve(self._place, new, known, doubt, answer.to(doubt))
+        if verdict is None:
+            return doubt
+        earlier, likeness = verdict
+        if earlier is not None and earlier.is_reused and likeness is not Likeness.CHANGED:
+            # Even an equal call counts as chosen, so that the journal records the decision.
+            return earlier, Likeness.CHOSEN
+        return verdict
+
+    def _is_rerun_requested(
+        self, new: EarlierCall, answer: RetryAnswer, declared: AfterRepair | None
+    ) -> bool:
+        """True if an answer, a declaration or an earlier ``rerun-remaining`` says to rerun."""
+        if answer.choice.startswith("rerun") or declared == "rerun":
+            return True
+        standing_decision = self._matching.for_remaining.get(new.kind)
+        return standing_decision is not None and not standing_decision.reuses
 
     def question(self, new: EarlierCall, parameters: Sequence[str], doubt: Doubt) -> str:
         """What to tell the person who has executed the script."""
@@ -210,7 +262,8 @@ class ScriptRetry:
         example from a database. It is meant to leave out the finished items.
         """
         left_out = self._matching.left_out()
-        if not left_out or not self._failed_at or 0 in self._matching.left:
+        has_skipped_first_call = 0 in self._matching.left
+        if not left_out or not self._failed_at or has_skipped_first_call:
             return ""
         return (
             "fa.run needs a decision about the end of the script. An earlier execution had finished"
@@ -218,9 +271,7 @@ class ScriptRetry:
             f" happened, undo it. Then execute the script again with {self._setting}reuse."
         )
 
-    def _next_in_step(
-        self, new: EarlierCall, known: Evidence
-    ) -> tuple[EarlierCall | None, Likeness] | None:
+    def _next_in_step(self, new: EarlierCall, known: Evidence) -> _Verdict | None:
         """Match the expected call, if ``new`` equals it or the user once chose to reuse it here."""
         if (call := self.expected) is None:
             return None
@@ -230,7 +281,11 @@ class ScriptRetry:
         return (call, Likeness.CHOSEN) if is_chosen else None
 
     def _resembles(self, new: EarlierCall) -> bool:
-        """True if the call has a value that sets the first call of its workflow apart."""
+        """True if the call seems to be about the same item as the first call of its workflow.
+
+        After ``pay("ann", "EUR")`` and ``pay("bob", "EUR")``, any payment to Ann does. The currency
+        does not count, because all earlier calls have it.
+        """
         if not (calls := self._matching.of_kind(new.kind)):
             return False
         first, *others = map(values_of, calls)
@@ -240,33 +295,45 @@ class ScriptRetry:
     def _follow(self, call: EarlierCall | None, stack: Stack) -> None:
         """Advance past a call that matched ``call``, or that was new if ``call`` is None."""
         place = self._place
-        failed = place.failed
-        self.is_in_step &= call is not None and call is self.expected
+        # ``take`` changes both ``place.failed`` and ``expected``, so read them first.
+        failed_before = place.failed
+        if call is None or call is not self.expected:
+            self.is_in_step = False
         self._matching.take(place, call)
         if call is None:
             return
         progress = self._progress[call.number]
-        if progress.is_repeated and call.outcome:
-            self._matching.repeated.append(call)
-        if (
-            self.is_in_step
-            and call.outcome
-            and progress.is_new
-            and (failed or progress.is_repeated)
-        ):
-            # That execution may have ended in the middle of this repair.
-            place.is_repairing = True
-            place.failed = call if progress.is_repeated else failed
+        if call.outcome:
+            self._restore_earlier_repair(call, progress, failed_before)
         if place.failed is call:
-            place.made = 0
+            place.made = 0  # a repair begins here, and counts its calls from zero
         if place.failed is call or progress.is_repeated:
             self._failed_at.add(stack)
+
+    def _restore_earlier_repair(
+        self, call: EarlierCall, progress: CallProgress, failed_before: EarlierCall | None
+    ) -> None:
+        """Keep a repair open if this completed call was part of it in a previous retry.
+
+        ``Matching.take`` ends a repair at a completed call. But the previous retry may have paid
+        Bob and been killed before it mailed him, so the rest of that repair may still be to come.
+        ``failed_before`` is the call whose repair was in progress before this call.
+        """
+        if progress.is_repeated:
+            self._matching.repeated.append(call)
+        if not (self.is_in_step and progress.is_new):
+            return
+        repaired = call if progress.is_repeated else failed_before
+        if repaired is not None:
+            self._place.is_repairing = True
+            self._place.failed = repaired
 
 
 def _with_roles(
     calls: Sequence[EarlierCall], progress: Sequence[CallProgress], *, is_strict: bool
 ) -> list[EarlierCall]:
-    """Return the calls with their roles (see ``call_roles``).
+    """Return the calls with their roles (see ``call_roles``). A role says whether a call after an
+    error was another item's work, or a *closing call* such as a final report.
 
     A call that an earlier execution has repaired still counts as failed, because that execution may
     have ended before it reached the closing calls.
@@ -274,7 +341,9 @@ def _with_roles(
     history = []
     for call in calls:
         has_failed = not call.is_reused or progress[call.number].is_repeated
-        history.append(MadeCall(call, "", call.number, call.number + 1 if has_failed else None))
+        # A script waits for each call, so an error arrives before the next call is made.
+        failed_at = call.number + 1 if has_failed else None
+        history.append(MadeCall(call, line="", made_at=call.number, failed_at=failed_at))
     return [
         evolve(call, role=role, needs_decision=is_strict and role is CallRole.CLOSING)
         for call, role in zip(calls, roles_of(history), strict=True)
@@ -285,9 +354,15 @@ def _is_in_loop(stack: Stack, failed: Stack) -> bool:
     """True if a call is made inside the innermost loop around the failed call."""
     for depth in reversed(range(len(failed))):
         file, line = failed[depth]
-        if loop := min((x for x in _loops_in(file) if line in x), key=len, default=None):
-            is_same_caller = stack[:depth] == failed[:depth] and len(stack) > depth
-            return is_same_caller and stack[depth][0] == file and stack[depth][1] in loop
+        enclosing_loops = [lines for lines in _loops_in(file) if line in lines]
+        if not enclosing_loops:
+            continue  # the loop may be in the caller of this frame
+        is_same_caller = stack[:depth] == failed[:depth] and len(stack) > depth
+        if not is_same_caller:
+            return False
+        innermost_loop = min(enclosing_loops, key=len)
+        call_file, call_line = stack[depth]
+        return call_file == file and call_line in innermost_loop
     return False
 
 

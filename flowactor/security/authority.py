@@ -32,8 +32,8 @@ T = TypeVar("T")
 
 AUTHORITY_KEY_FILE: Final = "ca.key"
 ISSUED_FILE: Final = "issued"
-"""A line for each certificate: its serial number, the original's serial number if it is a renewal,
-its name.
+"""A line for each certificate, with its serial number, the serial number of its *original*, and its
+name. The original is the first certificate in a chain of renewals, which may be this certificate.
 """
 BROWSER_FILE: Final = "browser.p12"
 LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
@@ -60,6 +60,7 @@ def read_certificate(directory: Path) -> tuple[Certificate, tuple[str, ...]]:
         others = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
         others = x509.SubjectAlternativeName([])
+    # ``Certificate.parse`` expects the format of ``ssl.SSLObject.getpeercert``.
     facts = {
         "subject": tuple((("commonName", name.value),) for name in names),
         "subjectAltName": [(_KINDS.get(type(each), ""), each.value) for each in others],
@@ -87,7 +88,7 @@ def _parse_key(data: bytes) -> object:
 
 
 def _content(path: Path) -> bytes:
-    """The lines of a file that may be missing, with an end after the last one."""
+    """The contents of a file, ending with a newline. Empty if the file is missing or blank."""
     data = _load(path, bytes).strip() if path.exists() else b""
     return data + b"\n" if data else b""
 
@@ -107,7 +108,7 @@ class Authority:
 
     Attributes:
         directory: where its certificate and key are.
-        certificate, key: these.
+        certificate, key: the authority's own certificate, and the private key with which it signs.
     """
 
     directory: Path
@@ -209,7 +210,11 @@ class Authority:
         return read_certificate(directory)[0]
 
     def _key_identifier(self) -> x509.AuthorityKeyIdentifier:
-        """The issuer of an intermediate authority may have derived it in another way than we do."""
+        """Return the identifier by which a new certificate refers to this authority's key.
+
+        It is copied from the authority's certificate if possible, because the issuer of an
+        intermediate authority may have derived it in another way than we do.
+        """
         try:
             own = self.certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
         except x509.ExtensionNotFound:
@@ -242,7 +247,8 @@ class Authority:
                 f"the certificate in {directory} was not issued by the authority {self.directory}:"
                 " name the issuer with --authority, or with --from to replace it"
             ) from error
-        if f"{found.serial_number:x}" in read_revoked(self.directory)[0]:
+        revoked, _ = read_revoked(self.directory)
+        if f"{found.serial_number:x}" in revoked:
             raise ConfigurationError(
                 f"the certificate in {directory} was revoked: create a new one in an empty"
                 " directory"
@@ -251,27 +257,30 @@ class Authority:
     def renewals_of(self, serial: str) -> list[str]:
         """A serial number, and the serial numbers of its earlier and later renewals."""
         first = self._first_of(serial)
-        return sorted({serial, first, *(own for own, its, _ in self._issued() if its == first)})
+        renewals = [issued for issued, original, _ in self._issued() if original == first]
+        return sorted({serial, first, *renewals})
 
     def serials_of(self, name: str) -> list[str]:
         """The serial numbers of all certificates that were made for a name."""
         return [serial for serial, _, known in self._issued() if known == _one_line(name)]
 
     def revoke(self, serials: Iterable[str], name: str, now_ns: int) -> None:
-        """Add certificates to the list of revoked ones. Each node needs it. Certificates that are
-        made later come with it.
+        """Add certificates to the file of revoked ones, which must then be copied to each node.
+        Certificates that are issued later get a copy in their directory.
         """
         path = self.directory / REVOKED_FILE
-        known = read_revoked(self.directory)[0]
+        known, _ = read_revoked(self.directory)
         note = f"{_one_line(name)}, revoked on {_time(now_ns).date().isoformat()}"
         lines = "".join(f"{serial}  {note}\n" for serial in serials if serial not in known)
         write_file(path, _content(path) + lines.encode())
 
     def _issued(self) -> list[list[str]]:
+        """Return [serial, original, name] for each issued certificate. Short lines are padded."""
         lines = _content(self.directory / ISSUED_FILE).decode(errors="replace").splitlines()
         return [[*line.split(" ", 2), "", ""][:3] for line in lines]
 
     def _first_of(self, serial: str) -> str:
+        """Return the serial number of a certificate's original, or ``serial`` if it is unknown."""
         return next((first for own, first, _ in self._issued() if own == serial), serial)
 
     def _note_issued(self, serial: str, renews: str, name: str) -> None:

@@ -51,7 +51,7 @@ class Certificate:
     Attributes:
         account: who presents it, and what they may do.
         serial: its serial number, in hexadecimal digits.
-        expires_ns: when it ends to be valid, in nanoseconds since the epoch.
+        expires_ns: when it expires, in nanoseconds since the epoch.
     """
 
     account: Account
@@ -138,9 +138,9 @@ class Credentials:
         self.directory: Final = directory
         self.generation = 0
         self._is_node: Final = is_node
-        self._revoked: frozenset[str] = frozenset()
-        self._trusted: frozenset[bytes] = frozenset()
-        self._state: tuple[FileState, ...] = ()
+        self._revoked: frozenset[str] = frozenset()  # serial numbers
+        self._trusted: frozenset[bytes] = frozenset()  # the certificates of the authorities
+        self._state: tuple[FileState, ...] = ()  # of ``_FILES``, at the last successful refresh
         self.refresh()
 
     def refresh(self) -> bool:
@@ -169,6 +169,7 @@ class Credentials:
         return True
 
     def _load(self) -> None:
+        """Build new TLS contexts, and switch to them only if a trial handshake succeeds."""
         server = self._context(ssl.PROTOCOL_TLS_SERVER)
         client = self._context(ssl.PROTOCOL_TLS_CLIENT)
         own = _present(server, self._context(ssl.PROTOCOL_TLS_CLIENT, verifies=False))
@@ -183,7 +184,8 @@ class Credentials:
         self.own = own
         self.server = server
         self.client = client
-        self.generation += not trusted >= self._trusted
+        if not trusted.issuperset(self._trusted):
+            self.generation += 1
         self._trusted = trusted
 
     def check_peer(self, tls: ssl.SSLObject | Any, *, is_node: bool) -> Certificate:
@@ -254,7 +256,10 @@ def read_revoked(directory: Path) -> tuple[frozenset[str], str]:
     except OSError as error:
         raise ConfigurationError(_explain(error)) from error
     for number, line in enumerate(lines, 1):
-        first = [*line.split(), "#"][0]
+        words = line.split()
+        if not words:
+            continue
+        first = words[0]
         if re.fullmatch(r"[0-9A-Fa-f:]+", first):
             serials.add(_serial(first))
         elif not first.startswith("#"):
@@ -271,15 +276,13 @@ def _present(server: ssl.SSLContext, client: ssl.SSLContext) -> Certificate:
     """
     to_server = ssl.MemoryBIO()
     to_client = ssl.MemoryBIO()
-    sides = [
-        client.wrap_bio(to_client, to_server),
-        server.wrap_bio(to_server, to_client, server_side=True),
-    ]
-    for _ in range(2):  # the hellos; the certificates
-        for side in sides:
+    client_side = client.wrap_bio(to_client, to_server)
+    server_side = server.wrap_bio(to_server, to_client, server_side=True)
+    for _ in range(2):  # one round exchanges the hellos, and the next the certificates
+        for side in (client_side, server_side):
             with suppress(ssl.SSLWantReadError):
                 side.do_handshake()
-    facts: Any = sides[1].getpeercert()
+    facts: Any = server_side.getpeercert()
     return Certificate.parse(facts)
 
 

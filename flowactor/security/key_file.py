@@ -153,6 +153,7 @@ class KeyFile(Keys):
         self.problem = ""
 
     def _announce(self) -> None:
+        """Pass a new ring to the ``loaded`` callback, and report settings that are unsafe."""
         self._loaded(self.ring)
         if self.ring.active is None:
             self._report(
@@ -174,7 +175,7 @@ class KeyFile(Keys):
             change = "was created separately from the file that this node started with"
         elif active is None:
             return
-        elif ring.secrets.get(active, before.secrets[active]) != before.secrets[active]:
+        elif active in ring.secrets and ring.secrets[active] != before.secrets[active]:
             change = f"now has a different key with the id {active}, which is in use"
         elif ring.active is None:
             change = "no longer has a key in use, so new values would be stored unencrypted"

@@ -67,7 +67,7 @@ class Tokens:
 
     @staticmethod
     def line_of(token: str, account: Account) -> str:
-        """The line for a new token, with its end."""
+        """The line for a new token, including the newline."""
         value = {
             "name": account.name,
             "role": account.role.value,
@@ -135,6 +135,8 @@ class TokenFile:
     def __init__(self, path: Path, report: Callable[[str], None] = lambda _: None) -> None:
         self.path: Final = path
         self._report: Final = report
+        # The state of the file (None if it could not be read) and its tokens. They are replaced as
+        # one tuple, so that other threads always see a matching pair.
         self._read: tuple[FileState | None, Tokens] = (None, Tokens())
         self._problem = ""
         self.refresh()
@@ -146,7 +148,8 @@ class TokenFile:
             ConfigurationError: as above. The correct lines count all the same.
         """
         state = file_state(self.path)
-        if state == self._read[0]:
+        last_state, _ = self._read
+        if state == last_state:
             return
         try:
             text = text_of(self.path.read_bytes())
@@ -176,7 +179,8 @@ class TokenFile:
             if str(error) != self._problem:
                 self._problem = str(error)
                 self._report(self._problem)
-        return self._read[1]
+        _, tokens = self._read
+        return tokens
 
 
 def add_token(path: Path, line: str) -> None:

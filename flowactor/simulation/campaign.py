@@ -184,9 +184,11 @@ def run_campaign(
         virtual_seconds += outcome.virtual_seconds
         progress(outcome)
         if outcome.failure is not None:
-            smaller = 0 if failures else budget
+            shrink_budget = 0 if failures else budget  # only the first failure is shrunk
             failures.append(
-                _found(draw(outcome.seed), outcome.failure, runner, script, smaller, shrinking)
+                _found(
+                    draw(outcome.seed), outcome.failure, runner, script, shrink_budget, shrinking
+                )
             )
             if not keep_going:
                 break

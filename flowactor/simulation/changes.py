@@ -140,9 +140,13 @@ def check_changes(changes: Sequence[Change], faults: Iterable[Fault], nodes: int
     for change in changes:
         if wrong := _complaint(change, machines):
             raise ConfigurationError(f"{change}: {wrong}")
+    _check_downtimes(changes, faults)
+
+
+def _check_downtimes(changes: Sequence[Change], faults: Iterable[Fault]) -> None:
+    """Reject a change or fault that takes a machine down while it is down already."""
     end = float("inf")
-    # The periods in which a machine is down, as (machine, start, end, cause). They must not
-    # overlap.
+    # The periods in which a machine is down, as (machine, start, end, cause).
     spells: list[tuple[int, float, float, Fault | Change]] = [
         (change.node, change.at, change_ends(change, end), change)
         for change in changes
@@ -164,6 +168,7 @@ def check_changes(changes: Sequence[Change], faults: Iterable[Fault], nodes: int
 
 
 def _machines_of(change: Change) -> tuple[int, ...]:
+    """The machines that a change names, or else machine 1, which always exists."""
     match change:
         case Reshape(voters=machines) | Found(nodes=machines):
             return machines
@@ -172,6 +177,7 @@ def _machines_of(change: Change) -> tuple[int, ...]:
 
 
 def _complaint(change: Change, machines: int) -> str:
+    """Say what is wrong with a change, or return an empty string."""
     if wrong := misfit(change):
         return wrong
     own = _machines_of(change)

@@ -210,7 +210,7 @@ def check_no_phantoms(operations: Iterable[ObservedCall]) -> None:
     for history in by_key(operations).values():
         writes = [one for one in history if one.what in ("write", "compare_and_set")]
         begins = [one.invoked_ns for one in writes]
-        first: dict[Any, int] = {}
+        first: dict[Any, int] = {}  # value -> when the first write of it was sent
         for one in writes:
             if not isinstance(one.answer, Mismatched):
                 first.setdefault(one.arguments[-1], one.invoked_ns)
@@ -296,10 +296,11 @@ class RepliedOnce:
             if isinstance(reply, Moved | Ending):
                 continue  # not applied; the client will ask again
             first = self._replies.setdefault((session, sequence), (node, index, reply))
-            if first[2] != reply:
+            first_node, first_index, first_reply = first
+            if first_reply != reply:
                 raise CheckFailed(
                     "I19",
                     f"sequence {sequence} of session {session!r} was answered twice:"
-                    f" {first[2]} at entry {first[1]} on node {first[0]},"
+                    f" {first_reply} at entry {first_index} on node {first_node},"
                     f" {reply} at entry {index} on node {node}",
                 )

@@ -93,9 +93,9 @@ def check_deliveries(
         if definition is not None and run.version != ACTOR_VERSION:  # for actors see I72
             rows = kept_rows(group.state, run.run_id)
             history = [keys.opened(records.decode(row[-1])) for row in rows]
-            # The second column is the record's position, so this tests that the history is
-            # complete.
-            if rows[-1][1] == len(rows):  # otherwise it has continued as new
+            _, last_number, *_ = rows[-1]
+            is_complete = last_number == len(rows)  # otherwise it has continued as new
+            if is_complete:
                 check_run(definition, run, acts, history, level_of(run.run_id))
 
 
@@ -121,6 +121,7 @@ def check_run(
     if run.status is RunStatus.CANCELLED and not any(activations(history)):
         return  # it was cancelled before its start, so it never had code that could read anything
     strict = level >= SIGNALS_BEFORE_THE_END
+    # True if the run's own code has ended it, and had to receive all signals before it could.
     ends_read = strict and run.status in _BY_ITS_CODE
     inbox = _read(definition, history, _unread_count(definition, run, history) if ends_read else 0)
     if strict and not run.status.is_open:
@@ -149,11 +150,14 @@ def _read(
     """Count the signals at each stage. The last ``left_over`` consumed events were not handled."""
     arrived = {fact.number: fact.event for fact in history if isinstance(fact, Arrived)}
     items = [item for fact in history if isinstance(fact, Advance) for item in fact.consumed]
-    consumed, handled = (
-        [arrived[item.number] for item in part if isinstance(item, InboxRef)]
-        for part in (items, items[: len(items) - left_over])
+    handled_items = items[: len(items) - left_over]
+    consumed = [arrived[item.number] for item in items if isinstance(item, InboxRef)]
+    handled = [arrived[item.number] for item in handled_items if isinstance(item, InboxRef)]
+    return _Inbox(
+        arrived=_count(definition, arrived.values()),
+        consumed=_count(definition, consumed),
+        handled=_count(definition, handled),
     )
-    return _Inbox(*(_count(definition, part) for part in (arrived.values(), consumed, handled)))
 
 
 def _check_unread(run: RunSummary, history: Sequence[HistoryRecord], inbox: _Inbox) -> None:

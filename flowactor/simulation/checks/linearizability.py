@@ -203,6 +203,7 @@ class Register:
                 fits = answer is None or answer in (Mismatched(version), Mismatched())
                 return (state,) if fits else ()
             case "write" | "compare_and_set":
+                # These differ only after a delete, when the version continues or starts at 1.
                 versions = dict.fromkeys((abs(state.version) + 1, version + 1))
                 return [Held(arguments[-1], n) for n in versions if answer in (None, Wrote(n))]
             case other:
@@ -215,17 +216,23 @@ class Register:
     def distance(self, state: Held, operation: ObservedCall) -> int:
         """See ``Model``. Versions increase by one, and only a delete reduces them."""
         version = abs(state.version)
+        exists = state.version > 0
         match operation.answer:
             case Held(version=needed):
-                if state == operation.answer or needed == 0:
-                    return int(needed == 0 < state.version)
+                if needed == 0:  # the read found no variable, which may take a delete
+                    return 1 if exists else 0
+                if state == operation.answer:
+                    return 0
                 if version < needed:
                     return needed - version
                 # The version must start over: a delete if the variable exists, then the writes.
-                return needed + (state.version > 0)
+                return needed + 1 if exists else needed
             case Wrote(version=made):
-                up = made - 1 - version
-                return up if up >= 0 else made - (state.version < 0)
+                needed = made - 1  # the version that this write must find
+                if version <= needed:
+                    return needed - version
+                is_deleted = state.version < 0
+                return needed if is_deleted else needed + 1
             case _:
                 return 0
 
@@ -302,6 +309,7 @@ def _moments(model: Model[Any], history: Sequence[ObservedCall]) -> list[_Moment
     """All answers in order. A call sent at the time of an answer counts as sent before it. Bits are
     reused after a call was answered.
     """
+    # An event is (time, 0 for a request or 1 for an answer, index in the history).
     events = [(one.invoked_ns, 0, place) for place, one in enumerate(history)]
     events += [
         (one.returned_ns, 1, place)
@@ -309,11 +317,11 @@ def _moments(model: Model[Any], history: Sequence[ObservedCall]) -> list[_Moment
         if one.returned_ns is not None
     ]
     moments: list[_Moment] = []
-    answered: dict[int, _Candidate] = {}
-    opened: list[_Candidate] = []
-    twins: dict[Any, int] = {}
+    answered: dict[int, _Candidate] = {}  # the calls in progress that will be answered, by index
+    opened: list[_Candidate] = []  # the calls so far that are never answered
+    twins: dict[Any, int] = {}  # request -> the bit of its latest unanswered call
     alike = Counter(_request(one) for one in history if one.returned_ns is None)
-    free: list[int] = []
+    free: list[int] = []  # the bits that can be reused
     for _, is_end, place in sorted(events):
         one = history[place]
         if is_end:
@@ -359,6 +367,7 @@ class _Search(Generic[S]):
         self._model: Final = model
         self._configurations_max: Final = configurations_max
         self._moments: Final = _moments(model, history)
+        # (number, done, state) -> the value of ``spent`` at each visit. See ``succeeds``.
         self._seen: Final[dict[tuple[int, int, S], list[int]]] = {}
         self.visited = 0
         self.furthest = -1
@@ -414,8 +423,10 @@ class _Search(Generic[S]):
     def _nexts(self, number: int, done: int, spent: int, state: S) -> list[_Configuration[S]]:
         """The possible next configurations. The last one is visited first."""
         moment = self._moments[number]
-        left = (moment.changing & ~done).bit_count() + len(moment.open) - spent.bit_count()
-        if self._model.distance(state, moment.now.operation) > left:
+        answered_left = (moment.changing & ~done).bit_count()
+        unanswered_left = len(moment.open) - spent.bit_count()
+        # Give up if even all remaining calls cannot bring the state to the next answer.
+        if self._model.distance(state, moment.now.operation) > answered_left + unanswered_left:
             return []
         nexts: list[_Configuration[S]] = []
         step = self._model.step

@@ -98,6 +98,8 @@ class RunBook:
         left_ns: latest log time at which it left a group. Timers due by then have fired there.
         level: level of its group when it ended.
         keep: its retention, as of its start.
+        closed_ns: when it ended, or 0 while it is open.
+        idle_ns: for a keyed actor, when it last became idle.
         end: how it ended. The machine forgets that when it deletes the run.
         actor: set for a keyed actor.
         dormant: what it waits for, if it is dormant (``contents_of``).
@@ -123,6 +125,8 @@ class RunBook:
     end: RunSummary | None = None
     is_deleted: bool = False
     dormant: object = None
+    actor: ActorBook | None = None
+    rounds: int = 0
 
     @property
     def expires_ns(self) -> int:
@@ -130,9 +134,6 @@ class RunBook:
         keep = self.keep or Keep()
         span_ns = keep.completed_ns if self.status is RunStatus.COMPLETED else keep.failed_ns
         return self.closed_ns + span_ns if span_ns and self.closed_ns else 0
-
-    actor: ActorBook | None = None
-    rounds: int = 0
 
     def note_end(self, machine: Machine) -> None:
         """Keep when and how the run has just ended."""
@@ -193,11 +194,11 @@ class RunsChecker:
         self.books: Final = books or RunBooks()
         self._app: Final = app
         self._marks: Final = marks
-        self._level = 1
+        self._level = 1  # the version of the group's rules before the entry that is being checked
         self._told: Final = told
         self._given_away: Final = given_away
         self._outcomes: Final[list[Applied | None]] = []  # by index - 1; None for empty entries
-        self._digests: Final[dict[int, bytes]] = {}
+        self._digests: Final[dict[int, bytes]] = {}  # index -> the first state digest reported
 
     @property
     def runs(self) -> Mapping[RunId, RunBook]:
@@ -390,6 +391,7 @@ class RunsChecker:
             self.books.steps.due(run_id, key, failure)
 
     def _opened(self, node: int, index: int, run_id: RunId, machine: Machine) -> None:
+        """Begin the book of a new run, and check that its run id and workflow id were free."""
         run = machine.find("", run_id)
         assert run is not None, "an opened run exists"
         if run_id in self.runs:
@@ -414,6 +416,7 @@ class RunsChecker:
         book.epoch, book.owner = epoch, notice.owner
 
     def _idled(self, book: RunBook, epoch: int, machine: Machine) -> None:
+        """Record that a keyed actor has become idle, and so has no owner."""
         book.epoch = epoch
         book.owner = 0
         book.status, book.idle_ns = RunStatus.RUNNING, machine.clock_ns
@@ -431,6 +434,7 @@ class RunsChecker:
 
         definition = self._app.find(book.info.workflow_type, book.info.version)
         with machine.inspect(run_id) as run:
+            # The same entry may have loaded the run again, and a held run may have work left.
             if not (run and definition) or run_id in machine.runs or machine.hold_of(run_id):
                 return
             self.check_awaited(run)
@@ -552,6 +556,7 @@ class RunsChecker:
             self._marks["message moved with its sender"] += 1
 
     def _advanced(self, node: int, index: int, fact: notices.Advanced, machine: Machine) -> None:
+        """Check that an activation has the run's current epoch and position, and record it."""
         advance = fact.advance
         book = self.runs[fact.run_id]
         if not book.status.is_open:
@@ -576,6 +581,7 @@ class RunsChecker:
         self.books.schedules.advanced(fact, book.actor)
         self._consumed(fact, book, machine)
         self._asked_for(fact.run_id, advance, book)
+        # If the run waits for the cleanup of a cancelled step, no further attempt may begin.
         for cancel in advance.commands:
             run = machine.runs.get(fact.run_id)
             if isinstance(cancel, CancelStep) and cancel.waits and run and cancel.step in run.steps:
@@ -612,7 +618,9 @@ class RunsChecker:
                     book.rounds += 1
                 case TimerFired(timer=timer, due_ns=due_ns):
                     # It may have fired after the code had decided to cancel it.
-                    if due_ns not in (book.timers.pop(timer, 0), book.taken_back.pop(timer, 0)):
+                    active_due_ns = book.timers.pop(timer, 0)
+                    cancelled_due_ns = book.taken_back.pop(timer, 0)
+                    if due_ns not in (active_due_ns, cancelled_due_ns):
                         raise CheckFailed("I26", f"run {fact.run_id}: an unknown timer fired")
                     if max(machine.clock_ns, book.left_ns) < due_ns:
                         raise CheckFailed("I26", f"run {fact.run_id}: a timer fired early")

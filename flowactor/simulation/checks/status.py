@@ -36,10 +36,10 @@ class StatusChecker:
         self._runtime: Final = runtime
         self._serving: Final = serving
         self._checkers: Final = checkers
-        self._committed: Final[dict[GroupId, int]] = {}
-        self._stalled: Final = Counter[GroupId]()
-        self._nodes: list[Node] = []
-        self._served_ns = 0
+        self._committed: Final[dict[GroupId, int]] = {}  # the commit index at the last check
+        self._stalled: Final = Counter[GroupId]()  # consecutive checks without progress
+        self._nodes: list[Node] = []  # the nodes that were serving at the last check
+        self._served_ns = 0  # the time of the last check at which any node was serving
 
     def check(self) -> None:
         """Check now, and from then on at regular intervals. These grow while all nodes are down, so
@@ -48,8 +48,10 @@ class StatusChecker:
         nodes = list(self._serving().values())
         topology = self._checkers.topology.topology
         now = self._runtime.time.now_ns
-        self._served_ns = now if nodes else self._served_ns
-        self._runtime.time.at(now + max(_INTERVAL_NS, (now - self._served_ns) // 16), self.check)
+        if nodes:
+            self._served_ns = now
+        all_down_ns = now - self._served_ns
+        self._runtime.time.at(now + max(_INTERVAL_NS, all_down_ns // 16), self.check)
         if nodes != self._nodes:  # a process that starts or resumes has measured nothing yet
             self._nodes = nodes
             self._stalled.clear()

@@ -100,12 +100,11 @@ class StepsChecker:
         """Record an outcome that a fork has copied, as if the fork had made that attempt
         itself.
         """
-        ended = (
-            (event.attempts, "failed")
-            if isinstance(event, StepEnded)
-            else (event.attempt, "completed")
-        )
-        self.finished(run_id, describe_key(event.step), *ended)
+        name = describe_key(event.step)
+        if isinstance(event, StepEnded):
+            self.finished(run_id, name, event.attempts, "failed")
+        else:
+            self.finished(run_id, name, event.attempt, "completed")
 
     def describe(self, run_id: RunId, key: StepKey) -> str:
         """The step's name, and how its last attempt ended."""
@@ -152,6 +151,8 @@ class StepsChecker:
         book.checkpoints[checkpoint.key] = checkpoint
         if earlier is None or book.call is None:
             return
+        # A body on a worker can outlive its attempt, if the run's next owner adopts it. Attempt 0
+        # marks a checkpoint that a fork has inherited.
         may_be_adopted = book.is_remote and earlier.attempt > 0
         may_be_same_body = may_be_adopted or earlier.attempt == checkpoint.attempt
         is_resent = may_be_same_body and earlier.value == checkpoint.value
@@ -170,10 +171,12 @@ class StepsChecker:
         name = describe_key(key)
         book = self._book(run_id, name)
         # A queue also admits the first attempt, and those that follow a change of the owner.
-        book.retries += not (book.call and book.call.place)
+        is_queued = book.call and book.call.place
+        if not is_queued:
+            book.retries += 1
         if book.retries > book.failures:
             raise CheckFailed("I22", f"step {name} of run {run_id} is retried without a failure")
-        most = book.rule.attempts_max if book.rule is not None else 0
+        most = book.rule.attempts_max if book.rule is not None else 0  # 0 means no limit
         if most and book.retries >= most:
             raise CheckFailed(
                 "I22", f"step {name} of run {run_id} is retried more than {most - 1}x"
@@ -195,6 +198,7 @@ class StepsChecker:
         is_queued = book.call and book.call.place
         match event:
             case _ if earlier and earlier.outcome:
+                # A retry has matched this step with a finished call, and must reuse its result.
                 if book.attempts or not isinstance(event, StepCompleted):
                     raise CheckFailed("I91", f"{where} ran, although its origin had finished it")
             case StepCompleted(attempt=attempt):

@@ -64,13 +64,16 @@ class WindowChecker:
 
     def __init__(self, windows: Windows) -> None:
         self._windows: Final = windows
+        # (leader, term) -> peer -> the appends that the peer has not acknowledged.
         self._sent: Final[dict[tuple[int, int], dict[int, _Sent]]] = {}
+        # Node -> the members in the last configuration that it was seen to write.
         self._members: Final[dict[int, tuple[int, ...]]] = {}
 
     def recovered(self, node: int) -> None:
         """A node has restarted and knows nothing of what it sent before."""
-        for place in [place for place in self._sent if place[0] == node]:
-            del self._sent[place]
+        for leader, term in list(self._sent):
+            if leader == node:
+                del self._sent[leader, term]
         self._members.pop(node, None)
 
     def stepped(self, node: int, events: Sequence[RaftEvent], effects: Effects) -> None:
@@ -121,7 +124,8 @@ class WindowChecker:
                 f"node {node} sends more to node {peer}, with {len(sent.appends)} appends"
                 " unacknowledged",
             )
-        if sent.bytes - (sent.appends[-1][1] if sent.appends else 0) >= windows.inflight_bytes_max:
+        _, newest_bytes = sent.appends[-1] if sent.appends else (0, 0)
+        if sent.bytes - newest_bytes >= windows.inflight_bytes_max:
             raise CheckFailed(
                 "windows",
                 f"node {node} sends more to node {peer}, with {sent.bytes} bytes unacknowledged",

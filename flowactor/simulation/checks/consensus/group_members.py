@@ -21,7 +21,7 @@ class Members:
     """
 
     def __init__(self, founding: Configuration, entries: Iterable[Entry] = ()) -> None:
-        self._known = [(0, founding)]
+        self._known = [(0, founding)]  # (index, configuration), oldest first, and never empty
         self._grow(entries)
 
     @property
@@ -46,7 +46,7 @@ class Members:
         """The newest configuration at or below ``index``, and all later ones."""
         if len(self._known) == 1:
             return [self.current]
-        first = self.at(index)[0]
+        first, _ = self.at(index)
         return [configuration for known, configuration in self._known if known >= first]
 
     def counted(self, write: LogWrite | None, term: int) -> Configuration:
@@ -56,7 +56,8 @@ class Members:
         if write is not None and len(self._known) > 1:
             for entry in write.entries:
                 if entry.kind is CONFIGURATION and entry.term == term:
-                    return self.at(entry.index - 1)[1]
+                    _, before_change = self.at(entry.index - 1)
+                    return before_change
         return self._known[-1][1]
 
     def written(self, write: LogWrite) -> None:
@@ -70,8 +71,8 @@ class Members:
         self._grow(write.entries)
 
     def cut_from(self, first: int) -> None:
-        """Drop everything from index ``first`` on."""
-        self._known = [known for known in self._known if known[0] < max(first, 1)]
+        """Drop everything from index ``first`` on, except the configuration at index 0."""
+        self._known = [(index, members) for index, members in self._known if index < max(first, 1)]
 
     def _grow(self, entries: Iterable[Entry]) -> None:
         for entry in entries:

@@ -72,7 +72,7 @@ class _NodeView:
         unanswered: peer -> ticks since it last answered an append or heartbeat of this term.
         leader_silence: ticks since the last append of its term.
         led_ticks: ticks since it became leader.
-        writing: (number, tick, first entry) of writes not yet durable, oldest first.
+        writing: (number, tick, first entry or 0) of writes not yet durable, oldest first.
         saved: term and vote, including those being written.
         voting: number of the last write that changed them.
         votes: nodes that voted for it in its current term.
@@ -87,7 +87,7 @@ class _NodeView:
         outdated_leaders: leader of an older term -> tick of its last unanswered append.
         removed_candidates: non-member that asked this leader for a vote -> tick of the request.
         spoken: peer -> tick of this leader's last message to it, other than answers to votes.
-        told: terms mentioned by messages of this step.
+        told: later terms that messages of this step allow it to enter.
         owed: highest term that messages of this step require it to enter.
         free: nodes that asked for a pre-vote in this step while no leader was known to be alive.
         quiet: True while its group is quiet and does not count ticks.
@@ -149,9 +149,11 @@ class _NodeView:
     @property
     def overdue_ticks(self) -> int:
         """Ticks for which it has been writing an entry that a quorum already has durable."""
-        if not self.writing or not 0 < self.writing[0][2] <= self.commit:
+        if not self.writing:
             return 0
-        return self.ticks - self.writing[0][1]
+        _, begun_tick, first_index = self.writing[0]
+        is_committed = 0 < first_index <= self.commit
+        return self.ticks - begun_tick if is_committed else 0
 
     @property
     def in_lease(self) -> bool:
@@ -198,7 +200,8 @@ class LeadershipChecker:
         led_on = led = view.role is LEADER
         first_term = view.term
         if effects.status_changed:
-            led_on = self._changed(node, view, core) and led_on
+            is_same_term = self._changed(node, view, core)
+            led_on = led and is_same_term
         for event in events:
             if type(event) is WakeGroup:
                 self._check_reported_silence(node, view, event, slept=slept)
@@ -275,8 +278,12 @@ class LeadershipChecker:
             elif type(event) is Tick and not slept:
                 ticked = True
                 self._tick(NodeId(node), view)
-        while view.uncommitted and view.uncommitted[0][0] <= view.commit:
-            view.slowest = max(view.slowest, view.ticks - view.uncommitted.popleft()[1])
+        while view.uncommitted:
+            last_index, written_tick = view.uncommitted[0]
+            if last_index > view.commit:
+                break
+            view.uncommitted.popleft()
+            view.slowest = max(view.slowest, view.ticks - written_tick)
         return ticked
 
     @staticmethod
@@ -306,6 +313,7 @@ class LeadershipChecker:
             view.unanswered[peer] += 1
 
     def _heard(self, view: _NodeView, sender: int, message: Message) -> None:
+        """Record a received message: the silence that it ends, and the term that it announces."""
         if sender in view.silence:
             view.silence[sender] = 0
         term = message.term
@@ -394,6 +402,7 @@ class LeadershipChecker:
             raise CheckFailed("I40", f"node {node} ignores term {view.owed}, of which it was told")
         same_term = status.term == view.term
         if not same_term and status.term not in view.told:
+            # The node has begun this term itself, which takes the pre-votes of a quorum.
             promised = {node, *view.promised.get(status.term, ())}
             if not is_quorum(promised, view.members.current):
                 would = ", ".join(map(str, sorted(promised)))
@@ -471,6 +480,7 @@ class LeadershipChecker:
 
     @staticmethod
     def _writes(view: _NodeView, write: LogWrite) -> None:
+        """Record a new write, and whether it changes the term or the vote."""
         first = write.entries[0].index if write.entries else 0
         view.writing.append((write.number, view.ticks, first))
         if (state := write.hard_state) is not None and (state.term, state.vote) != view.saved:
@@ -513,7 +523,10 @@ class LeadershipChecker:
                 f"node {node} grants node {peer} a pre-vote, but heard leader {view.leader}"
                 f" {view.leader_silence} ticks ago",
             )
-        if view.writing and view.voting >= view.writing[0][0]:
+        if not view.writing:
+            return
+        oldest_pending, _, _ = view.writing[0]
+        if view.voting >= oldest_pending:
             raise CheckFailed(
                 "I40", f"node {node} grants node {peer} a pre-vote before its last vote is durable"
             )

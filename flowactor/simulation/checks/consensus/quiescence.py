@@ -57,7 +57,9 @@ def check_goes_quiet(node: int, status: Status, checker: ConsensusChecker) -> No
         its_term, its_last, _, _ = checker.place_of(peer)
         is_lost = known.ticks_silent >= ELECTION_TICKS_MAX
         is_member = peer in status.configuration.members
-        if is_member and 0 < its_term <= term and its_last != last and not is_lost:
+        # Term 0 means that the peer has no replica, or has not entered any term yet.
+        may_follow = 0 < its_term <= term
+        if is_member and may_follow and its_last != last and not is_lost:
             raise CheckFailed(
                 "I16", f"leader {node} goes quiet with {last} entries, node {peer} has {its_last}"
             )
@@ -98,10 +100,10 @@ class QuietChecker:
         self._serving: Final = serving
         self._machine_of: Final = machine_of
         self._asleep: Final[dict[Replica, _QuietReplica]] = {}
-        self._ended_ns: Final[dict[int, int]] = {}
-        self._down: Final[set[int]] = set()
-        self._still_ns: Final[dict[int, int]] = {}
-        self._will_look = False
+        self._ended_ns: Final[dict[int, int]] = {}  # machine -> when a process last ended there
+        self._down: Final[set[int]] = set()  # the machines that have not restarted since then
+        self._still_ns: Final[dict[int, int]] = {}  # paused machine -> when its pause began
+        self._will_look = False  # True while a call of ``_look`` is scheduled
 
     def changed(self, machine: int, group: GroupId, status: Status) -> None:
         """A replica has a new status."""

@@ -102,7 +102,7 @@ class ConsensusChecker:
         self._lost: Final[dict[int, SyncedLog]] = {}  # content of lost disks
         self._write_ticks_max: Final = write_ticks_max
         self._views: Final[dict[int, _View]] = {}
-        self._closing: Final[set[int]] = set()
+        self._closing: Final[set[int]] = set()  # nodes that are about to delete their replica
         self._marks: Final = marks
 
     @property
@@ -159,6 +159,7 @@ class ConsensusChecker:
         deleted = node in self._closing and not restored.previous_index and not restored.entries
         self._closing.discard(node)
         if deleted:
+            # The term and the vote must survive. The commit index need not, so let it pass.
             self.disks[node].check_kept(evolve(restored.hard_state, commit=INDEX_MAX))
         return deleted
 
@@ -189,7 +190,8 @@ class ConsensusChecker:
                     f" {restored.hard_state.term}. That is neither what was synced, up to {synced},"
                     " nor that plus some of the writes in progress",
                 )
-            durable.persist(writing.popleft()[0])
+            write, _ = writing.popleft()
+            durable.persist(write)
             self._marks["unsynced write survived"] += 1
         self._marks["torn tail"] += bool(writing)
 
@@ -203,10 +205,10 @@ class ConsensusChecker:
         """True if these nodes are a quorum of the committed configuration, and of every newer one
         in their logs.
         """
-        committed = self._members.latest
-        logs = [self._views[node].members.latest for node in nodes if node in self._views]
-        newer = [known for known in logs if known[0] > committed[0]]
-        return all(is_quorum(nodes, members) for _, members in (committed, *newer))
+        committed_index, committed = self._members.latest
+        latest = [self._views[node].members.latest for node in nodes if node in self._views]
+        newer = [members for index, members in latest if index > committed_index]
+        return all(is_quorum(nodes, members) for members in (committed, *newer))
 
     @property
     def members(self) -> Configuration:
@@ -290,11 +292,13 @@ class ConsensusChecker:
             self._look_for_figure_8(view, events)
 
     def _asked_to_read(self, view: _View, token: int) -> None:
+        """Remember the commit index and the heartbeat round of a new read, for ``_served``."""
         view.asked[token] = (len(self.committed), view.round)
         if view.role is Role.LEADER and self._term_at(view, view.commit) != view.term:
             self._marks["read before the first commit"] += 1
 
     def _persisted(self, node: int, view: _View, number: int) -> None:
+        """Move the writes up to ``number`` to the record of the node's disk."""
         durable = self.disks[node]
         while view.writing and view.writing[0][0].number <= number:
             write, _ = view.writing.popleft()
@@ -317,6 +321,11 @@ class ConsensusChecker:
     def _written(
         self, node: int, view: _View, write: LogWrite, appends: Sequence[_FromLeader]
     ) -> None:
+        """Apply a new write to the view. It must not truncate committed or unchanged entries (I12),
+        leave a gap (I11), or accept an append whose previous entry does not match (I5).
+
+        ``appends`` are the messages that the node has received from leaders in this step.
+        """
         view.writing.append((write, view.ticks))
         if write.snapshot is not None:
             self._installs(node, view, write.snapshot)
@@ -355,13 +364,17 @@ class ConsensusChecker:
                 known = view.commit  # a deposed leader cannot know of later commits
                 if self._term_at(view, known) != view.term:
                     raise CheckFailed("I13", f"leader {node} changes members too early in its term")
-                if view.members.at(entry.index - 1)[0] > known:
+                previous_change, _ = view.members.at(entry.index - 1)
+                if previous_change > known:
                     raise CheckFailed("I13", f"leader {node} begins a change during another one")
                 self._promotes(node, view, entry)
 
     def _promotes(self, node: int, view: _View, entry: Entry) -> None:
-        before = view.members.at(entry.index - 1)[1]
-        after = view.members.at(entry.index)[1]
+        """Check that each new voter has caught up to ``view.commits[0]``, which is the oldest
+        commit index that the view remembers.
+        """
+        _, before = view.members.at(entry.index - 1)
+        _, after = view.members.at(entry.index)
         # A node that lost its log after this change was requested may have confirmed it before.
         lost = self._lost.keys() - view.lost_before_change
         for voter in set(after.voters).difference(before.voters, before.outgoing, lost):
@@ -397,6 +410,7 @@ class ConsensusChecker:
         view.emitted = snapshot.index
 
     def _status(self, node: int, view: _View, status: Status) -> None:
+        """Compare a new status with the view, and check that its term has only one leader (I1)."""
         if status.last_index != len(view.log):
             raise CheckFailed(
                 "I11", f"node {node} has {status.last_index} entries, but wrote {len(view.log)}"
@@ -483,6 +497,9 @@ class ConsensusChecker:
         *,
         leads: bool,
     ) -> None:
+        """Check a new commit index. A leader needs an entry of its own term that a quorum has on
+        disk (I8). A follower needs a leader's message in this step that covers the index (I5).
+        """
         if not view.commit < commit <= len(view.log):
             raise CheckFailed("I3", f"node {node}: the commit went from {view.commit} to {commit}")
         term = self._term_at(view, commit)
@@ -588,8 +605,8 @@ class ConsensusChecker:
             raise CheckFailed("I14", f"node {node} serves a read confirmed only by {found}")
 
     def _check_leadership(self, node: int, view: _View, core: Raft) -> None:
-        """I13: a leader without a vote hands over within an election timeout. I8: the entries that
-        the newest leader counts as durable on other nodes are.
+        """I13: a leader without a vote hands over in time. I8: every entry that the newest leader
+        counts as durable on another node really is durable there.
         """
         view.gone_ticks = 0 if view.may_lead(node) else view.gone_ticks + 1
         if view.gone_ticks > 3 * self._write_ticks_max:
@@ -605,7 +622,7 @@ class ConsensusChecker:
 
     def _look_for_figure_8(self, view: _View, events: Sequence[RaftEvent]) -> None:
         """Set a mark when a quorum holds an entry of an older term, which must not be committed by
-        counting.
+        counting. Figure 8 of the Raft paper shows this situation.
         """
         for event in events:
             if type(event) is Receive and isinstance(event.message, AppendReply):
@@ -628,4 +645,5 @@ class ConsensusChecker:
 
     @staticmethod
     def _term_at(view: _View, index: int) -> int:
+        """The term of an entry in the node's log, or 0 if the log has no such entry."""
         return view.log[index - 1].term if 0 < index <= len(view.log) else 0

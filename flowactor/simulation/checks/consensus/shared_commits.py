@@ -70,9 +70,9 @@ class SharedCommitChecker:
             if isinstance(message, Append):
                 if shared is None or shared.term != message.term:
                     shared = self._leaders[node] = _Shared(message.term)
-                vouched = min(message.commit, message.previous_index + len(message.entries))
-                if vouched >= shared.told.get(peer, 0):
-                    shared.told[peer] = vouched
+                covered = min(message.commit, message.previous_index + len(message.entries))
+                if covered >= shared.told.get(peer, 0):
+                    shared.told[peer] = covered
         if shared is None:
             return
         for event in events:

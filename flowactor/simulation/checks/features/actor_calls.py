@@ -34,11 +34,12 @@ def check_calls(book: ActorBook, calls: Sequence[Observed], accepted: Sequence[A
     """Check what clients heard of this actor, when the cluster is idle."""
     name = book.info.workflow_id
     signals = Counter(act.name for act in accepted if isinstance(act, Signal) and act.id == name)
+    # While a handler is still waiting (``book.current``), later signals cannot be handled.
     if not book.current and (lost := signals - book.signals):
         raise book.failure("I72", f"has not handled acknowledged signals: {dict(lost)}")
     own = [c for c in calls if isinstance(c, ObservedUpdate | ObservedQuery) and c.act.id == name]
     placed: list[tuple[int, int]] = []  # time of the answer, number of the state
-    ids: set[str] = set()
+    ids: set[str] = set()  # the update ids so far; a repeated id rightly gets an old answer
     ask = cache(partial(_answer, book))  # many queries are alike
     for call in sorted(own, key=lambda call: call.invoked_ns):
         least = max((state for at_ns, state in placed if at_ns < call.invoked_ns), default=0)
@@ -73,6 +74,7 @@ def _state_seen(book: ActorBook, query: ObservedQuery, least: int, ask: Callable
 
 
 def _answer(book: ActorBook, name: str, arguments: bytes, state: int, now_ns: int) -> Any:
+    """Run a query on the state with this number. Return its answer, or the class of its error."""
     rows = state_rows(book.states[state])
     try:
         return payload_to_json(

@@ -111,7 +111,9 @@ def check_activation(book: ActorBook, fact: Advanced, keeps: Callable[[int], boo
     if messages != sorted(number for number in messages if number > book.last):
         raise book.failure("I70", f"handles messages {messages} after {book.last}")
     book.last = max([book.last, *messages])
-    if not any(end.failure and end.failure.error_type == SKIPPED for end in ends):
+    # If an operator has skipped a message, the commands did not come from the actor's code alone.
+    was_skipped = any(end.failure and end.failure.error_type == SKIPPED for end in ends)
+    if not was_skipped:
         _repeat(book, fact)
         events = {
             each.number: each.event
@@ -123,24 +125,32 @@ def check_activation(book: ActorBook, fact: Advanced, keeps: Callable[[int], boo
         if book.redelivered.pop(item.number, item.event) != item.event:
             raise book.failure("I73", f"gets another message {item.number} than had failed")
     book.signals.update(event.name for event in fact.events if isinstance(event, SignalReceived))
-    for each in advance.commands:
-        if isinstance(each, AnswerUpdate):
-            if each.id in book.answers:
-                if fact.advance.now_ns - book.answered_ns[each.id] < ANSWER_NS:
-                    raise book.failure("I72", f"handles update {each.id} twice")
-                book.reused.add(each.id)
-            book.answered_ns[each.id] = fact.advance.now_ns
-            book.answers[each.id] = (len(book.states), each)
-        elif isinstance(each, EndMessage):
-            kept = {
-                key: data for key, data in book.rows.items() if not key.startswith(each.cleared)
-            }
-            book.states.append(
-                {key: data for key, data in (kept | dict(each.writes)).items() if data}
-            )
+    for command in advance.commands:
+        if isinstance(command, AnswerUpdate):
+            _record_answer(book, command, advance.now_ns)
+        elif isinstance(command, EndMessage):
+            book.states.append(_rows_after(book.rows, command))
             book.current.clear()
     if book.current or any(isinstance(each, BeginMessage) for each in advance.commands):
+        # A handler is waiting, so ``_repeat`` will have to replay this activation.
         book.current += [*arrived, advance]
+
+
+def _record_answer(book: ActorBook, answer: AnswerUpdate, now_ns: int) -> None:
+    """Record the answer to an update. An id may be reused only after its old answer expired."""
+    if answer.id in book.answers:
+        if now_ns - book.answered_ns[answer.id] < ANSWER_NS:
+            raise book.failure("I72", f"handles update {answer.id} twice")
+        book.reused.add(answer.id)
+    book.answered_ns[answer.id] = now_ns
+    book.answers[answer.id] = (len(book.states), answer)
+
+
+def _rows_after(rows: dict[bytes, bytes], end: EndMessage) -> dict[bytes, bytes]:
+    """Apply a message's changes: clear key prefixes, then write. An empty value deletes its row."""
+    uncleared = {key: data for key, data in rows.items() if not key.startswith(end.cleared)}
+    written = uncleared | dict(end.writes)
+    return {key: data for key, data in written.items() if data}
 
 
 def _repeat(book: ActorBook, fact: Advanced) -> None:
@@ -159,7 +169,8 @@ def _repeat(book: ActorBook, fact: Advanced) -> None:
         while True:
             next(slices)
     except StopIteration as end:
-        problem = compare(advance.commands, end.value[1])
+        _, repeated_commands = end.value
+        problem = compare(advance.commands, repeated_commands)
     except FlowactorError as error:
         problem = error
     finally:

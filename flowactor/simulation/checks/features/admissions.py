@@ -42,6 +42,8 @@ from flowactor.workflow import Queue, Rate
 
 _Ticket = tuple[str, int]
 """A run id and how often that run has joined, or the id of a step and its attempt."""
+_HEAD_START: Final = 2**62
+"""Subtracted from the order of a run that steps aside, to put it before all ordinary arrivals."""
 
 
 @define
@@ -68,14 +70,18 @@ class _Shard:
     """The checker's record of a shard.
 
     Attributes:
+        heard: the last number that was given to an arrival, or to a run that stepped aside.
+        own_limits: key -> the limits that override the queue's settings for it, by name.
         known: the highest number of which the actor has surely taken note. It may admit a run
             before it has read the rest of its news.
         is_reviewed: keys may be waiting for their own limits, or are being freed little by little.
+            Once it is set, the order between different keys is no longer checked.
         starting: the key of each run or attempt that was admitted under the present settings, and
             has not begun. The ticket of a run is 0 here.
         begun_ns: for the latest runs, the last time that the actor saw before they began. It is
             kept for each key, and under None for the whole shard.
-        holds: the holds that the actor has been told of. Those in ``held_ns`` it has surely read.
+        holds: (key, end) of each ``RetryAfter`` that the actor was sent, but may not have read.
+        held_ns: key -> the end of the holds that the actor has surely read.
         latest_child: for each parent, the number of the message that started its latest child.
     """
 
@@ -105,10 +111,11 @@ class AdmissionsChecker:
     """Sees each activation once, when the first node applies its entry."""
 
     def __init__(self) -> None:
-        self._shards: Final[dict[str, _Shard]] = {}
-        self._places: Final[dict[str, QueuePlace]] = {}
+        self._shards: Final[dict[str, _Shard]] = {}  # by the run id of the queue's actor
+        self._places: Final[dict[str, QueuePlace]] = {}  # by the id of the queued run
+        # Queued child that has not joined yet -> its parent, and the number of its start message.
         self._children: Final[dict[str, tuple[RunId, int]]] = {}
-        self._attempts: Final[set[_Ticket]] = set()
+        self._attempts: Final[set[_Ticket]] = set()  # every ticket that was ever admitted
 
     def sent(self, sent: MessageSent, level: int) -> None:
         """A run has sent a message. Keep the parent and the number of a queued child."""
@@ -165,8 +172,9 @@ class AdmissionsChecker:
             key: {name: per_key if name == "per_key" else rate for name in names}
             for key, (names, per_key, rate) in state.own_limits.items()
         }
-        shard.is_reviewed |= bool(shard.own_limits or shard.holds or state.tokens)
-        shard.is_reviewed |= bool(before and shard.queue and before.per_key != shard.queue.per_key)
+        has_new_key_limit = before and shard.queue and before.per_key != shard.queue.per_key
+        if shard.own_limits or shard.holds or state.tokens or has_new_key_limit:
+            shard.is_reviewed = True
         for send in fact.advance.commands:
             if isinstance(send, Send) and isinstance(send.message, Admit):
                 step = send.message.step
@@ -181,6 +189,7 @@ class AdmissionsChecker:
             shard.begun_ns.clear()
         shard.now_ns = fact.advance.now_ns
         if not shard.actor.current:
+            # No handler is in progress, so the actor has read everything that it was sent.
             shard.known = shard.heard
             while shard.holds:
                 key, until_ns = shard.holds.pop()
@@ -195,18 +204,7 @@ class AdmissionsChecker:
         """
         for what, workflow_id, run_id, ticket, *told in payload_to_json(event.arguments)[0]:
             if what == "joined":
-                place = self._places.get(run_id)  # none if it was ended in its first entry
-                key, priority = (place.key, place.priority) if place else told
-                if ticket == 1 and (child := self._children.pop(run_id, None)):
-                    parent, number = child
-                    if number < shard.latest_child.get(parent, 0):
-                        raise shard.actor.failure("I97", f"hears too late of child {workflow_id}")
-                    shard.latest_child[parent] = number
-                shard.heard += 1
-                entry = _Entry(workflow_id, key, priority, shard.heard, shard.heard)
-                if (before := shard.admitted.get((run_id, ticket - 1))) and before.is_aside:
-                    before.has_left, entry.order = True, before.order
-                shard.waiting[run_id, ticket] = entry
+                self._joined(shard, workflow_id, run_id, ticket, told)
             elif what == "began":
                 self._began((run_id, 0))  # a run that is admitted again has no activation
             elif what == "aside":
@@ -217,16 +215,39 @@ class AdmissionsChecker:
                 # A node that has lost the run may still begin its attempt, at any time.
                 shard.starting = {at: key for at, key in shard.starting.items() if at[0] != run_id}
                 for (whose, _), run in (*shard.waiting.items(), *shard.admitted.items()):
-                    run.has_left |= whose == run_id
+                    if whose == run_id:
+                        run.has_left = True
+
+    def _joined(
+        self, shard: _Shard, workflow_id: str, run_id: str, ticket: int, reported: list[Any]
+    ) -> None:
+        """Add a run or step to the waiting list. ``reported`` has its key and priority."""
+        place = self._places.get(run_id)  # none if it was ended in its first entry
+        key, priority = (place.key, place.priority) if place else reported
+        is_first_time = ticket == 1
+        if is_first_time and (child := self._children.pop(run_id, None)):
+            parent, number = child
+            if number < shard.latest_child.get(parent, 0):
+                raise shard.actor.failure("I97", f"hears too late of child {workflow_id}")
+            shard.latest_child[parent] = number
+        shard.heard += 1
+        entry = _Entry(workflow_id, key, priority, number=shard.heard, order=shard.heard)
+        previous = shard.admitted.get((run_id, ticket - 1))
+        if previous is not None and previous.is_aside:
+            # The run returns after stepping aside, to the position that was kept for it.
+            previous.has_left = True
+            entry.order = previous.order
+        shard.waiting[run_id, ticket] = entry
 
 
 def _step_aside(shard: _Shard, run_id: str) -> None:
-    """The run still counts as admitted, because it keeps the share of its key."""
+    """Record that a run steps aside. It counts as admitted, as it keeps the share of its key."""
     shard.starting.pop((run_id, 0), None)
     for (whose, _), run in shard.admitted.items():
         if whose == run_id and not run.has_left:
             shard.heard += 1
-            run.is_aside, run.order = True, shard.heard - 2**62
+            run.is_aside = True
+            run.order = shard.heard - _HEAD_START
     for ticket, run in shard.waiting.items():
         if ticket[0] == run_id and not run.has_left:
             shard.admitted[ticket] = evolve(run, is_aside=True)
@@ -241,7 +262,8 @@ def _admit(shard: _Shard, ticket: _Ticket) -> str:
     per_key = shard.queue.per_key if shard.queue else None
     slots = Counter(other.key for other in shard.admitted.values())
     for other in shard.waiting.values():
-        if other.has_left or other.number > max(shard.known, run.number):
+        may_be_unread = other.number > max(shard.known, run.number)
+        if other.has_left or may_be_unread:
             continue
         if other.key == run.key:
             is_passed = (-other.priority, other.order) < (-run.priority, run.order)
@@ -256,7 +278,8 @@ def _admit(shard: _Shard, ticket: _Ticket) -> str:
 
 def _check_key(shard: _Shard, key: str, now_ns: int) -> None:
     slots = sum(run.key == key and not run.has_left for run in shard.admitted.values())
-    if slots > (shard.limit(key, "per_key") or slots):
+    limit = shard.limit(key, "per_key")
+    if limit and slots > limit:
         raise shard.actor.failure("I96", f"gives key {key!r} {slots} slots, which is too many")
     if now_ns < shard.held_ns.get(key, 0):
         raise shard.actor.failure("I96", f"admits key {key!r} while a RetryAfter holds it back")

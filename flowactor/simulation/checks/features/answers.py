@@ -96,11 +96,14 @@ def check_ends(calls: Iterable[Observed], ended: Sequence[RunSummary], keys: Clu
         CheckFailed: I63.
     """
     for call in calls:
-        if isinstance(call, ObservedEnd) and (call.status, call.result) not in [
+        if not isinstance(call, ObservedEnd):
+            continue
+        logged_outcomes = [
             (run.status, payload_to_json(keys.opener.open(run.result)) if run.result else None)
             for run in ended
             if run.workflow_id == call.act.id
-        ]:
+        ]
+        if (call.status, call.result) not in logged_outcomes:
             outcome = f"{call.status.value} with {call.result!r}"
             raise CheckFailed(
                 "I63", f"execute says that {call.act.id!r} is {outcome}, but it is not"

@@ -55,6 +55,8 @@ class History:
         self.newest: Final[dict[GroupId, int]] = {}
         self.entries: Final[list[_Applied]] = []
         self._slots: Final = SlotsChecker()
+        # For each entry of the management group: the groups that exist after it, the highest group
+        # id so far, and whether slots are moving.
         self._topologies: Final[dict[int, tuple[frozenset[GroupId], int, bool]]] = {}
 
     def applied(
@@ -102,6 +104,7 @@ class History:
                 )
         continuation = Continuation(is_moving=is_moving)
         for entry in self.entries:
+            # A group that ended before the cut has all of its entries before the cut.
             has_ended = entry.group not in groups and entry.group <= last_group
             if has_ended or entry.index <= cut.get(entry.group, 0):
                 continuation.look(entry, "at the cut of a backup")
@@ -122,8 +125,8 @@ class Continuation:
         self.messages: Final = MessagesChecker()
         self.slots: Final = SlotsChecker()
         self.workflows: Final[dict[str, RunId]] = {}
-        self._positions: Final[dict[RunId, int]] = {}
-        self._away: Final[set[RunId]] = set()
+        self._positions: Final[dict[RunId, int]] = {}  # the position of each run's next activation
+        self._away: Final[set[RunId]] = set()  # the runs that are moving between groups
 
     def look(self, entry: _Applied, where: str) -> None:
         """Check the next entry. ``where`` begins the message of a failure."""

@@ -56,13 +56,15 @@ class MessagesChecker:
     """
 
     def __init__(self) -> None:
+        # The numbers of the messages that were sent but not handled yet, oldest first.
         self._on_the_way: Final[defaultdict[Lane, deque[int]]] = defaultdict(deque)
         self._asked: Final[dict[tuple[RunId, StepKey], _Asked]] = {}
+        # A child's run id -> its parent's run id, its workflow id, and its policy.
         self._children: Final[dict[str, tuple[RunId, str, ParentClose]]] = {}
-        self._open: Final[set[str]] = set()
-        self._cancelled: Final[set[str]] = set()
-        self._held: Final[set[str]] = set()
-        self._redelivered: Final[set[tuple[RunId, int]]] = set()
+        self._open: Final[set[str]] = set()  # the runs that have not ended
+        self._cancelled: Final[set[str]] = set()  # the runs that have consumed a cancellation
+        self._held: Final[set[str]] = set()  # the runs that may not execute, such as paused ones
+        self._redelivered: Final[set[tuple[RunId, int]]] = set()  # (actor, number in its inbox)
 
     def look(self, notice: notices.Notice) -> None:
         """Check the next notice."""
@@ -79,7 +81,10 @@ class MessagesChecker:
             case notices.RunForked():
                 self._forked(notice)
             case notices.HoldChanged(run_id, is_held):
-                (self._held.add if is_held else self._held.discard)(run_id)
+                if is_held:
+                    self._held.add(run_id)
+                else:
+                    self._held.discard(run_id)
             case notices.RunOpened(run_id):
                 self._open.add(run_id)
             case notices.RunClosed(run_id):
@@ -124,8 +129,10 @@ class MessagesChecker:
                 self._consumed(fact.run_id, event)
         for send in fact.advance.commands:
             if isinstance(send, ContinueAsNew | EndMessage):
+                # The code that sent the earlier messages has ended, and waits for no response.
                 for (run_id, _), asked in self._asked.items():
-                    asked.is_awaited &= run_id != fact.run_id
+                    if run_id == fact.run_id:
+                        asked.is_awaited = False
             if isinstance(send, Send):
                 if (fact.run_id, send.key) in self._asked:
                     raise _failed("I50", fact.run_id, send.key, "was sent twice")
@@ -141,8 +148,10 @@ class MessagesChecker:
         asked = self._asked.get((run_id, event.key))
         if asked is None:
             raise _failed("I50", run_id, event.key, "is answered, but was never sent")
-        asked.answers += isinstance(event, MessageAnswered)
-        asked.replies += isinstance(event, ReplyReceived)
+        if isinstance(event, MessageAnswered):
+            asked.answers += 1
+        else:
+            asked.replies += 1
         if max(asked.answers, asked.replies) > 1:
             raise _failed("I50", run_id, event.key, "is answered twice")
 
@@ -179,6 +188,7 @@ class MessagesChecker:
                 said = f"message {waiting[0]} from {lane.sender!r} to {lane.target!r} is lost"
                 raise CheckFailed("I52", said, [lane.run_id])
         for child, (parent, name, policy) in self._children.items():
+            # A child may outlive its cancellation, and a held child cannot consume it yet.
             is_told = policy is ParentClose.CANCEL and child in self._cancelled | self._held
             outlives = child in self._open and parent not in self._open
             if outlives and not is_told and policy is not ParentClose.ABANDON:

@@ -46,10 +46,12 @@ def _check_own_slot(machine: Machine, run: RunState) -> None:
     hold = machine.hold_of(run.run_id)
     is_parked = run.status is RunStatus.PARKED
     is_job = any(step.command.is_job for step in run.steps.values())
-    if is_parked and (is_job or not run.position) and not (hold and hold.queue):
+    has_slot = not (hold and hold.queue)
+    has_begun = run.position > 0
+    if is_parked and (is_job or not has_begun) and has_slot:
         raise CheckFailed("I95", f"run {run.run_id} is parked, and blocks a slot of its queue")
     is_early = any(step.due_ns > machine.clock_ns for step in run.steps.values())
-    if run.is_task_in_backoff and is_early and not (hold and hold.queue):
+    if run.is_task_in_backoff and is_early and has_slot:
         raise CheckFailed("I95", f"task {run.run_id} blocks a slot during its backoff")
     if hold and hold.is_aside and not (is_parked or run.is_task_in_backoff):
         raise CheckFailed("I95", f"run {run.run_id} could continue, but is not in its queue")

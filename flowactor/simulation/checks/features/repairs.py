@@ -32,9 +32,9 @@ class RepairsChecker:
 
     def __init__(self) -> None:
         self._held: Final[set[RunId]] = set()
-        self._delays: Final[dict[RunId, int]] = {}
+        self._delays: Final[dict[RunId, int]] = {}  # when the delay of each delayed run ends
         self._results: Final[dict[tuple[RunId, StepKey], bytes]] = {}
-        self._kept: Final[set[tuple[RunId, str]]] = set()
+        self._kept: Final[set[tuple[RunId, str]]] = set()  # (fork, step) of each copied outcome
 
     def look(self, notice: notices.Notice) -> None:
         """Check the next notice."""
@@ -121,12 +121,17 @@ def check_repaired(machines: Sequence[Machine], run_ids: Iterable[RunId]) -> Non
         if (run := machine.find("", run_id))
     }
     for fork_id, (machine, fork) in found.items():
-        origin = fork.status is RunStatus.COMPLETED and machine.lineage.origin_of(fork_id)
-        started = origin and machine.history.started(fork_id)
+        if fork.status is not RunStatus.COMPLETED:
+            continue
+        origin = machine.lineage.origin_of(fork_id)
+        if not origin:
+            continue  # this run is not a fork
+        started = machine.history.started(fork_id)
         if not started or started.level < REPAIRED_ANCESTORS:
             continue
         while origin and origin.run_id in found:
-            lineage = found[origin.run_id][0].lineage
+            origin_machine, _ = found[origin.run_id]
+            lineage = origin_machine.lineage
             noted = lineage.noted_fork(origin.run_id)
             if noted is None or noted.status is not RunStatus.COMPLETED:
                 raise CheckFailed("I91", f"fork {fork_id} has not repaired run {origin.run_id}")

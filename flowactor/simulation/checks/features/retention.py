@@ -24,6 +24,13 @@ from flowactor.simulation.failure import CheckFailed
 def check_retention(group: ExecutionGroup, deleted: Collection[RunId]) -> None:
     """Check the rows of one replica, and raise ``CheckFailed`` if they are inconsistent."""
     group.hand_over_rows()
+    _check_indexes(group)
+    _check_first_inputs(group)
+    _check_deleted(group, deleted)
+
+
+def _check_indexes(group: ExecutionGroup) -> None:
+    """Compare the indexes with each run's *filing*, which has its attributes and retention."""
     rows = group.state
     machine = group.machine
     for run_id, _, data in rows.scan("filings"):
@@ -33,18 +40,32 @@ def check_retention(group: ExecutionGroup, deleted: Collection[RunId]) -> None:
             continue
         place = (run.workflow_type, "open" if run.status.is_open else run.status.value)
         wanted = [(name, text_of(value), *place) for name, value in filing.attributes]
-        indexed = [row[1:-1] for row in rows.scan("attributes", (run_id,))]
-        if [row for row in indexed if row[0] != QUEUE_ROW or row[2:] != place] != wanted:
+        indexed = [
+            (name, value, workflow_type, phase)
+            for _, name, value, workflow_type, phase, _ in rows.scan("attributes", (run_id,))
+        ]
+        # The reserved row for the queue is not an attribute. Ignore it, unless it is misplaced.
+        actual = [
+            (name, value, workflow_type, phase)
+            for name, value, workflow_type, phase in indexed
+            if name != QUEUE_ROW or (workflow_type, phase) != place
+        ]
+        if actual != wanted:
             raise CheckFailed("I81", f"run {run_id} cannot be found by its attributes")
-        _check_queue(group, run_id, {row[0]: row[1] for row in indexed})
+        _check_queue(group, run_id, {name: value for name, value, _, _ in indexed})
         expiry = (slot_of(run.workflow_id), filing.expires_ns, run_id, b"")
         if filing.expires_ns and rows.get("expiries", expiry) is None:
             raise CheckFailed("I81", f"run {run_id} has a retention but no expiry time")
-    _check_first_inputs(group)
-    fully_deleted = set(deleted) - {
-        row[0] for table in ("remains", "imports") for row in rows.scan(table)
-    }
-    for table in TABLES if fully_deleted and not machine.moves else ():
+
+
+def _check_deleted(group: ExecutionGroup, deleted: Collection[RunId]) -> None:
+    """Check that deleted runs have no rows, unless their removal or an import is in progress."""
+    rows = group.state
+    in_progress = {run_id for table in ("remains", "imports") for run_id, *_ in rows.scan(table)}
+    fully_deleted = set(deleted) - in_progress
+    if not fully_deleted or group.machine.moves:
+        return
+    for table in TABLES:
         names = [name for name, _ in table.key + table.columns]
         if "run_id" in names and table.name != "outbox":
             found = fully_deleted.intersection(

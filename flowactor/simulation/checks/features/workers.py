@@ -49,7 +49,8 @@ class _Execution:
     Attributes:
         begin: the attempt that started it.
         owners: the nodes that were seen waiting for it.
-        unlent, unheard: for how long no node has waited for it, and none of those could answer.
+        unlent: seconds since any node was waiting for it.
+        unheard: seconds since any of the ``owners`` was able to answer the worker.
     """
 
     begin: Begin
@@ -101,8 +102,8 @@ class WorkersChecker:
 
     def __init__(self) -> None:
         self.steps: frozenset[str] = frozenset()
-        self._results: Final[dict[tuple[str, str], list[bytes]]] = {}
-        self._assigned: Final[set[tuple[str, str]]] = set()
+        self._results: Final[dict[tuple[str, str], list[bytes]]] = {}  # by run id and step
+        self._assigned: Final[set[tuple[str, str]]] = set()  # (worker's name, ``Begin.key``)
 
     def assigned(self, worker: WatchedWorker, begin: Begin) -> None:
         """I101: a node asks a worker to adopt only a step that was assigned to it."""
@@ -184,9 +185,8 @@ class WorkersChecker:
         for number, node in nodes.items():
             is_wanted = is_free and node.answers and bool(waiting[number])
             is_wanted = is_wanted and any(one.name == worker.name for one in node.pool.workers())
-            seconds = worker.idle[number] = (
-                worker.idle.get(number, 0.0) + LOOK_SECONDS
-            ) * is_wanted
+            seconds = worker.idle.get(number, 0.0) + LOOK_SECONDS if is_wanted else 0.0
+            worker.idle[number] = seconds
             if seconds > worker.lease + _WAIT_SECONDS:
                 raise CheckFailed(
                     "I103",
