@@ -105,6 +105,12 @@ class LiveState:
         frozen: the open runs of hash slots that are leaving or arriving. Nothing happens to them.
         batch_rows: how many obsolete rows are deleted in one batch.
         on_failure: is called with each run that has failed or timed out.
+        _closed: the runs that were closed or unloaded since ``take_writes``. Their rows are
+            outdated, so they stay in memory until the next call.
+        _by_workflow: the current run of each workflow id, for the runs in ``open`` and ``_closed``.
+        _opened: the new runs and woken actors, which have no row in ``OPEN_RUNS`` yet.
+        _changed_runs: an ordered set of the runs whose rows must be written.
+        _parts: the objects that each store one field of ``RunState``, by the name of their table.
     """
 
     def __init__(
@@ -127,9 +133,9 @@ class LiveState:
         self.open_by_type: Counter[str] = Counter()
         self.parked: dict[RunId, RunState] = {}
         self.frozen: dict[RunId, RunState] = {}
-        self._closed: dict[RunId, RunState] = {}  # closed or unloaded since take_writes
+        self._closed: dict[RunId, RunState] = {}
         self._by_workflow: dict[str, RunId] = {}
-        self._opened: set[RunId] = set()  # these have no row in OPEN_RUNS yet
+        self._opened: set[RunId] = set()
         self._changed_runs: dict[RunId, None] = {}
 
         chained = ChainedRows(rows, journal)
@@ -171,7 +177,7 @@ class LiveState:
         self.refused_ends, self.suspicion = RefusedEnds(), Suspicion(self.records)
         self.variables = RunVariables()
 
-        # Released versions write the parts in one order and digest them in another.
+        # Keep both orders: released versions write the parts in one and digest them in the other.
         pending: tuple[RunPart, ...] = (self.inbox, self.steps, self.timers)
         counters: tuple[RunPart, ...] = (self.refused_ends, self.suspicion)
         self._parts = {part.table.name: part for part in (*pending, *counters, self.variables)}
@@ -191,6 +197,7 @@ class LiveState:
     # -- loading ----------------------------------------------------------------------------------
 
     def _load(self) -> None:
+        """Rebuild the state in memory from the stored rows."""
         rows = self._rows
         for slot, run_id, _ in rows.scan(OPEN_RUNS.name):
             state = self._slots[slot].state
@@ -209,14 +216,19 @@ class LiveState:
             if run.owner:
                 self.nodes[run.owner].owned += 1
             self._schedule_due(run)
+        # No run has been counted as busy yet, so this returns all busy runs.
         for run in self.load.take_woken():
             self.load.add(run)
 
     def _rows_to_load(self, table: str) -> Iterator[tuple[Any, ...]]:
-        """One scan is fastest, unless the table may be full of the rows of dormant runs."""
+        """Yield at least the rows that the loaded and frozen runs have in a table.
+
+        A single scan is fastest. But if there are dormant runs, most rows may be theirs, so the
+        rows are read run by run instead.
+        """
         if not self.dormant.totals:
             yield from self.inbox.stored_rows() if table == INBOX.name else self._rows.scan(table)
-        elif self._rows.page(table, (), "", 1):
+        elif self._rows.page(table, (), "", 1):  # the table is not empty
             for run_id in (*self.open, *self.frozen):
                 yield from self._rows_of(table, run_id)
 
@@ -232,7 +244,8 @@ class LiveState:
 
     def _attach(self, table: str, row: tuple[Any, ...]) -> None:
         """Load a row into the run that its first column names, if that run is in memory."""
-        run = self.open.get(row[0]) or self.frozen.get(row[0])
+        run_id = row[0]
+        run = self.open.get(run_id) or self.frozen.get(run_id)
         if run is not None:  # otherwise it is closed or dormant, or its hash slot is away
             self._load_row(run, table, row)
 
@@ -269,7 +282,7 @@ class LiveState:
         return min((item for item in items if item in self.due), default=None)
 
     def set_hold(self, run: RunState, hold: Hold | None) -> None:
-        """Change the hold of a run, or release the run with None."""
+        """Change why a run is held (a pause, a delay or a queue), or release it with None."""
         self._unschedule_due(run)
         self._holds.replace(run.run_id, hold)
         self._schedule_due(run)
@@ -282,15 +295,15 @@ class LiveState:
         An empty ``run_id`` means the current run of the workflow id. With an empty ``workflow_id``,
         only ``run_id`` is compared.
         """
-        current = self._current(workflow_id) if not run_id else RunId(run_id)
-        if current is None:
+        wanted_id = self._current(workflow_id) if not run_id else RunId(run_id)
+        if wanted_id is None:
             return None
-        found: RunState | RunSummary | None = self.open.get(current)
-        if found is None:
-            found = self._find_other(current)
-        if found is None or (workflow_id and found.workflow_id != workflow_id):
+        run: RunState | RunSummary | None = self.open.get(wanted_id)
+        if run is None:
+            run = self._find_other(wanted_id)
+        if run is None or (workflow_id and run.workflow_id != workflow_id):
             return None
-        return found
+        return run
 
     def _current(self, workflow_id: str) -> RunId | None:
         run_id = self._by_workflow.get(workflow_id)
@@ -313,8 +326,8 @@ class LiveState:
         run = self.open.get(run_id) or self._closed.get(run_id)
         if run is not None and run.trace is not None:
             return run.trace
-        first = self._rows.get(HISTORY.name, (run_id, 1))
-        trace: str = "" if first is None else records.decode(first[-1]).trace
+        opened_row = self._rows.get(HISTORY.name, (run_id, 1))
+        trace: str = "" if opened_row is None else records.decode(opened_row[-1]).trace
         if run is not None:
             run.trace = trace
         return trace
@@ -379,12 +392,13 @@ class LiveState:
         run.result = result
         run.failure = failure
         run.closed_ns = max(self.clock_ns, run.floor_ns) if closed_ns is None else closed_ns
-        unread: tuple[str, ...] = ()
+        unread_signals: tuple[str, ...] = ()
         if run.inbox and self._level.number >= SIGNALS_BEFORE_THE_END:
-            unread = tuple(event.name for event in waiting_signals(run).values())
+            unread_signals = tuple(event.name for event in waiting_signals(run).values())
         never_began = status is RunStatus.CANCELLED and not run.position
-        closed = Closed(status, reason, unread, never_began)
-        self.record(run, closed, 1 + len(unread), _COMPLETED_ROW if closed == _COMPLETED else None)
+        closed = Closed(status, reason, unread_signals, never_began)
+        encoded = _COMPLETED_ROW if closed == _COMPLETED else None  # the usual row is encoded once
+        self.record(run, closed, 1 + len(unread_signals), encoded)
         self.refused_ends.set(run, 0)
         self.suspicion.set(run, 0)
         if run.owner:
@@ -394,8 +408,10 @@ class LiveState:
         self.drop_waits(run)
         self.updates.close(run)
         self.queued.left(run)
+        # A fork may have to tell the run that it was forked from how it has ended.
         if report := self.lineage.report_of(run, self._level.number):
             self.outbox.send(run, report)
+        # Read the queue first, because ``records.close`` deletes the record that names it.
         queue = self.queue_to_index(run)
         self.records.close(run.run_id)
         self.retention.closed(run, self.clock_ns, queue)
@@ -406,7 +422,9 @@ class LiveState:
             self.on_failure(run)
 
     def queue_to_index(self, run: RunState) -> str | None:
-        """The queue of an open run, in the form that ``RetentionIndex.index_queue`` takes."""
+        """Return the name of an open run's queue for the search index, or "" if it has none. Return
+        None if the group's level does not index queues separately.
+        """
         if self._level.number < QUEUE_APART:
             return None
         queued = self.queued.of(run)
@@ -438,6 +456,8 @@ class LiveState:
 
     def time_out(self, run: RunState) -> None:
         """End a run at its deadline, even if this is noticed later."""
+        # The timeout of a queued or delayed run began later than ``started_ns``, so its length has
+        # to be looked up. For any other run, ``span_ns`` is 0.
         queued = self.queued.of(run)
         span_ns = queued.timeout_ns if queued else self.history.delayed_timeout_ns(run.run_id)
         seconds = (span_ns or run.deadline_ns - run.started_ns) / 1_000_000_000
@@ -461,11 +481,17 @@ class LiveState:
         )
 
     def make_dormant(self, run: RunState, dormant: DormantRun) -> None:
-        """Take a waiting run from its owner. The caller must unload its resident records."""
+        """Take a waiting run from its owner, and keep it only on disk.
+
+        The caller must drop the run's in-memory records (``RunRecords.unload``) once their rows
+        have been taken.
+        """
         self.nodes.set_owner(run, NodeId(0))
         run.epoch += 1
         run.floor_ns = max(run.floor_ns, self.clock_ns)  # it may wake in a group that is behind
-        # The digest no longer sees the run. Its events may be large, and its history covers them.
+        # The digest by which replicas are compared reads only runs in memory, so add this run's
+        # state to the journal's hash now. For the inbox, the numbers are enough: the events may be
+        # large, and were already hashed as rows of the history.
         parts = [part.digestible(run) for part in (self.steps, self.timers)]
         state = (tables.run_values(run), sorted(run.inbox), self.records.digestible(run.run_id))
         self.journal.fold(records.encode_plain((*state, *parts)))
@@ -556,9 +582,12 @@ class LiveState:
     ) -> None:
         """Add a row to the run's history and mark the run as changed.
 
-        ``kept`` is the stored form of ``entry``, if the caller already has it. See
-        ``HistoryJournal``.
+        ``ordinals`` is how many positions the row takes among the events of this log entry. An
+        activation, for example, takes one for itself and one for each event and command. ``kept``
+        is the stored form of ``entry``, if the caller already has it.
         """
+        # The stored form may refer to bytes in earlier rows. A keyed actor deletes its old rows, so
+        # a row that would outlive them is encoded in full instead.
         if kept and run.version == ACTOR_VERSION and outlives_base(kept, run.history_length + 1):
             kept = None
         self.journal.append(run, entry, ordinals, kept)
@@ -582,7 +611,9 @@ class LiveState:
     # -- reporting --------------------------------------------------------------------------------
 
     def refuse(self, run_id: str, operation: str, reason: str, *, stale: bool = True) -> None:
-        """Report with a notice that an operation was not applied."""
+        """Report with a notice that an operation was not applied. ``stale`` means that it was
+        merely late or repeated, which is normal.
+        """
         self.notices.append(OperationRefused(run_id, operation, reason, stale))
 
     def take_notices(self) -> list[Notice]:
@@ -619,14 +650,17 @@ class LiveState:
         return self.open.get(run_id) or self._closed.get(run_id) or self.frozen[run_id]
 
     def _run_writes(self, run_id: RunId) -> Iterator[RowWrite]:
+        """Yield a run's own row, and the changes to the two tables that list runs. A run that was
+        both opened and closed since ``take_writes`` never gets a row in ``OPEN_RUNS``.
+        """
         run = self._any_run(run_id)
-        opened = run_id in self._opened
+        is_new = run_id in self._opened
         yield RowWrite(RUNS.name, (run_id,), tables.run_values(run))
-        if opened:
+        if is_new:
             yield RowWrite(WORKFLOWS.name, (run.slot, run.workflow_id), (run_id,))
-        if opened and run_id not in self._closed:
+        if is_new and run_id not in self._closed:
             yield RowWrite(OPEN_RUNS.name, (run.slot, run_id), (run.workflow_id,))
-        elif not opened and run_id in self._closed:
+        elif not is_new and run_id in self._closed:
             yield RowWrite(OPEN_RUNS.name, (run.slot, run_id), None)
 
     def _forget(self) -> None:

@@ -29,6 +29,7 @@ class Load:
         self.changed: Final[dict[RunId, None]] = {}
         self._open: Final = open_runs
         self._holds: Final = holds
+        # The reverse of ``busy``: the owner for which each busy run is currently counted.
         self._owners: Final[dict[RunId, NodeId]] = {}
 
     @property
@@ -49,19 +50,23 @@ class Load:
         self.busy[run.owner].add(run.run_id)
 
     def take_woken(self) -> list[RunState]:
-        """End a log entry. Return the runs that have become busy, which the caller must ``add``."""
+        """Update the counts at the end of a log entry, and return the runs that have become busy.
+
+        These runs are not counted yet, so that the caller can first move them to a less busy owner.
+        It must then ``add`` each of them.
+        """
         woken = []
         owners = self._owners
         for run_id in self.changed:
             run = self._open.get(run_id)
-            counted = owners.get(run_id)
+            counted_owner = owners.get(run_id)
             if run is None or not self._is_busy(run):
-                if counted is not None:
+                if counted_owner is not None:
                     self.busy[owners.pop(run_id)].remove(run_id)
-            elif counted is None:
+            elif counted_owner is None:
                 woken.append(run)
-            elif counted != run.owner:
-                self.busy[counted].remove(run_id)
+            elif counted_owner != run.owner:
+                self.busy[counted_owner].remove(run_id)
                 self.add(run)
         self.changed.clear()
         return woken

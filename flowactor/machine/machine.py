@@ -126,10 +126,12 @@ class Machine:
         known: int = LEVEL,
         at_once: int = MESSAGES_AT_ONCE_MAX,
     ) -> None:
+        # A new group has no rows. ``chain`` is a running hash of all history rows so far.
         level, clock_ns, chain = rows.get(META.name, META_KEY) or (1, 0, b"")
         (version,) = rows.get(LEVEL_ROW.name, META_KEY) or ("",)
         self._level = Level(level, version, known)
         self._clock_ns: int = clock_ns
+        # The overlay lets rules read rows that have not been handed to the store yet.
         overlay = self._overlay = RowOverlay(rows)
         self._journal = HistoryJournal(chain)
         self._slots = SlotPlacements(overlay, slots)
@@ -178,9 +180,10 @@ class Machine:
             prepare=self._update_overlay,
         )
         self._handovers = Handovers(self._live, self._ownership, self._migrations)
+        # The current entry's (session, sequence, reply). Unnumbered operations have sequence 0.
         self._replies: list[tuple[SessionId, int, Reply | Delivered]] = []
-        self._changed = False
-        self._cleared = self.actors.rows.cleared
+        self._changed = False  # an entry was applied since the last ``take_writes``
+        self._cleared = self.actors.rows.cleared  # actors' cleared collections, yet to be deleted
         self._deadlines = self._find_deadlines()
         self._expose_state()
 
@@ -266,22 +269,27 @@ class Machine:
         if self._deadlines.is_due(self._clock_ns):
             self._sessions.expire(self._clock_ns)
             self._fire_due(batch)
-        for each, kept in zip(batch.operations, batch.kept, strict=True):
+        for logged, encoded in zip(batch.operations, batch.kept, strict=True):
+            # An ``Advance`` records one turn of a run's code. A ``SharedAdvance`` is its short
+            # form, which refers to values in earlier history rows instead of repeating them.
             operation = (
-                whole_advance(self._live, each, kept) if isinstance(each, SharedAdvance) else each
+                whole_advance(self._live, logged, encoded)
+                if isinstance(logged, SharedAdvance)
+                else logged
             )
             if not isinstance(operation, Advance):
                 self._perform(operation, term)
             elif operation.run_id in self.actors.active:
-                self.actors.apply(operation, kept)
+                self.actors.apply(operation, encoded)
             else:
-                apply_advance(self._live, operation, kept)
+                apply_advance(self._live, operation, encoded)
+            # Handle the messages that this operation has sent, before the next operation.
             if self.outbox.new:
                 self._exchange.handle_new()
         # An entry that adds expiring rows may delete more old ones. It must sweep even if nothing
         # is due, so that this extra quota does not carry over to the next entry.
-        added = self.retention.added or self._live.signal_ids.added or self._cleared.added
-        if added or self._deadlines.is_due(self._clock_ns):
+        added_expiring = self.retention.added or self._live.signal_ids.added or self._cleared.added
+        if added_expiring or self._deadlines.is_due(self._clock_ns):
             self._sweep(batch, before_ns)
         if self._live.load.changed:
             self._ownership.balance()
@@ -327,18 +335,24 @@ class Machine:
         return Applied((), tuple(self._take_notices()))
 
     def _fire_due(self, batch: Batch) -> None:
+        """Fire the timers, retries and timeouts that are due at the current log time."""
         if self.dormant.totals:
             self.dormancy.wake_due()
         # Operations must see everything that was due before them. So only an entry without
         # operations may leave a part of a backlog to the next one.
-        left = math.inf if batch.operations or self.level < DUE_IN_PORTIONS else DUE_AT_ONCE_MAX
-        while left and (due := self._live.due.pop(self._clock_ns)):
-            left -= 1
+        budget = math.inf if batch.operations or self.level < DUE_IN_PORTIONS else DUE_AT_ONCE_MAX
+        while budget and (due := self._live.due.pop(self._clock_ns)):
+            budget -= 1
             self._fire(due)
             self._exchange.handle_new()
         self.actors.fire_due()
 
     def _fire(self, due: DueItem) -> None:
+        """Handle one item that has fallen due.
+
+        The last two branches handle ``DueKind.RETRY``, which stands for any due time of a pending
+        step. Its meaning depends on the step's state (see ``PendingStep.due_ns``).
+        """
         due_ns, run_id, kind, key = due
         run = self._live.open[run_id]
         if kind is DueKind.DELAY:
@@ -355,10 +369,12 @@ class Machine:
             end_backoff(self._live, run, key)
 
     def _fail_attempt(self, operation: FailAttempt) -> None:
+        """Record a failed attempt. A queued run may give up its queue slot until the retry."""
         if run := fail_attempt(self._live, operation):
             step_aside_for_backoff(self._live, run)
 
     def _perform(self, operation: OtherOperation, term: int) -> None:
+        """Apply any operation other than an ``Advance``."""
         match operation:
             case ClientOperation():
                 self._apply_client_operation(operation)
@@ -427,6 +443,9 @@ class Machine:
                 assert_never(operation)
 
     def _move_slots(self, operation: MoveOperation) -> None:
+        """Apply one step of a migration of hash slots. Queues and schedules that arrive with it may
+        have missed a change of their settings, so they are sent their declarations again.
+        """
         self.declarations.flush()  # before the slot of a queue is frozen
         away = self.declarations.away()
         self._migrations.perform(operation)
@@ -445,6 +464,8 @@ class Machine:
             reply = moved
         else:
             reply = operation.body.apply(self._state)
+            # After ``Ending``, as after a redirect, the client repeats the same request. If the
+            # reply were remembered, that request could never succeed.
             if not isinstance(reply, Ending):
                 self._sessions.remember(admitted, operation.sequence, reply)
         self._replies.append((operation.session, operation.sequence, reply))
@@ -455,6 +476,8 @@ class Machine:
             return self._slots.elsewhere(body.name)
         if body.workflow_id or isinstance(body, StartRun):
             return self._slots.elsewhere(body.workflow_id)
+        # A run id alone does not reveal its hash slot. If the run is not here, the redirect cannot
+        # name a group.
         run = self._live.find("", body.run_id)
         return Moved(NOBODY, 0) if run is None else self._slots.elsewhere(run.workflow_id)
 
@@ -528,10 +551,10 @@ class Machine:
         only ``run_id`` is compared. Returns None if the run is not in this group; ``elsewhere``
         names the group that serves it.
         """
-        found = self._live.find(workflow_id, run_id)
-        if found is None or not self._slots.shows(found.workflow_id):
+        run = self._live.find(workflow_id, run_id)
+        if run is None or not self._slots.shows(run.workflow_id):
             return None
-        return found.summary() if isinstance(found, RunState) else found
+        return run.summary() if isinstance(run, RunState) else run
 
     def trace_of(self, run_id: RunId) -> str:
         """See ``LiveState.trace_of``."""

@@ -97,6 +97,7 @@ class Ownership:
     def __init__(self, live: LiveState, rows: RowReader, voters: tuple[NodeId, ...]) -> None:
         self._live = live
         self._recoveries: Final = live.records.table(RECOVERIES)
+        # The voters that the rows contain. ``take_writes`` writes the difference from ``voters``.
         self._stored = tuple(node for (node,) in rows.scan(VOTERS.name))
         self.voters = self._stored or tuple(sorted(voters))
 
@@ -116,23 +117,27 @@ class Ownership:
         return [node.node for node in known if node.alive and node.has(workflow_type, version)]
 
     def choose(self, workflow_type: str, version: int, first: NodeId = NodeId(0)) -> NodeId:
-        """Choose an owner: ``first`` if it is a candidate, else the least loaded candidate,
-        else 0. A node that is finishing its steps is the last resort.
+        """Choose an owner: ``first`` if it is a candidate, and otherwise the candidate with the
+        fewest runs. Return 0 if there is none. A node that ``is_finishing`` its steps before it
+        shuts down is chosen only as a last resort.
         """
-        wanted = self._live.nodes.get(first) if first in self.voters else None
-        if wanted and (wanted.draining or wanted.is_finishing):
-            wanted = None
-        if wanted and wanted.alive and wanted.has(workflow_type, version):
+        preferred = self._live.nodes.get(first) if first in self.voters else None
+        if preferred and (preferred.draining or preferred.is_finishing):
+            preferred = None
+        if preferred and preferred.alive and preferred.has(workflow_type, version):
             return first
         able = [node for node in self._candidates() if node.has(workflow_type, version)]
         able = [node for node in able if not node.is_finishing] or able
-        return min(((node.owned, node.node) for node in able), default=(0, NodeId(0)))[1]
+        _, owner = min(((node.owned, node.node) for node in able), default=(0, NodeId(0)))
+        return owner
 
     def for_start(self, workflow_type: str, version: int, origin: NodeId) -> NodeId:
         """Choose the owner of a run that begins at once. ``origin`` has taken the request."""
         owner = self.choose(workflow_type, version, origin)
         busy = self._busy(owner)
         if owner == origin:
+            # The origin also validates the request and answers the client, so its runs weigh more.
+            # The result is rounded up.
             busy = (busy * ORIGIN_LOAD_PERCENT + 99) // 100
         return self._less_busy(workflow_type, version, owner, busy) or owner
 
@@ -140,26 +145,34 @@ class Ownership:
         """End a log entry: count the busy runs, and find capacity for those that have woken up."""
         load = self._live.load
         for run in load.take_woken():
-            # A move may cost a replay, so it must gain more if the run has a history.
-            busy = self._busy(run.owner) - bool(run.position)
+            busy = self._busy(run.owner)
+            if run.position:
+                # Its code has already run, so a move may cost a replay and must gain more.
+                busy -= 1
             owner = self._less_busy(run.workflow_type, run.version, run.owner, busy)
             if owner and self._may_move(run):
                 self._assign(run, owner, OwnerBalanced)
             load.add(run)
+        # The assignments above have marked their runs as changed again, but they are counted.
         load.changed.clear()
 
     def _busy(self, owner: NodeId) -> int:
-        """The load that a further run would meet. A single long step does not count, because it
-        probably waits, as the relay of an outbox does all the time.
+        """Return the number of busy runs with which a new run would compete on this node.
+
+        A single run in a long step does not count, because that step is probably just waiting. The
+        relay of an outbox, for example, waits all the time.
         """
         busy = self._live.load.busy[owner]
         if len(busy) != 1:
             return len(busy)
         run = self._live.open.get(min(busy))
-        return int(run is not None and self._live.clock_ns - run.now_ns < LONG_STEP_NS)
+        is_recently_active = run is not None and self._live.clock_ns - run.now_ns < LONG_STEP_NS
+        return 1 if is_recently_active else 0
 
     def _less_busy(self, workflow_type: str, version: int, owner: NodeId, than: int) -> NodeId:
-        """The least busy other candidate if it has fewer than this many busy runs, or else 0."""
+        """Return the least busy candidate other than ``owner``, provided that its number of busy
+        runs is below ``than``. Otherwise return 0.
+        """
         if than <= 0 or self._live.level < BALANCED_OWNERS:
             return NodeId(0)
         busy = self._live.load.busy
@@ -178,6 +191,7 @@ class Ownership:
         Keyed actors are left out, because they get a new owner whenever they have been idle. A run
         that has recovered from a mismatch stays with the code that is known to match it.
         """
+        # An attempt that became due in this log entry counts as running, but has not begun.
         retried = self._live.steps.became_due.get(run.run_id, ())
         steps = run.steps.items()
         return (
@@ -196,24 +210,25 @@ class Ownership:
         """Register a node and its workflows. After a restart of the node, all of its steps start
         again.
         """
-        known = self._live.nodes.get(operation.node)
-        if known is not None and known.disk != operation.disk:
+        previous = self._live.nodes.get(operation.node)
+        if previous is not None and previous.disk != operation.disk:
             reason = f"node {operation.node} came with another disk"
             self._live.refuse("", "AnnounceNode", reason, stale=False)
             return
-        restarted = known is not None and known.incarnation != operation.incarnation
+        restarted = previous is not None and previous.incarnation != operation.incarnation
         node = RegisteredNode(
             operation.node,
             operation.incarnation,
             operation.workflows,
             operation.disk,
-            draining=known is not None and known.draining and not restarted,
-            owned=0 if known is None else known.owned,
-            is_finishing=known is not None and known.is_finishing and not restarted,
+            draining=previous is not None and previous.draining and not restarted,
+            owned=0 if previous is None else previous.owned,
+            is_finishing=previous is not None and previous.is_finishing and not restarted,
         )
         self._live.nodes.put(node)
         self._live.notices.append(NodeAnnounced(operation.node, operation.incarnation))
-        if known is None or restarted:
+        # The suspects are the runs whose code was executing when the last process died.
+        if previous is None or restarted:
             self._count_crash(operation.suspects)
         for run in self._owned_by(operation.node):
             if not node.has(run.workflow_type, run.version):
@@ -319,6 +334,7 @@ class Ownership:
         hold = self._live.hold_of(run.run_id)
         return (
             run.has_mismatch
+            # A parked run may be held merely because it has given back its queue slot.
             and (hold is None or (hold.is_aside and not hold.paused))
             and run.suspicion < SUSPICION_MAX
             and self.candidate_process(node) == incarnation
@@ -347,7 +363,9 @@ class Ownership:
         return has_recovered
 
     def level_raised(self) -> None:
-        """Resume the runs that have waited for the new level, and free the slots of idle runs."""
+        """Apply the rules of a new level to existing runs: resume the runs that were parked until
+        this level, and free the queue slots of runs that cannot execute.
+        """
         for run in self._in_order():
             hold = self._live.hold_of(run.run_id)
             if run.status is RunStatus.PARKED or (hold and hold.has_new_owner):
@@ -356,7 +374,9 @@ class Ownership:
             step_aside_if_parked(self._live, run)
 
     def _resume_at_its_level(self, run: RunState) -> None:
-        if 0 < level_awaited(run.reason) <= self._live.level:
+        """Resume a run that was parked because it needs a higher level, if the group now has it."""
+        needed_level = level_awaited(run.reason)  # 0 if the run does not wait for a level
+        if 0 < needed_level <= self._live.level:
             self.resume(run)
 
     def _count_crash(self, suspects: tuple[Suspect, ...]) -> None:
@@ -378,10 +398,15 @@ class Ownership:
     def _suspect(self, suspect: Suspect) -> None:
         """Count a dead process that the run may have killed, and park the run if it keeps doing
         so.
+
+        Each crash adds to the run's *suspicion*. From ``SUSPICION_TRIED`` on, suspected runs
+        execute their steps one run at a time, so that the next crash identifies the culprit. At
+        ``SUSPICION_MAX``, the run is parked.
         """
         run = self._live.open.get(suspect.run_id)
         if run is None:
             return
+        # A crash with several suspects must not park a run, which may be innocent.
         if suspect.is_shared:
             raised = min(run.suspicion + suspect.weight, SUSPICION_TRIED)
             self._live.suspicion.set(run, max(run.suspicion, raised))
@@ -389,6 +414,7 @@ class Ownership:
             return
         self._live.suspicion.set(run, run.suspicion + suspect.weight)
         if run.suspicion >= SUSPICION_MAX and run.status is RunStatus.RUNNING:
+            # If a step is to blame, the workflow code is still safe to run for queries.
             parking = Parking.BY_OWNER if suspect.step else Parking.KILLS
             code = f"step {suspect.step}" if suspect.step else "its workflow code"
             reason = f"node processes died one after another while they ran {code}"
@@ -401,11 +427,12 @@ class Ownership:
         if run.parking is Parking.NOT:
             return False
         self._live.suspicion.set(run, 0)
-        by_owner = run.parking is not Parking.NO_NODE
+        needed_operator = run.parking is not Parking.NO_NODE
         continues = self._try_to_continue(run)
-        if by_owner and not continues:
+        if needed_operator and not continues:
+            # No node can take it now, but from here on it continues as soon as one can.
             self._park(run, Parking.NO_NODE, self.no_node_reason(run.workflow_type, run.version))
-        return by_owner or continues
+        return needed_operator or continues
 
     def no_node_reason(self, workflow_type: str, version: int) -> str:
         """The reason shown for a run that waits for a node with its code."""
@@ -473,6 +500,9 @@ class Ownership:
         step_aside_if_parked(self._live, run)
 
     def _try_to_continue(self, run: RunState, first: NodeId = NodeId(0)) -> bool:
+        """Resume a parked run, preferably on the node ``first``. Return False, and change nothing,
+        if no node can take it.
+        """
         owner = self.choose(run.workflow_type, run.version, first)
         if not owner:
             return False
@@ -484,6 +514,8 @@ class Ownership:
         self._live.notices.append(RunResumed(run.run_id))
         self._assign(run, owner)
         self._live.steps.schedule_retries(run)
+        # A run that has given back its queue slot asks for a new one, unless it is a background
+        # task that is still waiting for its retry.
         if not run.is_task_in_backoff:
             rejoin(self._live, run)
         return True

@@ -56,8 +56,13 @@ def is_expired(reply: object) -> TypeGuard[Rejected]:
 class SessionState:
     """The state of a session.
 
-    ``stored`` are the sequences whose reply is a row. ``stale`` are those with a row left over from
-    an expired session with the same id. ``dirty`` means that rows must be written.
+    ``last_ns`` is the log time of its last use, and ``replies`` has the replies by sequence, from
+    ``floor`` on. The other fields track what ``take_writes`` has to do:
+
+    - ``in_rows``: the table ``sessions`` has a row with this id.
+    - ``stored``: the sequences whose replies were written as rows.
+    - ``stale``: the sequences with rows left over from an expired session with the same id.
+    - ``dirty``: the session has changed, and is listed in ``Sessions._dirty``.
     """
 
     id: SessionId
@@ -72,6 +77,7 @@ class SessionState:
     def raise_floor(self, floor: int) -> None:
         """Forget all replies below ``floor``."""
         replies = self.replies
+        # Loop over the replies or over the skipped numbers, whichever are fewer.
         if floor - self.floor > len(replies):
             for sequence in [sequence for sequence in replies if sequence < floor]:
                 del replies[sequence]
@@ -95,6 +101,7 @@ class Sessions:
     def __init__(self, rows: RowReader) -> None:
         self._live: dict[SessionId, SessionState] = {}
         self._dirty: list[SessionState] = []
+        # The expired sessions whose rows have yet to be deleted.
         self._expired: dict[SessionId, SessionState] = {}
         for session_id, last_ns, floor in rows.scan(SESSIONS.name):
             self._live[session_id] = SessionState(session_id, last_ns, floor, in_rows=True)
@@ -102,13 +109,15 @@ class Sessions:
             session = self._live[session_id]
             session.replies[sequence] = records.decode(reply)
             session.stored.add(sequence)
+        # A heap with one item for each live session: the earliest time at which it can expire.
         self.due = [(session.last_ns + EXPIRY_NS, session.id) for session in self._live.values()]
         heapify(self.due)
 
     def expire(self, clock_ns: int) -> None:
         """Remove expired sessions."""
         while self.due and self.due[0][0] <= clock_ns:
-            session = self._live[heappop(self.due)[1]]
+            _, session_id = heappop(self.due)
+            session = self._live[session_id]
             # Using a session does not update the heap, so its real expiry may be later.
             due_ns = session.last_ns + EXPIRY_NS
             if due_ns > clock_ns:
@@ -126,12 +135,15 @@ class Sessions:
         if session is not None:
             self._touch(session, clock_ns)
             return Done(changed=False)
+        # A very late duplicate must not reopen an expired session, whose old requests could then be
+        # applied a second time.
         if asked_ns is not None and clock_ns - asked_ns >= EXPIRY_NS:
             return Rejected("SessionExpired", f"session {session_id!r} was asked for too long ago")
         self._begin(session_id, clock_ns)
         return Done(changed=True)
 
     def _begin(self, session_id: SessionId, last_ns: int) -> SessionState:
+        """Create a session. It takes over any rows of an expired session with the same id."""
         session = SessionState(session_id, last_ns)
         if earlier := self._expired.pop(session_id, None):
             session.in_rows = True
@@ -184,10 +196,11 @@ class Sessions:
         """All sessions and their replies as (session, sequence, values), starting after (session,
         sequence). Sequence 0 is the session itself, with its age and its floor as values.
         """
-        for session_id in sorted(name for name in self._live if not after or name >= after[0]):
+        last_session, last_sequence = after or ("", -1)
+        for session_id in sorted(name for name in self._live if name >= last_session):
             session = self._live[session_id]
-            start = after[1] if after and after[0] == session_id else -1
-            if start < 0:
+            start = last_sequence if session_id == last_session else -1
+            if start < 0:  # nothing of this session has been exported yet
                 yield session_id, 0, (max(as_of_ns - session.last_ns, 0), session.floor)
             for sequence in sorted(number for number in session.replies if number > start):
                 yield session_id, sequence, (records.encode(session.replies[sequence]),)
@@ -211,6 +224,7 @@ class Sessions:
             session.remember(sequence, records.decode(values[0]))
 
     def _touch(self, session: SessionState, clock_ns: int) -> None:
+        """Set the time of the session's last use, and mark it for the next ``take_writes``."""
         session.last_ns = clock_ns
         if not session.dirty:
             session.dirty = True
@@ -223,6 +237,7 @@ class Sessions:
                 yield RowWrite(SESSION_REPLIES.name, (session.id, sequence), None)
         for session in self._dirty:
             session.dirty = False
+            # It may have expired, and even been replaced, since it was marked.
             if self._live.get(session.id) is session:
                 yield from self._write(session)
         self._expired.clear()

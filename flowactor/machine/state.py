@@ -65,9 +65,15 @@ _OLD_MISMATCH_REASONS: Final = (
 @record(731)
 @frozen
 class Hold:
-    """The reason why a run waits: it is paused, its start is delayed until ``until_ns``, or its
-    ``queue`` has not admitted it. If it ``has_new_owner``, its steps begin again when the hold
-    ends. A run that ``is_aside`` has given its slot back, and does not want another one yet.
+    """The reasons why a run is kept from executing. Several can apply at once.
+
+    - ``paused``: an operator has paused it, and ``note`` is the reason that they gave.
+    - ``until_ns``: its start is delayed until this time. 0 means no delay.
+    - ``queue``: this queue has not admitted it. Empty if it waits for no queue.
+    - ``is_aside``: it has given its queue slot back, and does not want another one yet.
+
+    ``has_new_owner`` is not a reason to wait. It records that an owner was assigned during the
+    hold, so the run's steps must begin again when the hold ends.
     """
 
     paused: bool = False
@@ -133,6 +139,10 @@ class RunState:
       away so that the run can end.
     - ``suspicion`` counts the dead processes that its code may have killed since its last
       activation (see ``limits.SUSPICION_MAX``).
+    - ``now_ns`` is the time of its latest activation, or of its start before the first one.
+    - ``inbox`` has the waiting events by number, and ``timers`` the due time of each timer.
+    - ``parking`` says why it is parked. For ``reason``, ``result`` and ``failure``, see
+      ``RunSummary``. ``closed_ns`` is 0 while it is open.
     - ``slot`` is the hash slot of its workflow id, which determines its group.
     """
 
@@ -241,6 +251,8 @@ class RegisteredNode:
 
     - First it ``is_finishing`` its steps, and gets only the runs that no other node can take.
     - Then it is ``draining`` instead, and gets no runs at all.
+
+    ``incarnation`` changes with each start of the node, and ``disk`` identifies its data directory.
     """
 
     node: NodeId

@@ -101,11 +101,14 @@ def schedule_step(live: LiveState, run: RunState, command: ScheduleStep) -> None
 
 
 def cancel_step(live: LiveState, run: RunState, command: CancelStep) -> None:
-    """Drop a step, or begin to wait for the end of its body."""
+    """Cancel a step. If the workflow code ``waits`` for it, a running body gets ``cleanup_ns`` to
+    end, and the code is told once no body is running. Otherwise the step is simply dropped.
+    """
     step = run.steps.get(command.step)
     if step is None or not command.waits:
         live.steps.drop(run, command.step)
     elif step.state is StepState.RUNNING:
+        # A nonzero due time is what marks a running step as cancelled.
         due_ns = live.clock_ns + max(step.command.cleanup_ns, 1)
         live.steps.change(run, step, StepState.RUNNING, due_ns)
     else:
@@ -113,7 +116,12 @@ def cancel_step(live: LiveState, run: RunState, command: CancelStep) -> None:
 
 
 def fail_attempt(live: LiveState, operation: FailAttempt) -> RunState | None:
-    """Schedule a retry of the step, or end it. Returns its run, unless the operation is refused."""
+    """Schedule a retry of the step, or end it. Returns its run, unless the operation is refused.
+
+    The run's *epoch* rises with each new owner, so a report from an earlier owner is refused. A
+    failure that ``was_cut_off`` is an interruption, and does not count towards the limit of
+    attempts.
+    """
     run = live.open.get(operation.run_id)
     if run is None or run.status is not RunStatus.RUNNING or run.epoch != operation.epoch:
         epoch = "none" if run is None else f"{run.epoch} ({run.status.value})"
@@ -126,11 +134,14 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> RunState | None:
         reason = f"attempt {operation.attempt} of {describe_key(key)} is not running"
         live.refuse(operation.run_id, "FailAttempt", reason)
         return None
+    # The failure has three forms: ``reported`` decides about the retry, ``failure`` is stored with
+    # the step, and ``recorded`` may be shortened for the history.
     failure = reported = operation.failure
     if reported.was_cut_off or reported.retry_after_ns is not None:
         # Older clients could not read these fields in a view or a history.
         failure = evolve(reported, was_cut_off=False, retry_after_ns=None, retry_at_ns=0)
     due_ns = live.clock_ns + _delay_ns(step, reported, live.clock_ns)
+    # Failing steps are indexed by their last error, so take the step out while that changes.
     live.failing.leave(run, step)
     if live.level >= FAILING_STEPS:
         live.failing.failed(run, step, live.clock_ns, due_ns)
@@ -139,6 +150,7 @@ def fail_attempt(live: LiveState, operation: FailAttempt) -> RunState | None:
     live.failing.enter(run, step)
     if (place := step.command.place) is not None:
         if reported.retry_after_ns is not None:
+            # The step has asked for a delay, which also applies to other work with its queue key.
             live.queued_steps.hold_key(run, key, place.key, due_ns - live.clock_ns)
         live.queued_steps.leave(run, key)
     if step.is_cancelled:
@@ -185,14 +197,17 @@ def report_progress(live: LiveState, report: ReportProgress) -> None:
     if report.has_begun:
         live.queued_steps.began(run, report.step)
     recorded = []
-    for index, (key, own) in enumerate(report.checkpoints):
+    for index, (key, own_bytes) in enumerate(report.checkpoints):
+        # A checkpoint may be a difference from an earlier value. ``base`` then lists the byte
+        # ranges in the history that complete it, and the new row only refers to them.
         base = report.bases[index] if report.bases else ()
         previous = live.checkpoints.last_row(run.run_id, run.steps[report.step].command)
-        rest = joined(base, partial(live.history.stored, run.run_id))
-        assert rest is not None, "the history is truncated only when no step is pending"
-        recorded.append(Checkpoint(report.step, key, own + rest, report.attempt, previous))
-        kept = shared_checkpoint(encode(recorded[-1]), recorded[-1].value, base) if base else None
-        live.record_checkpoint(run, recorded[-1], kept)
+        base_bytes = joined(base, partial(live.history.stored, run.run_id))
+        assert base_bytes is not None, "the history is truncated only when no step is pending"
+        checkpoint = Checkpoint(report.step, key, own_bytes + base_bytes, report.attempt, previous)
+        recorded.append(checkpoint)
+        stored = shared_checkpoint(encode(checkpoint), checkpoint.value, base) if base else None
+        live.record_checkpoint(run, checkpoint, stored)
     live.notices.append(ProgressRecorded(run.run_id, len(report.values), tuple(recorded)))
 
 
@@ -220,6 +235,8 @@ def retry_at_once(live: LiveState, run: RunState, key: StepKey) -> None:
 def restart_steps(live: LiveState, run: RunState) -> None:
     """Start new attempts for the steps that the previous owner may have run. Steps that are backing
     off keep their attempt and their time. In a run that is held, this waits for the release.
+
+    A run is *held* while it is paused, delayed or waiting in a queue.
     """
     if hold := live.hold_of(run.run_id):
         live.set_hold(run, evolve(hold, has_new_owner=True))
@@ -230,25 +247,28 @@ def restart_steps(live: LiveState, run: RunState) -> None:
     for key, step in sorted(run.steps.items()):
         if step.state is not StepState.RUNNING:
             continue
+        # A queued step may have lost its slot in ``release_slots``, and must then queue again.
         lacks_slot = step.command.place is not None and not live.queued_steps.has_slot(run, key)
         if live.steps.starts_in_this_entry(run, key) and not lacks_slot:
-            continue
+            continue  # the previous owner never saw this attempt
         if step.is_cancelled:
             _give_up(live, run, step, CLEANUP_LOST)
-        elif key in released and not (lacks_slot or step.rule.at_most_once):
-            live.steps.begin_attempt(run, step)
-        elif not step.rule.at_most_once:
+        elif step.rule.at_most_once:
+            # Only if its body has not started can the new owner still execute it.
+            if live.progress.has_started(run.run_id, key):
+                failure = outcome_unknown(key, "its node stopped or lost the run")
+                _end(live, run, step, failure)
+            elif lacks_slot:
+                send_to_queue(live, run, step)
+        elif key in released and not lacks_slot:
+            live.steps.begin_attempt(run, step)  # the attempt keeps its number
+        else:  # the attempt may have been interrupted, so another one replaces it
             if step.rule.counts_only_failures:
                 _leave_uncounted(step)
             if step.command.place is None:
                 _next_attempt(live, run, step)
             else:
                 send_to_queue(live, run, step)
-        elif live.progress.has_started(run.run_id, key):
-            failure = outcome_unknown(key, "its node stopped or lost the run")
-            _end(live, run, step, failure)
-        elif lacks_slot:
-            send_to_queue(live, run, step)
 
 
 def release_slots(live: LiveState, run: RunState) -> None:
@@ -293,8 +313,10 @@ def join_queue(live: LiveState, queues: "Declarations", run: RunState, key: Step
     if step.deadline_ns and live.clock_ns >= step.deadline_ns:
         _give_up(live, run, step, _out_of_time(step))
     elif queued is None and (refusal := queues.refusal(place)):
-        if live.clock_ns < (last_ns := step.scheduled_ns + QUEUE_DECLARATION_SECONDS * NANOSECONDS):
-            live.steps.change(run, step, StepState.QUEUED, last_ns)
+        # A new node needs a moment to declare its queues, so try once more before failing.
+        last_try_ns = step.scheduled_ns + QUEUE_DECLARATION_SECONDS * NANOSECONDS
+        if live.clock_ns < last_try_ns:
+            live.steps.change(run, step, StepState.QUEUED, last_try_ns)
         else:
             error = f"flowactor.errors.{refusal.code}"
             _give_up(live, run, step, Failure(error, refusal.message, retryable=False))
@@ -335,6 +357,9 @@ def outcome_unknown(step: StepKey, reason: str, cause: Failure | None = None) ->
 
 
 def _delay_ns(step: PendingStep, failure: Failure, now_ns: int) -> int:
+    """Return the delay before the next attempt. A delay that the failure asks for comes first.
+    Otherwise an interrupted attempt gets a fixed delay, and a failed one gets the policy's backoff.
+    """
     if failure.was_cut_off and failure.retry_after_ns is None:
         return CUT_OFF_RETRY_SECONDS * NANOSECONDS
     if failure.retry_after_ns is not None:
@@ -367,11 +392,12 @@ def _may_retry(rule: RetryRule, attempt: int, failure: Failure) -> bool:
     """
     if rule.at_most_once or not failure.retryable:
         return False
-    named = (failure.error_type, failure.error_type.rpartition(".")[2])
-    return failure.was_cut_off or (
-        not any(name in rule.non_retryable for name in named)
-        and (rule.attempts_max == 0 or attempt < rule.attempts_max)
-    )
+    if failure.was_cut_off:  # an interruption is not the step's fault
+        return True
+    names = (failure.error_type, failure.error_type.rpartition(".")[2])
+    if any(name in rule.non_retryable for name in names):
+        return False
+    return rule.attempts_max == 0 or attempt < rule.attempts_max  # 0 means no limit
 
 
 def _end(
@@ -382,6 +408,7 @@ def _end(
     outcome: Failure | None = None,
 ) -> None:
     """End the step after an attempt failed with ``failure``. The run's code gets ``outcome``."""
+    # A retry time of 0 means that no retry follows.
     live.record(run, AttemptFailed(step.command.step, step.attempt, failure, 0))
     _give_up(live, run, step, outcome or failure)
 

@@ -48,6 +48,8 @@ class DueQueue:
     """
 
     def __init__(self) -> None:
+        # ``_live`` is the real content of the queue. ``heap`` may also have discarded entries.
+        # ``Deadlines`` holds a reference to that list, so it must be changed in place.
         self._live: set[DueItem] = set()
         self.heap: Final[list[DueItem]] = []
 
@@ -80,15 +82,16 @@ class DueQueue:
         skips each subtree whose root is not due.
         """
         heap = self.heap
-        places = [0]
-        left = DUE_AT_ONCE_MAX
-        while places and len(self._live) > DUE_AT_ONCE_MAX:
-            place = places.pop()
-            if place < len(heap) and heap[place][0] <= now_ns:
-                left -= heap[place] in self._live
-                if left < 0:
+        to_visit = [0]
+        allowance = DUE_AT_ONCE_MAX
+        while to_visit and len(self._live) > DUE_AT_ONCE_MAX:
+            index = to_visit.pop()
+            if index < len(heap) and heap[index][0] <= now_ns:
+                if heap[index] in self._live:
+                    allowance -= 1
+                if allowance < 0:
                     return True
-                places += (2 * place + 1, 2 * place + 2)
+                to_visit += (2 * index + 1, 2 * index + 2)
         return False
 
     def pop(self, now_ns: int) -> DueItem | None:
@@ -144,4 +147,8 @@ class Deadlines:
 
 def earliest(one_ns: int | None, other_ns: int | None) -> int | None:
     """The earlier of two times; None means never."""
-    return one_ns if other_ns is None or (one_ns is not None and one_ns < other_ns) else other_ns
+    if one_ns is None:
+        return other_ns
+    if other_ns is None:
+        return one_ns
+    return one_ns if one_ns < other_ns else other_ns

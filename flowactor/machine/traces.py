@@ -59,11 +59,15 @@ class TraceContext:
     @classmethod
     def parse(cls, text: str) -> Self | None:
         """Return None for an empty or invalid string: a trace never makes a request fail."""
-        found = _TEXT.fullmatch(text)
-        if found is None or not int(found[1], 16):
+        match = _TEXT.fullmatch(text)
+        if match is None:
             return None
-        flags = int(found[3], 16) if found[3] else None
-        return cls(int(found[1], 16), int(found[2], 16), flags, found[4] or "")
+        trace_hex, span_hex, flags_hex, state = match.groups()
+        trace_id = int(trace_hex, 16)
+        if not trace_id:  # the standard forbids an id of all zeros
+            return None
+        flags = int(flags_hex, 16) if flags_hex else None
+        return cls(trace_id, int(span_hex, 16), flags, state or "")
 
     @classmethod
     def root(cls, name: str) -> Self:
@@ -87,6 +91,7 @@ def child_trace(trace: str, run_id: str) -> str:
 
 
 def _derived_id(name: str, size: int) -> int:
+    """Hash a name to an id of ``size`` bytes. The result is never 0, which is not a valid id."""
     return int.from_bytes(blake2b(name.encode(), digest_size=size).digest()) or 1
 
 

@@ -34,6 +34,7 @@ _TALLIES: Final = (
     "patches",
     "schedule_times",
 )
+# The notices with which a run enters or leaves the group's loaded runs.
 _OF_RUNS: Final = frozenset(
     {
         notices.RunOpened,
@@ -75,14 +76,15 @@ class GroupMetrics:
         self._clock: Final = clock
         self._proposed: Final[deque[tuple[int, int]]] = deque()
         """The last index of each proposal that is not committed, and when it was appended."""
+        # The workflow type of each loaded run. The notice that a run has closed lacks it.
         self._types: dict[RunId, str] = {}
-        self._machine: AnyMachine | None = None
-        self._last_replayed = 0
+        self._machine: AnyMachine | None = None  # None until the group has recovered
+        self._last_replayed = 0  # entries up to this index were in the log before this start
         # The state machine's own counts, which it fills. A key is one of ``_TALLIES``, then labels.
         self._tally: dict[tuple[str, ...], int] = {}
-        self._term = 0
-        self._leader = NodeId(0)
-        self._leads = False
+        self._term = 0  # the highest term seen so far
+        self._leader = NodeId(0)  # the last known leader, even during an election
+        self._leads = False  # this node is the leader now
 
     # -- the consensus core -----------------------------------------------------------------------
 
@@ -106,10 +108,12 @@ class GroupMetrics:
             self._committed(effects.committed[-1].index)
 
     def _committed(self, index: int) -> None:
+        """Record the commit latency of the proposals up to this index."""
         proposed = self._proposed
         now_ns = self._clock.monotonic_ns()
         while proposed and proposed[0][0] <= index:
-            self._totals.commits.add((now_ns - proposed.popleft()[1]) / NANOSECONDS)
+            _, appended_ns = proposed.popleft()
+            self._totals.commits.add((now_ns - appended_ns) / NANOSECONDS)
 
     def _status_changed(self, core: Raft) -> None:
         status = core.status()
@@ -148,13 +152,17 @@ class GroupMetrics:
                 self._totals.actor_messages.add(notice.actor_type, notice.outcome)
             elif type(notice) is notices.MessageHandled and is_new and self._leads:
                 how = notice.answer.code if isinstance(notice.answer, Rejected) else "accepted"
-                self._totals.messages.add(describe_message(notice.send.message).split()[0], how)
+                kind = describe_message(notice.send.message).split()[0]  # such as "signal"
+                self._totals.messages.add(kind, how)
 
     def _count_tally(self, *, counts: bool) -> None:
-        """Empty the tally. Its keys contain names from workflow code, so it could grow forever."""
-        for key, count in self._tally.items() if counts else ():
-            if count:
-                self._totals.tallies[key[0]].add(*key[1:], amount=count)
+        """Add the machine's tally to the totals if this node ``counts`` the entry. Empty it in any
+        case, because its keys contain names from workflow code, so it could grow forever.
+        """
+        if counts:
+            for (metric, *labels), count in self._tally.items():
+                if count:
+                    self._totals.tallies[metric].add(*labels, amount=count)
         self._tally.clear()
 
     def closed(self) -> None:
@@ -169,6 +177,7 @@ class GroupMetrics:
         self._types = {run_id: run.workflow_type for run_id, run in runs.items()}
 
     def _run_changed(self, notice: Any, *, is_new: bool) -> None:
+        """Keep ``_types`` up to date, and count starts and ends unless the entry is a replay."""
         run_id = notice.run_id
         kind = type(notice)
         if kind in (notices.RunOpened, notices.RunArrived, notices.ActorWoke, notices.RunWoke):
@@ -178,9 +187,11 @@ class GroupMetrics:
                 self._totals.started.add(workflow_type)
         else:
             workflow_type = self._types.pop(run_id, "")
-            if is_new and kind is notices.RunClosed and self._counts(run := self._find(run_id)):
-                self._totals.closed.add(workflow_type, notice.status.value)
-                self._count_closed_task(run)
+            if is_new and kind is notices.RunClosed:
+                run = self._find(run_id)
+                if self._counts(run):
+                    self._totals.closed.add(workflow_type, notice.status.value)
+                    self._count_closed_task(run)
 
     def _count_closed_task(self, run: RunState | RunSummary | None) -> None:
         assert isinstance(self._machine, Machine)

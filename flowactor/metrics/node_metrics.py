@@ -87,7 +87,9 @@ from flowactor.workflow import StepCall, StepInfo
 from flowactor.workflow.steps.definition import STEP_NAMES
 
 Readings = Mapping[str, Sample]
-"""Values by the name of their metric."""
+"""Samples by the name of their metric. A sample maps label values to a number, as in
+``{"flowactor_runs_open": {("Checkout",): 3}}``. A metric without labels has the key ``()``.
+"""
 
 _RESPONDS: Final = "flowactor_engine_responds"
 _OF_USERS: Final = {AttemptFailed, RunFailed}
@@ -146,8 +148,8 @@ class NodeMetrics:
         self.core = 0
         self.admission: Admission | None = None
         self.workers: WorkerPool | None = None
-        self._expiry: Sample = {}
-        self._parts: _Parts | None = None
+        self._expiry: Sample = {}  # when the node's certificate expires; empty without one
+        self._parts: _Parts | None = None  # None until ``attach``
 
     # -- what the node calls ----------------------------------------------------------------------
 
@@ -218,10 +220,12 @@ class NodeMetrics:
         may block for a moment.
         """
         numbers = dict(readings)
-        others = _metrics_of_the_program()
+        program_text = _metrics_of_the_program()
         for name, counted in self._counters().items():
+            # The readings have a 0 for each known series, which the real counts overwrite.
             numbers[name] = {**readings.get(name, {}), **counted}
-        process = () if "\nprocess_" in others else process_readings()
+        # ``prometheus_client`` may already report the process metrics, which must not appear twice.
+        process = () if "\nprocess_" in program_text else process_readings()
         for name, value in (*process, *disk_readings(self.data)):
             numbers[name] = {(): value}
         numbers["flowactor_certificate_expiry_timestamp_seconds"] = self._expiry
@@ -235,7 +239,7 @@ class NodeMetrics:
                 lines += histogram_lines(metric, histograms[name])
             else:
                 lines += number_lines(metric, numbers.get(name, {}))
-        return "\n".join((*lines, others))
+        return "\n".join((*lines, program_text))
 
     def _counters(self) -> dict[str, Sample]:
         groups = self._groups
@@ -279,7 +283,7 @@ class NodeMetrics:
         identity = parts.identity
         slots = parts.steps.slots
         replicas = list(parts.replicas.replicas.values())
-        single = {
+        unlabeled = {
             "flowactor_step_slots_taken": slots.taken,
             "flowactor_steps_waiting": slots.waiting,
             "flowactor_workflow_threads_blocked": parts.code.blocked_threads,
@@ -287,12 +291,12 @@ class NodeMetrics:
             "flowactor_log_written_bytes_total": parts.replicas.writer.statistics().bytes,
         }
         if not self.core:  # the processes of a machine share its slots
-            single["flowactor_step_slots"] = slots.total
+            unlabeled["flowactor_step_slots"] = slots.total
         readings: dict[str, dict[tuple[str, ...], float]] = {
             "flowactor_peer_connected": {
                 (str(peer),): int(parts.links.connected(peer)) for peer in parts.links.members()
             },
-            **{name: {(): value} for name, value in single.items()},
+            **{name: {(): value} for name, value in unlabeled.items()},
         }
         tolerance = tolerance_of(parts.replicas.management.machine.topology)
         readings["flowactor_failures_tolerated"] = {(): tolerance.failures}
@@ -300,7 +304,8 @@ class NodeMetrics:
             readings["flowactor_zones_needed"] = {(): len(tolerance.needed_zones)}
         overloads = readings["flowactor_overload_steps"] = {(each,): 0 for each in RESOURCES}
         if overload := overload_of(slots):
-            overloads[overload[0],] = overload[1]
+            resource, waiting_steps = overload
+            overloads[resource,] = waiting_steps
         if self.admission is not None:
             refused = self.admission.refused.items()
             readings["flowactor_requests_refused_total"] = {(why,): n for why, n in refused}
@@ -319,12 +324,17 @@ class NodeMetrics:
 
 
 async def _other_pages(parts: _Parts, seconds: float) -> dict[int, str]:
-    own = parts.identity.node
+    """Fetch the metrics of the machine's other processes. A process that does not answer within
+    ``seconds`` gets a page that says only that its engine does not respond.
+    """
+    this_node = parts.identity.node
     others = [
-        x for x in parts.replicas.management.machine.topology.processes_of(own) if x.id != own
+        x
+        for x in parts.replicas.management.machine.topology.processes_of(this_node)
+        if x.id != this_node
     ]
-    silent = "\n".join(number_lines(CATALOG[_RESPONDS], {(): 0}))
-    pages = {each.core + 1: silent for each in others}
+    silent_page = "\n".join(number_lines(CATALOG[_RESPONDS], {(): 0}))
+    pages = {each.core + 1: silent_page for each in others}
 
     async def ask(process: NodeRecord) -> None:
         request = Request.without_session(ReadMetrics(), timeout_ms=int(seconds * 1000))
@@ -340,7 +350,9 @@ async def _other_pages(parts: _Parts, seconds: float) -> dict[int, str]:
 
 
 def _label_readings(view: WorkersView) -> Iterator[tuple[str, tuple[str, ...], float]]:
-    """Workers choose their labels, so their number is limited, and those with steps come first."""
+    """Yield (metric, labels, value) for each worker label. Workers can choose any labels, so their
+    number is capped, and labels that have steps are preferred.
+    """
     for label in sorted(view.labels, key=lambda each: not each.slots_wanted)[:METRIC_SERIES_MAX]:
         name = (label.label,)
         yield "flowactor_steps_waiting", name, label.waiting
@@ -357,7 +369,7 @@ def _problem_readings(
     """The problems that ``status`` lists, for the groups that this node leads. A later reading
     replaces an earlier one.
     """
-    found: list[Finding] = []
+    findings: list[Finding] = []
     for group in (replica.group for replica in replicas if replica.group.is_leader):
         if tolerance.expects_replicas and (peers := links.members()):
             voters = group.progress().configuration.voters
@@ -365,17 +377,18 @@ def _problem_readings(
             health = GroupHealth(group.group, voters, silent=tuple(sorted(set(voters) - up)))
             yield "flowactor_group_spare_voters", (str(group.group),), health.spare
         if isinstance(machine := group.machine, Machine):
-            found += findings_of(machine, group.clock.now_ns(), group.sealer)
-            for each in outboxes_of(machine, group.clock.now_ns(), group.sealer):
-                yield "flowactor_outbox_waiting_rows", (each.name,), each.waiting
-                yield "flowactor_outbox_delay_seconds", (each.name,), each.waited_ms / 1000
-                yield "flowactor_outbox_refused_rows", (each.name,), each.refused
-                yield "flowactor_outbox_needs_attention", (each.name,), int(bool(each.trouble))
+            findings += findings_of(machine, group.clock.now_ns(), group.sealer)
+            for outbox in outboxes_of(machine, group.clock.now_ns(), group.sealer):
+                yield "flowactor_outbox_waiting_rows", (outbox.name,), outbox.waiting
+                yield "flowactor_outbox_delay_seconds", (outbox.name,), outbox.waited_ms / 1000
+                yield "flowactor_outbox_refused_rows", (outbox.name,), outbox.refused
+                yield "flowactor_outbox_needs_attention", (outbox.name,), int(bool(outbox.trouble))
+            # Report all queues and schedules as healthy. The findings below override that.
             for name, _ in machine.declarations.served_queues():
                 yield "flowactor_queue_stalled", (name,), 0
             for name in islice(machine.actors.watch.schedules().values(), METRIC_SERIES_MAX):
                 yield "flowactor_schedule_failing", (name,), 0
-    for finding in found:
+    for finding in findings:
         if finding.cause.is_of_queue:
             yield "flowactor_queue_stalled", (finding.name,), 1
         elif finding.cause in (Cause.REFUSED, Cause.SKIPPING):
@@ -385,7 +398,11 @@ def _problem_readings(
 def _run_readings(
     node: NodeId, replicas: list[Replica]
 ) -> Iterator[tuple[str, tuple[str, ...], float]]:
-    """The runs of all groups together."""
+    """Yield (metric, labels, value) for the runs in this node's groups.
+
+    Except for the runs that the node owns, only the groups that it leads count. A sum over all
+    nodes then includes each run once.
+    """
     types: Multiset[str] = Multiset()
     failed: Multiset[str] = Multiset()
     parked = owned = undelivered = waited_ns = delay_ns = 0
@@ -438,6 +455,7 @@ def _metrics_of_the_program() -> str:
 
 
 def _group_readings(replica: Replica) -> Iterator[tuple[str, tuple[str, ...], float]]:
+    """Yield (metric, labels, value) for one replica: its leadership, lag and backup age."""
     group = replica.group
     name = str(replica.group.group)
     status = group.progress()
@@ -483,6 +501,7 @@ def zero_series(replicas: Iterable[Replica]) -> dict[str, Sample]:
     workflows = sorted({name for name, version in registered if version != ACTOR_VERSION})
     actors = sorted({name for name, version in registered if version == ACTOR_VERSION})
     steps = sorted(STEP_NAMES.copy())
+    # For each counter, the possible values of each label. Every combination is a series.
     labels: dict[str, tuple[Iterable[str], ...]] = {
         "runs_started": (workflows,),
         "runs_closed": (workflows, _ENDS),

@@ -14,6 +14,7 @@ from flowactor.steps import Outcome, StepExecutor
 from flowactor.steps.outcomes import Body
 from flowactor.workflow import Lifespan, Resources, StepCall, StepInfo
 
+# An executor returns the encoded result, a ``Failure``, or None after a timeout.
 _OUTCOMES: Final = {bytes: "completed", Failure: "failed", type(None): "timed_out"}
 
 
@@ -30,6 +31,9 @@ class AttemptTotals:
         durations.add(duration_ns / NANOSECONDS)
 
     def _admit(self, name: str) -> tuple[dict[str, int], Histogram]:
+        """Create the counters for a new name, or return the shared ``OTHER`` if there are too
+        many.
+        """
         # All outcomes begin at 0, or increase() would miss the first failure.
         new = dict.fromkeys((*_OUTCOMES.values(), "cancelled"), 0), Histogram(SLOW_SECONDS)
         has_room = len(self._by_name) < METRIC_SERIES_MAX
@@ -56,7 +60,7 @@ class StepTotals(AttemptTotals):
 
     def count(self, call: StepCall, info: StepInfo, outcome: str, duration_ns: int) -> None:
         """Count an attempt that has ended."""
-        name = info.step[1]
+        _, name, _ = info.step
         self.add(name, outcome, duration_ns)
         if info.task:
             self.tasks.add(info.task, outcome, duration_ns)
@@ -87,13 +91,13 @@ class MeasuredSteps:
     ) -> Outcome | None:
         """See ``StepExecutor``."""
         begun_ns = self._clock.monotonic_ns()
-        name = "cancelled"
+        outcome_name = "cancelled"  # unless the executor returns
         try:
             outcome = await self._inner.run(call, info, seconds, ended)
-            name = _OUTCOMES[type(outcome)]
+            outcome_name = _OUTCOMES[type(outcome)]
             return outcome
         finally:
-            self._totals.count(call, info, name, self._clock.monotonic_ns() - begun_ns)
+            self._totals.count(call, info, outcome_name, self._clock.monotonic_ns() - begun_ns)
 
     def begin(self, call: StepCall, info: StepInfo, ended: Callable[[], None]) -> Body:
         """See ``StepExecutor``."""
@@ -102,6 +106,8 @@ class MeasuredSteps:
 
 
 class _MeasuredBody:
+    """Wraps a running ``Body``, and counts it when its result is taken or it is cancelled."""
+
     __slots__ = ("_begun_ns", "_call", "_clock", "_info", "_inner", "_totals", "outcome")
 
     def __init__(

@@ -109,17 +109,20 @@ class Node:
     ) -> None:
         config.check()
         import_everything()
+        # The original arguments, from which ``_configure`` starts again if a test redirects the
+        # node.
         self._given: Final = app, config, world
         self._inherited: Final = InheritedContext()
         self.metrics: Final = NodeMetrics(world.clock if world else SystemClock(), config.data)
         self._embedded: Final = embedded
         self._is_simulated: Final = world is not None
         self._resources: Final = Resources()
-        self._has_resources = False
+        self._has_resources = False  # ``open_resources`` has entered the app's lifespan
         self._configure()
-        self._shared: SharedNode | None = None
+        self._shared: SharedNode | None = None  # set by ``serve`` if the node is shared
         self.leave_error: FlowactorError | None = None
         """The error that kept ``NodeConfig.leave`` from succeeding. Set when the block ends."""
+        # True inside the node's block, even if another process runs the shared node.
         self._is_serving = False
 
     def _configure(self) -> None:
@@ -231,14 +234,17 @@ class Node:
 
     @property
     def _portal(self) -> LoopPortal | None:
+        """Lets other threads call into the node's event loop. None before the node has started."""
         return (self._shared or self._assembly).portal
 
     @property
     def _is_elsewhere(self) -> bool:
+        """True if the node is shared, and this process is currently only a client of it."""
         return self._shared is not None and not self.is_holder
 
     @property
     def _parts(self) -> Assembly:
+        """The parts of the node. Raises ``CallerError`` if another process runs it."""
         if self._is_elsewhere:
             raise CallerError(
                 f"this process does not run the shared node of {self.config.data}, so it has no"
@@ -249,7 +255,7 @@ class Node:
 
     # -- entering and leaving ---------------------------------------------------------------------
 
-    _stack: AsyncExitStack
+    _stack: AsyncExitStack  # everything that ``__aenter__`` has opened, for ``__aexit__`` to close
 
     async def __aenter__(self) -> Self:
         with single_error():
@@ -259,6 +265,7 @@ class Node:
                     with copying_changes_to(context):
                         await self.open_resources(opening)
                 await opening.enter_async_context(self._open(context))
+                # Pushed last, so that it runs first on exit, while the node still serves.
                 if self.config.winds_down:
                     opening.push_async_exit(self._on_exit)
                 self._stack = opening.pop_all()
@@ -276,8 +283,9 @@ class Node:
 
     async def open_resources(self, opening: AsyncExitStack) -> None:
         """Enter the app's lifespan here, if steps share this event loop with the program."""
-        is_shared = self.app.loop == sniffio.current_async_library()
-        if self.app.lifespan is not None and is_shared:
+        # Otherwise the node enters the lifespan later, in the event loop of its steps.
+        steps_run_here = self.app.loop == sniffio.current_async_library()
+        if self.app.lifespan is not None and steps_run_here:
             self._resources.value = await opening.enter_async_context(self.app.lifespan())
             self._has_resources = True
 
@@ -290,7 +298,8 @@ class Node:
         here = current_loop()
         host = here if self._embedded else None
         is_on_network = isinstance(self._world.transport, WebSocketTransport)
-        if here.kind == "trio" and not (self._embedded and is_on_network):
+        wants_own_thread = self._embedded and is_on_network
+        if here.kind == "trio" and not wants_own_thread:
             return self.serve(host)
         return in_own_thread(partial(self.serve, host), "flowactor node", context)
 
@@ -324,8 +333,11 @@ class Node:
 
     @contextmanager
     def _serving(self) -> Iterator[None]:
-        """Wraps the life of the node. What counts is the redirection at its start, because a node
-        that was created at import may be started by a test.
+        """Apply a test's redirection while the node runs, and close the event sink afterwards.
+
+        A *redirection* gives the node another data directory and clock. A node that was created at
+        import time may be started by a test, so it is configured again if the active redirection
+        has changed since then.
         """
         try:
             if not self._is_simulated and self._redirection is not REDIRECTIONS.active:
@@ -342,6 +354,7 @@ class Node:
 
     @asynccontextmanager
     async def _run(self, host: EventLoop | None) -> AsyncIterator[None]:
+        """Run the current assembly in this process until the block ends."""
         is_on_disk = self._embedded and self._world.disk is DirectoryDisk
         with using_directory(self.config) if is_on_disk else nullcontext():
             resources = None if self._has_resources else self._resources
@@ -360,7 +373,9 @@ class Node:
             self.metrics.is_elsewhere = True
 
     async def _check_sockets(self) -> None:
-        """A single embedded node can serve its own program without working sockets."""
+        """Refuse sockets that a green-thread library has patched. A single embedded node only
+        warns, because it can serve its own program without them.
+        """
         if isinstance(self._world.transport, WebSocketTransport):
             try:
                 await refuse_green_sockets()
@@ -419,6 +434,7 @@ class Node:
         membership = self._assembly.membership
         self._assembly.checks.is_stopping = True
         if self.config.leave:
+            # ``Membership`` cancels this scope once the node has left, which ends ``leave`` below.
             membership.leaving = trio.CancelScope()
         if self.config.drain:
             if self._assembly.steps.slots.taken:

@@ -110,14 +110,14 @@ class Assembly:
     workers: WorkerPool
     sealer: Sealer
     _logs: RecentLogs
-    _step_client: Client
+    _step_client: Client  # the client that step bodies use
     _nursery: trio.Nursery
     _links: PeerConnections
-    _clocks: WallClocks
-    _code: UserCode
-    _recorder: FlightRecorder
-    _drain_period: DrainPeriod | None = None
-    _has_reported_steps = False
+    _clocks: WallClocks  # compares this node's clock with the clocks of its peers
+    _code: UserCode  # runs workflow code
+    _recorder: FlightRecorder  # notes which code is running, to find the cause of a crash
+    _drain_period: DrainPeriod | None = None  # None unless ``drain`` was called
+    _has_reported_steps = False  # see ``report_unfinished_steps``
 
     def __init__(
         self,
@@ -137,7 +137,9 @@ class Assembly:
         self.metrics: Final = metrics
         self._tokens: Final = tokens
         self._is_simulated: Final = is_simulated
+        # A random id of this start, by which other nodes notice a restart.
         self._incarnation: Final = world.entropy.token_hex(8)
+        # The address is bound before the parts exist, so early connections wait for this promise.
         self._acceptor: Final[Promise[ConnectionAcceptor]] = Promise()
         self._idle: Final = IdleRuns(
             world.clock, config.idle_runs, world.idle_seconds, world.waiting_runs
@@ -177,6 +179,7 @@ class Assembly:
         disk = world.disk(config.data)
         with ExitStack() as closing:
             closing.callback(disk.close)
+            # A simulated disk has no real directory.
             data = config.data if isinstance(disk, DirectoryDisk) else None
             if data is not None and config.core is None:
                 refuse_several_cores(data)
@@ -193,6 +196,7 @@ class Assembly:
                 if self._app.lifespan is not None and resources is not None:
                     await self.steps.open_resources(self._app.lifespan, resources, nursery)
                 if config.core is not None and config.core.wait is not None:
+                    # Do not contact the cluster until the machine's other processes can start too.
                     await config.core.wait()
                 await self._identify(disk, marker)
                 marker.update()
@@ -202,6 +206,7 @@ class Assembly:
                 portal = self._assemble(nursery, closing)
                 if self.sealer.is_on:
                     nursery.start_soon(self._watch_sealing, marker, name="keys")
+                # This task raises the promise's error, which cancels all other tasks.
                 nursery.start_soon(self.failure.wait, name="failure of the node")
                 self.is_running = True
                 self.metrics.is_stopping = False
@@ -245,27 +250,30 @@ class Assembly:
         )
         with trio.move_on_after(seconds):
             async with trio.open_nursery() as announcing:
-                for each in self.runtimes.values():
-                    each.run_actors.ask_steps_to_finish()
+                for runtime in self.runtimes.values():
+                    runtime.run_actors.ask_steps_to_finish()
                     announcing.start_soon(
                         announce_drain,
-                        each.group,
+                        runtime.group,
                         self.node_id,
-                        each.incarnation,
+                        runtime.incarnation,
                         self.is_connected,
                     )
                 await self.steps.slots.drain()
                 await trio.sleep(LOOK_SECONDS)  # lets the run actors receive the last outcomes
                 while any(map(self._is_recording, self.runtimes.values())):  # noqa: ASYNC110
                     await trio.sleep(LOOK_SECONDS)
-                # The answer also tells this node which others were stopped at the same moment.
+                # Give the announcements a moment to commit. This node then also knows which other
+                # nodes were stopped at the same time.
                 announcing.cancel_scope.relative_deadline = RESEND_SECONDS
             return
         raise DeadlineExceeded(f"steps are still running after a drain of {seconds:g} s")
 
     def _is_recording(self, runtime: GroupRuntime) -> bool:
-        """True if the outcome of a step is not recorded yet. The last round of a relay is not worth
-        waiting for a majority to return.
+        """True if the drain should wait for a step's outcome to be recorded in this group.
+
+        If the group cannot commit, only the user's own steps are worth waiting for. Housekeeping
+        steps, such as the relay of an outbox, are not.
         """
         return runtime.run_actors.has_outcomes and (
             can_commit(runtime.group, self.node_id, self.is_connected)
@@ -291,9 +299,15 @@ class Assembly:
         self.report_unfinished_steps()
         if self.gone is None:
             groups = self.replicas.groups
-            own = [(group, self.runtimes[key].incarnation) for key, group in groups.items()]
+            incarnations = [
+                (group, self.runtimes[key].incarnation) for key, group in groups.items()
+            ]
             await hand_over(
-                self.node_id, own, self.replicas.management, self.is_connected, self._drain_period
+                self.node_id,
+                incarnations,
+                self.replicas.management,
+                self.is_connected,
+                self._drain_period,
             )
 
     # -- creating the parts -----------------------------------------------------------------------
@@ -359,7 +373,11 @@ class Assembly:
         )
 
     def _assemble(self, nursery: trio.Nursery, closing: ExitStack) -> LoopPortal:
-        """Recover from disk, connect all parts, and start their tasks."""
+        """Recover from disk, connect all parts, and start their tasks.
+
+        The parts refer to each other in cycles. A part that needs a later one gets a lambda, which
+        looks it up only when called. Do not replace these lambdas with bound methods.
+        """
         world = self._world
         membership = self.membership
         identity = membership.identity
@@ -522,6 +540,7 @@ class Assembly:
             housekeeping=self._app.housekeeping_types,
             disk_space=membership.disk.space,
             is_disk_full=lambda: replicas.writer.statistics().full,
+            # Without --cores no process can be missing, and ``tuple()`` returns an empty result.
             missing=tuple if self._config.core is None else self._config.core.missing,
         )
         return Router(
@@ -621,12 +640,17 @@ class Assembly:
         self.controller.connections_changed()
 
     def _on_receiving(self, node: NodeId) -> None:
-        """Called while a large message from a node is arriving."""
+        """Called while a large message from a node is arriving.
+
+        Heartbeats may be stuck behind that message, so Raft is told that the sender is alive. A
+        *quiet* group has stopped its ticks, and does not need to know.
+        """
         for replica in self.replicas.replicas.values():
             if not replica.group.status.quiet:
                 replica.group.mailbox.put_always(Completion(Receiving(node)))
 
     def _service(self, group: GroupId) -> GroupService | None:
+        """Return the request handler of an execution group, or None if it has no replica here."""
         return self.runtimes[group].service if group in self.replicas.groups else None
 
     def _services(self) -> dict[GroupId, GroupService]:

@@ -48,8 +48,12 @@ def core_directory(data: Path, index: int) -> Path:
 
 def core_directories(data: Path) -> dict[int, Path]:
     """Return the directories of further processes that are in use, by index and in order."""
-    named = ((re.fullmatch(r"core-([2-9]|[1-9]\d+)", x.name), x) for x in data.glob("core-*"))
-    return dict(sorted((int(name[1]) - 1, path) for name, path in named if name and is_used(path)))
+    by_index = {}
+    for path in data.glob("core-*"):
+        match = re.fullmatch(r"core-([2-9]|[1-9]\d+)", path.name)  # a number from 2 on
+        if match and is_used(path):
+            by_index[int(match[1]) - 1] = path
+    return dict(sorted(by_index.items()))
 
 
 def is_used(data: Path) -> bool:
@@ -58,6 +62,7 @@ def is_used(data: Path) -> bool:
 
 
 def _own_files(data: Path) -> list[str]:
+    """Return the names of the node's files in a directory, in the order of their deletion."""
     names = [path.name for path in data.iterdir() if path.is_file()]
     return [*filter(is_file_of_group, names), *(name for name in _OWN_FILES if name in names)]
 
@@ -112,30 +117,34 @@ def check_directories(data: Path) -> None:
                 " the whole directory, or start with an empty one"
             )
         return
-    members = set()
+    present = set()
     for index, path in {0: data, **further}.items():
-        own = _identity(path)
-        if own is None or (index and own.node not in own.addresses):
-            continue
+        identity = _identity(path)
+        if identity is None or (index and identity.node not in identity.addresses):
+            continue  # this process has not joined yet, or has been removed
         with closing(DirectoryDisk(path)) as disk:
             if stored := read_identity(disk):
-                check_usable(stored, own, disk.describe())
-        places = own.cores.get(first.node), own.cores.get(own.node)
-        # If no indexes are stored yet, all we know is that a founder must be a first process.
-        is_in_place = places == (0, index) if own.cores else not (index and own.founders)
-        if own.cluster != first.cluster or not is_in_place:
+                check_usable(stored, identity, disk.describe())
+        if identity.cores:
+            indexes = identity.cores.get(first.node), identity.cores.get(identity.node)
+            is_in_place = indexes == (0, index)
+        else:
+            # No indexes are stored yet. All we know is that a founder must be a first process.
+            is_in_place = index == 0 or not identity.founders
+        if identity.cluster != first.cluster or not is_in_place:
             raise ConfigurationError(
-                f"{path} has the data of node {own.node} of cluster {own.cluster}, which is not"
-                f" process {index + 1} of this machine: move it to where it belongs"
+                f"{path} has the data of node {identity.node} of cluster {identity.cluster},"
+                f" which is not process {index + 1} of this machine: move it to where it belongs"
             )
-        members.add(own.node)
+        present.add(identity.node)
+    lacks_a_member = present < first.addresses.keys()
     # Only a machine that is the whole cluster is sure to know the latest topology.
-    # So this means: a member has no directory here, and all members belong to this machine.
-    if members < first.addresses.keys() <= first.cores.keys():
+    is_whole_cluster = first.addresses.keys() <= first.cores.keys()
+    if lacks_a_member and is_whole_cluster:
         with closing(DirectoryDisk(data)) as disk, open_group(disk, MANAGEMENT_GROUP) as group:
             topology = group.machine.topology
         for node in topology.processes_of(first.node):
-            if node.id not in members and quorum_at_risk(topology, node.id):
+            if node.id not in present and quorum_at_risk(topology, node.id):
                 raise Refused(LOST_DATA.format(core_directory(data, node.core).absolute()))
 
 

@@ -63,21 +63,22 @@ async def identify_node(
             its values and ``ring`` is not a copy of its keys.
         Refused, Unavailable: no seed node admits this node.
     """
-    own = config.advertise or address
+    own_address = config.advertise or address
     stored = read_identity(disk)
     if stored is not None:
         identity = stored_identity(stored, disk.describe())
         check_usable(stored, identity, disk.describe())
         check_peers(identity, config.peers, disk.describe())
+        # The stored identity wins. Warn if ``--join`` names none of this cluster's members.
         if config.join and not {*config.join} & {*identity.addresses.values()}:
             observer(JoinIgnored(identity.node, identity.cluster, config.join))
-        return _at_address(disk, identity, own)
+        return _at_address(disk, identity, own_address)
     if config.core is not None and config.core.index:
-        identity = await _join_machine(disk, config, world, reachable(own), ring, observer)
+        identity = await _join_machine(disk, config, world, reachable(own_address), ring, observer)
     elif config.join:
-        identity = await _join(disk, config, world, reachable(own), ring, {})
+        identity = await _join(disk, config, world, reachable(own_address), ring, {})
     elif config.bootstrap or config.peers:
-        identity = new_cluster_identity(own, config.peers, world.entropy.token_hex(8))
+        identity = new_cluster_identity(own_address, config.peers, world.entropy.token_hex(8))
     else:
         raise ConfigurationError(
             f"{disk.describe()} is new: create a cluster of several nodes with peers"
@@ -99,21 +100,23 @@ def own_labels(config: NodeConfig) -> dict[str, str]:
 
 
 def _at_address(disk: Disk, identity: NodeIdentity, own: str) -> NodeIdentity:
-    """Check that the node still has its stored address. Only a single machine may change it."""
-    known = identity.addresses[identity.node]
-    if known == own:
+    """Return the identity for the node's current address ``own``. A changed address is stored if
+    the whole cluster is on this machine, and refused otherwise.
+    """
+    stored_address = identity.addresses[identity.node]
+    if stored_address == own:
         return identity
     cores = identity.cores or {identity.node: 0}
     # All members are on this machine, so no other machine knows the old addresses.
     if identity.addresses.keys() <= cores.keys():
-        first = shifted(own, -cores[identity.node])
-        addresses = {node: shifted(first, cores[node]) for node in identity.addresses}
+        first_address = shifted(own, -cores[identity.node])
+        addresses = {node: shifted(first_address, cores[node]) for node in identity.addresses}
         moved = evolve(identity, addresses=addresses)
         remember(disk, identity_facts(moved))
         return moved
     raise ConfigurationError(
-        f"{disk.describe()} belongs to node {identity.node}, whose peers reach it at {known}, "
-        f"not {own}: listen on (or advertise) {known}"
+        f"{disk.describe()} belongs to node {identity.node}, whose peers reach it at"
+        f" {stored_address}, not {own}: listen on (or advertise) {stored_address}"
     )
 
 
@@ -125,7 +128,7 @@ async def _join_machine(
     """
     assert config.core is not None
     index = config.core.index
-    reported = ""
+    last_reason = ""
     quiet_until = trio.current_time() + 2 * RESEND_SECONDS  # the first process has just started
     while True:
         try:
@@ -139,19 +142,20 @@ async def _join_machine(
             else:
                 labels = {CORE_LABEL: str(index), MACHINE_LABEL: str(view.node)}
                 # An earlier process of this machine at this address, whose directory is now gone.
-                before = (x for x in view.nodes if (x.address, x.machine) == (own, view.node))
+                predecessors = (x for x in view.nodes if (x.address, x.machine) == (own, view.node))
                 try:
                     return await _join(disk, config, world, own, ring, labels)
                 except Refused as error:
-                    if (earlier := next(before, None)) is None:
+                    if (earlier := next(predecessors, None)) is None:
                         raise
                     if earlier.liveness != Liveness.ALIVE.value:
                         raise Refused(LOST_DATA.format(disk.describe())) from error
                     reason = f"node {earlier.node} had this address a moment ago"
         except (Unavailable, DeadlineExceeded):
             reason = f"it gets no answer at {config.join[0]}, the address of its own machine"
-        if reason != reported and trio.current_time() >= quiet_until:
-            observer(JoinDelayed(index + 1, reported := reason))
+        if reason != last_reason and trio.current_time() >= quiet_until:
+            last_reason = reason
+            observer(JoinDelayed(index + 1, reason))
         await trio.sleep(RESEND_SECONDS)
 
 
@@ -175,14 +179,15 @@ async def _join(
                 return await _ask_seed(client, request)
             except Refused as error:
                 if error.outcome_unknown:
-                    raise
+                    raise  # it may have been admitted, so keep the disk id for the next start
                 forget_disk_id(disk)
                 if disk_id == fresh:
-                    raise
+                    raise  # even a new id was refused
 
 
 @asynccontextmanager
 async def _seed(config: NodeConfig, world: World, ring: KeyRing | None) -> AsyncIterator[Client]:
+    """Connect to a seed node, and check that this node has its keys if it encrypts."""
     seeds = ",".join(config.join)
     options = checked_options(seeds, CONNECT_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS, None, "")
     hellos: list[Hello] = []

@@ -46,9 +46,9 @@ class EncryptionMarker:
     """
 
     def __init__(self, data: Path | None, sealer: Sealer) -> None:
-        self._path = None if data is None else data / ENCRYPTED_FILE
+        self._path = None if data is None else data / ENCRYPTED_FILE  # also None after ``remove``
         self._peers_path: Final = None if data is None else data / PEER_KEYS_FILE
-        self._saved: dict[int, str] = {}
+        self._saved: dict[int, str] = {}  # the content of that second file, to skip needless writes
         self._sealer: Final = sealer
 
     def load_peer_keys(self) -> dict[int, str]:
@@ -67,8 +67,9 @@ class EncryptionMarker:
         """Store the key id of each member, atomically."""
         if self._peers_path is None or keys == self._saved:
             return
-        with suppress(OSError):  # as in ``update``
-            with (new := self._peers_path.with_suffix(".new")).open("w") as file:
+        with suppress(OSError):  # a node runs even on a full disk, and the next call retries
+            new = self._peers_path.with_suffix(".new")
+            with new.open("w") as file:
                 json.dump(sorted(keys.items()), file)
                 file.flush()
                 os.fsync(file)
@@ -114,9 +115,11 @@ class PeerKeys:
         self._observer: Final = observer
         # The key id of each peer that encrypts. It is empty if we have no copy of its key file.
         self._keys: Final = self._usable(marker.load_peer_keys())
-        self._relayed: Final[dict[int, str]] = {}  # about members that have not greeted this node
-        self._known: Final[set[int]] = set()  # members that have greeted it, or are gone
-        self._can_encrypt = True
+        # The same, as heard from other nodes, for members that have not greeted this node.
+        self._relayed: Final[dict[int, str]] = {}
+        # Members that have greeted this node or are gone. What others say about them is ignored.
+        self._known: Final[set[int]] = set()
+        self._can_encrypt = True  # False while the cluster's level is known to be too low
         self._update()
 
     def facts(self) -> dict[str, str]:
@@ -124,13 +127,16 @@ class PeerKeys:
         seen.
         """
         ring = self._sealer.ring
-        if (own := key_facts(ring)) or not self._keys:
-            return own
+        own_facts = key_facts(ring)
+        if own_facts or not self._keys:
+            return own_facts
         seen = (f"{node}:{key}" for node, key in sorted(self._keys.items())[:_SEEN_MAX])
         return {_SEEN_FACT: ":".join([_family(ring) if ring else "", *seen])}
 
     def on_greeted(self, theirs: Hello, own_id: int) -> None:
-        """Must be called before any message is sent to this peer."""
+        """Learn from a peer's hello which key it uses, or which keys it has seen others use. This
+        must be called before any message is sent to that peer.
+        """
         facts = facts_of(theirs)
         ring = self._sealer.ring
         self._forget(theirs.node)
@@ -152,19 +158,24 @@ class PeerKeys:
         self._update()
 
     def _forget(self, node: int) -> None:
+        """Drop what is known about a node's key, and ignore second-hand reports from now on."""
         self._known.add(node)
         self._keys.pop(node, None)
         self._relayed.pop(node, None)
 
     def _usable(self, keys: dict[int, str]) -> dict[int, str]:
-        """The keys that this node would follow. If it lacks them, it has the marker instead."""
+        """Return the peers' keys that this node could adopt: it has them in its key file, and has
+        no key of its own in use. Only these are saved. A key that it lacks is remembered by the
+        marker.
+        """
         ring = self._sealer.ring
         secrets = ring.secrets if ring and not ring.active else {}
         return {node: key for node, key in keys.items() if key in secrets}
 
     def _update(self) -> None:
+        """Pass the peers' keys to the sealer, save them, and warn if a key is newly missing."""
         lacked = self._sealer.lacks_key
-        keys = self._relayed | self._keys if self._can_encrypt else {}
+        keys = (self._relayed | self._keys) if self._can_encrypt else {}
         self._sealer.peer_keys = tuple(keys.values())
         self._marker.save_peer_keys(self._usable(keys))
         if self._sealer.lacks_key and not lacked:

@@ -35,19 +35,20 @@ async def leave(parts: Assembly, lease_seconds: float, seconds: float) -> Flowac
         lease_seconds: how long a leader may be silent.
         seconds: the longest wait.
     """
-    own = parts.controller.topology.nodes.get(parts.node_id)
-    if own is not None and own.core:
-        await _follow(parts, own.machine)
+    this_node = parts.controller.topology.nodes.get(parts.node_id)
+    if this_node is not None and this_node.core:  # not the first process of its machine
+        await _follow(parts, this_node.machine)
         return None
     try:
         await parts.client.cluster.remove(parts.node_id)
-    except InvalidInput as refusal:
+    except InvalidInput as refusal:  # this is the last node
         with trio.move_on_after(seconds):
             await _while_possible(parts, lease_seconds, lambda: _are_others_leaving(parts))
         return refusal
     except FlowactorError as error:
         return error
     with trio.move_on_after(seconds):
+        # Success cancels this wait (``Membership.on_removed``). It returns only after a stall.
         await _while_possible(parts, lease_seconds, lambda: True)
         return Unavailable(
             "the nodes that should take over its data do not answer. The removal continues when"
@@ -60,7 +61,9 @@ async def leave(parts: Assembly, lease_seconds: float, seconds: float) -> Flowac
 
 
 async def _follow(parts: Assembly, first: NodeId) -> None:
-    """Wait while the first process of this machine runs, and leaves or is about to."""
+    """Wait while the first process of this machine takes the machine out of the cluster. Give up if
+    that process disconnects, or is not leaving after ``STALLED_SECONDS``.
+    """
     until = trio.current_time() + STALLED_SECONDS
     while parts.is_connected(first):
         is_leaving = parts.controller.topology.nodes[first].state is NodeState.LEAVING
@@ -106,12 +109,14 @@ def _can_change(topology: Topology, group: GroupRecord) -> bool:
     voters = topology.actual_members(group).voters
     nodes = topology.nodes.values()
     silent = {node.id for node in nodes if node.liveness is not Liveness.ALIVE}
-    lost = silent.intersection(group.members)
+    lost = silent.intersection(group.members)  # planned members that are not expected back
     if topology.settings.replace_after_seconds:
         lost &= {node.id for node in nodes if node.liveness is Liveness.DEAD}
     elif lost.difference(voters):
-        return False
-    return 2 * len(silent.intersection(voters)) < len(voters) and 2 * len(lost) < len(group.members)
+        return False  # a silent node has yet to become a voter, and will never be replaced
+    has_majority = 2 * len(silent.intersection(voters)) < len(voters)
+    has_planned_majority = 2 * len(lost) < len(group.members)
+    return has_majority and has_planned_majority
 
 
 def _are_others_leaving(parts: Assembly) -> bool:

@@ -82,7 +82,9 @@ class Membership:
         has_next_ports: bool = False,
     ) -> None:
         self._zone: Final = zone
+        # The (feature level, zone) of this node, and of each node that has greeted it.
         self._greetings: Final = {identity.node: (world.level, zone)}
+        # Set only if the addresses of the machine's other processes follow from this one.
         self._own_address: Final = identity.addresses[identity.node] if has_next_ports else None
         self._peer_keys: Final = peer_keys
         self.disk: Final = disk
@@ -94,7 +96,7 @@ class Membership:
         self._sealer: Final = sealer
         self._bootstrap: Final = Bootstrap(identity, self._store_founders)
         self.has_groups: Final[Promise[None]] = Promise()
-        self._topology: Topology | None = None
+        self._topology: Topology | None = None  # None until a topology contains this node
         self.gone: NodeState | None = None
         self.leaving: trio.CancelScope | None = None
 
@@ -111,8 +113,11 @@ class Membership:
         )
 
     def _send_marks(self, marked: Marked) -> None:
-        """An old copy can harm only the groups in which it votes. If all processes told each other
-        about all others, each would pay for the square of their number.
+        """Send marks only to, and only about, this node's *partners*: the nodes that may vote in a
+        group with it, and the processes of its machine.
+
+        An old copy can harm only the groups in which it votes. If all processes told each other
+        about all others, the cost for each would grow with the square of their number.
         """
         topology = self._topology
         partners = None if topology is None else topology.partners_of(self.identity.node)
@@ -143,6 +148,7 @@ class Membership:
 
     def check_hello(self, theirs: Hello) -> str | None:
         """Return the reason to refuse a peer, or None to accept it."""
+        # Only a founder stops over missing keys. Stopping a member could cost the majority.
         if not self._bootstrap.done.done:
             try:
                 check_new_node(self._sealer.ring, theirs)
@@ -178,6 +184,7 @@ class Membership:
         if not (nodes and self._bootstrap.done.done and disks.keys() >= {*nodes}):
             return None
         founders = tuple((node, disks[node], identity.addresses[node]) for node in nodes)
+        # Older versions cannot read the greetings, so send them only if all founders can.
         is_known_to_all = all(level >= AGREED_LEVEL for level, _ in greetings)
         return FoundCluster(founders, greetings if is_known_to_all else ())
 
@@ -204,7 +211,9 @@ class Membership:
         )
 
     def _on_view(self, view: ClusterView) -> None:
-        """Handle another node's view of the members."""
+        """Connect to the members that another node knows. This node's own addresses take
+        precedence.
+        """
         addresses = {node.node: node.address for node in view.nodes}
         self._links.set_members({**addresses, **self.identity.addresses})
         disks = {node.node: node.disk for node in view.nodes if node.disk}
@@ -212,8 +221,8 @@ class Membership:
 
     def on_topology(self, topology: Topology) -> None:
         """Handle a change of the topology that was applied on this node."""
-        own = topology.nodes.get(self.identity.node)
-        if own is None:
+        this_node = topology.nodes.get(self.identity.node)
+        if this_node is None:
             return  # The topology is older than this node, which knows more from its seed.
         self._topology = topology
         if topology.feature_level > self._world.level:
@@ -225,17 +234,19 @@ class Membership:
             )
         if topology.groups:
             self.has_groups.set(None)
-        if own.state.is_gone:
-            self.on_removed(own.state.value)
+        if this_node.state.is_gone:
+            self.on_removed(this_node.state.value)
         nodes = [node for node in topology.nodes_in_order() if not node.state.is_gone]
         addresses = {node.id: node.address for node in nodes}
         disks = {node.id: node.disk for node in nodes}
-        cores = {node.id: node.core for node in nodes if node.machine == own.machine}
+        cores = {node.id: node.core for node in nodes if node.machine == this_node.machine}
         if self._own_address is not None:  # the machine may have just changed its address
             addresses |= {
-                x: shifted(self._own_address, core - own.core) for x, core in cores.items()
+                process: shifted(self._own_address, core - this_node.core)
+                for process, core in cores.items()
             }
         self._peer_keys.on_topology(topology)
+        # A machine with a single process stores no indexes of processes.
         learned = evolve(
             self.identity, addresses=addresses, disks=disks, cores=cores if len(cores) > 1 else {}
         )
@@ -257,6 +268,7 @@ class Membership:
             return
         self.gone = next((state for state in NodeState if state.value == how), NodeState.REMOVED)
         node = self.identity.node
+        # An identity whose addresses lack its own node is how a directory records the removal.
         others = {**self.identity.addresses}
         others.pop(node, None)
         self._store(evolve(self.identity, addresses=others))

@@ -114,15 +114,17 @@ class SharedNode:
         self._entropy: Final = entropy
         self._run: Final = run
         self._transport: Final = WebSocketTransport(UnixNetwork(self._socket), random_masks=False)
-        self._levels: Final[dict[str, int]] = {}
+        self._levels: Final[dict[str, int]] = {}  # the node's feature level, set by each handshake
         self._keys: Final = config.keys
-        self._holder: Hello | None = None
+        self._holder: Hello | None = None  # the holder's latest handshake
         self._dial_holder: Final = dial_one_cluster(
             self._transport, self._levels, on_greeted=self._on_greeted
         )
+        # ``withdraw`` sets the first event, and ``_compete`` sets the second when it has ended.
         self._must_withdraw: Final = trio.Event()
         self._has_withdrawn: Final = trio.Event()
-        self._is_entered = self._has_lock = False
+        self._is_entered = False  # the block has begun, so errors are logged instead of raised
+        self._has_lock = False  # this process is the holder, though its node may still be starting
         self._obstacle = ""  # why this process does not take over
 
     @asynccontextmanager
@@ -185,7 +187,9 @@ class SharedNode:
         self._holder = holder
 
     def _check_keys(self) -> None:
-        """Only the holder's keys take effect, so a difference would otherwise go unnoticed."""
+        """Refuse to start with other encryption keys than the holder's. Only the holder's keys take
+        effect, so a difference would otherwise go unnoticed.
+        """
         if self._holder is not None and not self._has_lock:
             ring = None if self._keys is None else read_ring(self._keys)
             check_sharing_process(ring, self._holder, self._data)
@@ -252,6 +256,9 @@ class SharedNode:
             self._has_lock = False
 
     async def _hold(self) -> None:
+        """Run the node while holding the lock. After a killed holder, retry a failed start
+        briefly.
+        """
         # A killed holder leaves its socket behind. The system closes its files one by one, so its
         # port and its other locks may be in use for a moment longer than this lock.
         patience = SHARED_RELEASE_SECONDS if self._socket.exists() else 0
@@ -274,6 +281,7 @@ class SharedNode:
                     self._socket.unlink(missing_ok=True)
 
     async def _serve(self, assembly: Assembly) -> None:
+        """Serve the processes on the Unix socket until this one withdraws, and then drain."""
         try:
             await assembly.serve_locally(self._transport, _ADDRESS)
         except ConfigurationError as error:

@@ -32,10 +32,12 @@ class BackgroundQueue(Generic[T]):
         self._handle: Final = handle
         self._on_lost: Final = on_lost
         self._waiting: Final[deque[Callable[[], None]]] = deque()
+        # Guards the fields below, except ``_is_handling``, and additions to ``_waiting``.
         self._changed: Final = threading.Condition()
-        self._thread: threading.Thread | None = None
-        self._lost = 0
-        self._closed = self._is_handling = False
+        self._thread: threading.Thread | None = None  # None while no thread serves the queue
+        self._lost = 0  # dropped items for which no call of ``on_lost`` is queued yet
+        self._closed = False  # the thread ends as soon as the queue is empty; ``put`` still works
+        self._is_handling = False  # the thread is in a callback
 
     def put(self, item: T) -> None:
         """Queue an item, or drop it if too many wait."""
@@ -55,6 +57,7 @@ class BackgroundQueue(Generic[T]):
                     self._thread = thread
 
     def _queue_loss(self) -> None:
+        """Queue a call of ``on_lost`` if items were dropped. The caller holds the lock."""
         if self._lost:
             self._waiting.append(partial(self._on_lost, self._lost))
             self._lost = 0
@@ -69,7 +72,9 @@ class BackgroundQueue(Generic[T]):
             thread.join(OUTPUT_FLUSH_SECONDS)
 
     def _run(self) -> None:
+        """The body of the thread. ``keep_running`` calls it again after an unexpected error."""
         if self._is_own_thread():  # otherwise it has failed after it had finished its work
+            # The callbacks are users' code, so the GIL watch may pause them if they hog the GIL.
             with Enrolled(lambda: self._is_handling):
                 self._serve()
 
@@ -78,6 +83,7 @@ class BackgroundQueue(Generic[T]):
             return self._thread is threading.current_thread()
 
     def _serve(self) -> None:
+        """Make the queued calls, until the queue stays empty for a while or is empty and closed."""
         while True:
             self._is_handling = False
             with self._changed:

@@ -138,6 +138,7 @@ class EventSink:
         self._audit: Final = audit
         self._log: Final = None if is_simulated else EventLog()
         self.spans: Final = SpanRecorder() if has_spans else None
+        # Used only after ``call_apart``.
         self._apart: Final = BackgroundQueue("flowactor events", self._tell, _warn_unheard)
 
     def call_apart(self) -> None:
@@ -200,6 +201,7 @@ class EventLog:
 
 
 def _log(record: logging.LogRecord) -> None:
+    """Pass a record to the program's handlers. If it has none, print warnings and errors."""
     logger = logging.getLogger(record.name)
     if logger.hasHandlers():
         logger.handle(record)
@@ -223,8 +225,10 @@ def _print(text: str) -> None:
             sys.stderr.write(f"{text}\n")
         return
     data = f"{text}\n".encode(errors="backslashreplace")
-    for start in range(0, len(data), select.PIPE_BUF):  # so much fits if anything does
-        if not select.select([], [descriptor], [], OUTPUT_FLUSH_SECONDS)[1]:
+    # A writable pipe takes ``PIPE_BUF`` bytes without blocking.
+    for start in range(0, len(data), select.PIPE_BUF):
+        _, writable, _ = select.select([], [descriptor], [], OUTPUT_FLUSH_SECONDS)
+        if not writable:
             return
         with suppress(OSError):
             os.write(descriptor, data[start : start + select.PIPE_BUF])
@@ -251,7 +255,9 @@ def _with_event(
 
 @cache
 def _event_record_class(cls: type) -> type:
-    """A subclass of the program's class of records, which can still be copied and pickled."""
+    """Return a subclass of the program's ``LogRecord`` class with a slot for ``event``. Pickle
+    cannot find that subclass by name, so ``__reduce__`` rebuilds records with ``_with_event``.
+    """
 
     def reduce(record: Any) -> tuple[Any, ...]:
         return _with_event, (cls, vars(record), record.event)

@@ -40,10 +40,10 @@ def client_span(name: str, attributes: Attributes) -> Iterator[str]:
     span: trace.Span = trace.INVALID_SPAN
     with _logged_errors():
         span = _tracer().start_span(name, kind=trace.SpanKind.CLIENT, attributes=attributes)
-    own = span.get_span_context()
-    context = TraceContext(own.trace_id, own.span_id, own.trace_flags, own.trace_state.to_header())
+    ids = span.get_span_context()
+    context = TraceContext(ids.trace_id, ids.span_id, ids.trace_flags, ids.trace_state.to_header())
     with _ending(span):
-        yield str(context) if own.is_valid else ""
+        yield str(context) if ids.is_valid else ""
 
 
 @contextmanager
@@ -117,6 +117,7 @@ class _FixedIds:
 
 
 def _ids(span: SpanPlan | TraceContext) -> TraceContext:
+    """Derive a planned span's ids from its parent's ids and its own key."""
     return span if isinstance(span, TraceContext) else _ids(span.parent).child(span.key)
 
 
@@ -128,20 +129,24 @@ def _kind(plan: SpanPlan) -> trace.SpanKind:
 
 
 def _context(span: SpanPlan | TraceContext) -> Context:
-    """The context for the children of a span that does not exist in this process, or not yet."""
+    """The context for the children of a span that does not exist in this process, or not yet.
+
+    The children inherit the decision whether the trace is sampled. Unless a caller has made that
+    decision, the sampler is asked now what it will decide when the span is recorded.
+    """
     ids = _ids(span)
     tracer = _tracer()
     if isinstance(span, SpanPlan):
         parent = _context(span.parent)
         if not _takes_ids(tracer):
-            return parent
+            return parent  # the span cannot get its planned id, so its children skip it
         flags = _sampled(tracer, parent, ids.trace_id, span.name, _kind(span), span.attributes)
-    elif span.flags is not None:
+    elif span.flags is not None:  # the caller has decided
         flags = span.flags
-    elif span.span_id and _takes_ids(tracer):
+    elif span.span_id and _takes_ids(tracer):  # a derived span, in a trace that no caller began
         flags = _sampled(tracer, Context(), ids.trace_id, "run")
     else:
-        return Context()
+        return Context()  # there is no parent span
     context = trace.SpanContext(
         ids.trace_id,
         ids.span_id,
@@ -163,6 +168,7 @@ def _current(span: trace.Span) -> AbstractContextManager[object]:
 
 @contextmanager
 def _ending(span: trace.Span) -> Iterator[None]:
+    """End the span after the block, and mark it as failed if the block raises."""
     try:
         yield
     except BaseException as error:
@@ -185,6 +191,9 @@ def _name_of(error: BaseException) -> str:
 
 
 def _stack_of(error: BaseException, seen: set[int]) -> str:
+    """Format the stacks of an error, its causes and its group's members, without their messages.
+    ``seen`` has the ids of the errors that were visited, because causes can form a cycle.
+    """
     seen.add(id(error))
     inner = [error.__cause__ if error.__suppress_context__ else error.__context__]
     if isinstance(error, BaseExceptionGroup):

@@ -109,11 +109,11 @@ def _create_group(
     topology.last_group += 1
     group = GroupId(topology.last_group)
     chosen = tuple(sorted(members))
-    first = NOBODY in topology.slots
+    is_first = NOBODY in topology.slots
     topology.groups[group] = GroupRecord(
-        group, chosen, chosen, kept=kept, placed=placed, first=first
+        group, chosen, chosen, kept=kept, placed=placed, first=is_first
     )
-    if first:
+    if is_first:
         assign_slots(topology, range(SLOTS), group)
     return group
 
@@ -128,6 +128,7 @@ def found_cluster(topology: Topology, operation: FoundCluster) -> str:
         topology.nodes[node] = NodeRecord(node, disk, address, NodeState.MEMBER)
         topology.last_node = max(topology.last_node, node)
     _create_group(topology, topology.nodes)
+    # Each founder's (feature level, zone). It is empty if a founder has an older version.
     if operation.greetings:
         follow_plan(topology)  # start from small groups, which grow only as the zones allow
         for node, (level, zone) in zip(list(topology.nodes), operation.greetings, strict=True):
@@ -155,8 +156,9 @@ def drop_unfounded_groups(topology: Topology) -> None:
     for group in topology.groups_in_order():
         report = topology.reports.get(group.id)
         voters = group.founders if report is None else report.configuration.voters
-        left = sum(not topology.nodes[node].state.is_gone for node in voters)
-        if 2 * left <= len(voters) and group.is_active and group.id not in topology.slots:
+        remaining = [node for node in voters if not topology.nodes[node].state.is_gone]
+        has_majority = 2 * len(remaining) > len(voters)
+        if not has_majority and group.is_active and group.id not in topology.slots:
             _drain(topology, group)
 
 
@@ -165,6 +167,7 @@ def drop_unfounded_groups(topology: Topology) -> None:
 
 def planner_input(topology: Topology) -> planner.PlannerInput:
     """Return the topology in the form that the planner reads."""
+    # A move counts like a slot for both its groups, so that neither ends while it is in progress.
     busy = topology.slot_counts()
     for move in topology.moves.values():
         busy[move.source] += 1
@@ -203,6 +206,7 @@ def follow_plan(topology: Topology, *, trim: bool = False) -> None:
 
 
 def _follow_layout(topology: Topology, *, trim: bool) -> None:
+    """Compute a ``MemberLayout``, and write its changes into the topology."""
     _end_drained(topology)
     layout = MemberLayout(topology)
     layout.lay_out(trim=trim)
@@ -217,6 +221,7 @@ def _follow_layout(topology: Topology, *, trim: bool) -> None:
 
 
 def _end_drained(topology: Topology) -> None:
+    """Delete the draining groups that have no slots and no moves left."""
     if not all(group.is_active for group in topology.groups.values()):
         for action in planner.end_drained(planner_input(topology)):
             _perform(topology, action)
@@ -324,6 +329,7 @@ def change_group(topology: Topology, body: GroupBody, clock_ns: int) -> Done | C
 
 
 def _cannot_serve(topology: Topology, node: NodeId) -> Rejected | None:
+    """Return a refusal unless the node is a live member, which can take a replica."""
     known = topology.nodes.get(node)
     if known is None or known.state.is_gone:
         return Rejected("NotFound", f"there is no node {node}; `members list` names them")
@@ -335,7 +341,8 @@ def _cannot_serve(topology: Topology, node: NodeId) -> Rejected | None:
 
 def _create_by_operator(topology: Topology, members: tuple[NodeId, ...]) -> Created | Rejected:
     size_max = _size_max(topology)
-    if not 1 <= len(set(members)) == len(members) <= size_max:
+    has_duplicates = len(set(members)) != len(members)
+    if has_duplicates or not 1 <= len(members) <= size_max:
         message = f"a group has 1 to {size_max} different nodes, not {len(members)}"
         return Rejected("InvalidInput", message)
     for node in members:
@@ -352,9 +359,11 @@ def _size_max(topology: Topology) -> int:
 
 
 def _on_one_machine(topology: Topology, members: Iterable[NodeId]) -> Rejected | None:
-    seen: dict[NodeId, NodeId] = {}
+    """Return a refusal if two of these nodes are processes of the same machine."""
+    by_machine: dict[NodeId, NodeId] = {}
     for node in sorted(members):
-        if (other := seen.setdefault(topology.nodes[node].machine, node)) != node:
+        other = by_machine.setdefault(topology.nodes[node].machine, node)
+        if other != node:
             message = (
                 f"nodes {other} and {node} are processes of one machine, and would fail together:"
                 " choose nodes of different machines"
@@ -377,6 +386,7 @@ def _least_busy_nodes(topology: Topology) -> set[NodeId]:
 
 
 def _split(topology: Topology, group: GroupRecord) -> Created | Rejected:
+    """Create another group on the least busy nodes. It gets its slots later, from balancing."""
     chosen = _least_busy_nodes(topology)
     if not chosen and plans_by_machines(topology):
         message = "too few machines are alive for another group: start the silent ones first"
@@ -400,6 +410,7 @@ def _drain_by_operator(topology: Topology, group: GroupRecord) -> Done | Rejecte
 def _change_members(
     topology: Topology, group: GroupRecord, body: AddMember | RemoveMember | MoveMember
 ) -> Done | Rejected:
+    """Remove a member, add one, or do both for a move. A change makes the group ``placed``."""
     members = set(group.members)
     if not isinstance(body, AddMember):
         if body.node not in members:
@@ -442,6 +453,7 @@ def _set_metadata(topology: Topology, group: GroupRecord, body: SetMetadata) -> 
 
 
 def _move_slots(topology: Topology, body: MoveSlots, clock_ns: int) -> Done | Rejected:
+    """Start one move to the target from each group that has some of the requested slots."""
     target = topology.groups.get(body.target)
     if target is None or not target.is_active:
         message = f"there is no active group {body.target}; `groups list` names them"
@@ -455,6 +467,7 @@ def _move_slots(topology: Topology, body: MoveSlots, clock_ns: int) -> Done | Re
         return Rejected("Overloaded" if is_temporary else "InvalidInput", message)
     wanted = set(body.slots)
     if topology.feature_level >= MOVES_AFTER_A_SPLIT:
+        # Slots that are already moving to this target, as after a split, are not a conflict.
         wanted -= topology.arriving_slots(target.id)
     if moving := sorted(topology.moving_slots() & wanted):
         message = (

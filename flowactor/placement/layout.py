@@ -19,6 +19,10 @@ keeps the old voters until the new ones are ready.
 
 **Rejected alternative.** Adding a filter for machines to ``planner``, whose steps react to each
 other. With machines of 3, 1 and 1 processes, it creates and drains groups forever.
+
+Each process of a machine is a node, and a machine is identified by the id of its first node. A
+group is *merged* by draining it: its hash slots move to the other groups, and it then ends. An
+operator's ``kept`` groups are never merged.
 """
 
 from collections import Counter
@@ -45,27 +49,29 @@ class MemberLayout:
         nodes = [node for node in topology.nodes_in_order() if not node.state.is_gone]
         self._machine: Final = {node.id: node.machine for node in nodes}
         self._zone: Final = {node.id: topology.zone_of(node.id) for node in nodes}
+        # ``_staying`` has all members, even silent and dead ones, and ``_available`` the live ones.
+        # A dead node can be staying or leaving.
         self._staying: Final = {node.id for node in nodes if node.state is NodeState.MEMBER}
         self._available: Final = {node.id for node in nodes if node.is_available}
         self._dead: Final = {node.id for node in nodes if node.liveness is Liveness.DEAD}
         self._leaving: Final = {node.id for node in nodes if node.state is NodeState.LEAVING}
+        # The number of voters that each group should have.
         self._replicas: Final = replicas_of(topology)
         zones = [zone for node, zone in machines_of(topology).items() if node not in self._dead]
+        # The most voters that a group may have in one zone, or 0 if zones impose no limit.
         self._per_zone: Final = zone_limit(zones, self._replicas)
         groups = [group for group in topology.groups_in_order() if group.is_active]
         self.members: Final = {group.id: list(group.members) for group in groups}
         self.drained: Final[list[GroupId]] = []
         self.created: Final[list[list[NodeId]]] = []
         is_automatic = topology.settings.automatic
+        # The groups that are managed automatically, and may be resized, merged or rebalanced.
         self._open: Final = {each.id: each for each in groups if is_automatic and not each.placed}
+        # The number of replicas that are planned for each node.
         self._load: Final = Counter(node for group in groups for node in group.members)
 
     def lay_out(self, *, trim: bool) -> None:
-        """Compute the layout. With ``trim``, groups lose the voters that they do not need.
-
-        The groups in ``_open`` are managed automatically, and may be resized, merged or
-        rebalanced. ``_load`` counts the replicas that are planned for each node.
-        """
+        """Compute the layout. With ``trim``, groups lose the voters that they do not need."""
         if self._leaving:
             self._merge()
         for key, members in self.members.items():
@@ -96,13 +102,14 @@ class MemberLayout:
         drained only if there are more than twice as many as needed.
         """
         needed = max(self._groups_needed(), self._topology.settings.group_count_min)
-        retires = any(self._machine[node] in self._staying for node in self._leaving)
-        if len(self._open) <= (needed if retires else 2 * needed):
+        machine_stays = any(self._machine[node] in self._staying for node in self._leaving)
+        if len(self._open) <= (needed if machine_stays else 2 * needed):
             return
 
         def staying(group: GroupRecord) -> tuple[int, int]:
             return len(self._staying.intersection(group.members)), -group.id
 
+        # Drain the groups with the fewest staying members first, and among them the newest.
         surplus = sorted((each for each in self._open.values() if not each.kept), key=staying)
         for group in surplus[: len(self._open) - needed]:
             self.drained.append(group.id)
@@ -110,7 +117,11 @@ class MemberLayout:
             del self._open[group.id]
 
     def _groups_needed(self) -> int:
-        """Return the lowest number of groups in which every process can have a place."""
+        """Return the lowest number of groups in which every process can have a place.
+
+        A group has room for ``_replicas`` processes: at most one of each machine, and ``_per_zone``
+        of each zone. So machines of 3, 1 and 1 processes need three groups.
+        """
         machines = Counter(self._machine[node] for node in self._staying)
         zones = Counter(self._zone[node] for node in self._staying)
         return max(
@@ -123,14 +134,15 @@ class MemberLayout:
     def _repair(self, members: list[NodeId], *, trim: bool) -> None:
         """Give a group the right number of members, on different machines and in enough zones."""
         before = list(members)
-        kept = list[NodeId]()
+        chosen = list[NodeId]()
         for node in sorted(self._staying.intersection(members), key=self._rank):
-            is_full = len(kept) == self._replicas and (trim or self._per_zone)
-            if not is_full and self._fits(kept, node):
-                kept.append(node)
-        while len(kept) < self._replicas and (added := self._least_busy(kept, self._staying)):
-            kept.append(added)
-        members[:] = kept or before
+            # Surplus voters normally stay. But the limit for zones assumes exactly ``_replicas``.
+            is_full = len(chosen) == self._replicas and (trim or self._per_zone)
+            if not is_full and self._fits(chosen, node):
+                chosen.append(node)
+        while len(chosen) < self._replicas and (added := self._least_busy(chosen, self._staying)):
+            chosen.append(added)
+        members[:] = chosen or before  # never leave a group without members
         self._load.subtract(before)
         self._load.update(members)
 
@@ -145,6 +157,7 @@ class MemberLayout:
                 if substitute := self._least_busy(others, self._available, by_zone=is_open):
                     self._swap(members, node, substitute)
                 elif node in self._leaving and (self._staying - self._dead).intersection(others):
+                    # It may go without a substitute, because another member stays and is not dead.
                     members.remove(node)
 
     def _spread(self) -> None:
@@ -159,6 +172,7 @@ class MemberLayout:
         """Return (a group's members, node to remove, node to add), or None if no move helps."""
         groups = [*(self.members[key] for key in self._open), *self.created]
         places = [(each, node) for each in groups for node in each if node in self._available]
+        # Try to take a replica from the busiest node first.
         places.sort(key=lambda place: (-self._load[place[1]], place[1]))
         for taker in sorted(self._available, key=self._rank):
             for members, giver in places:
@@ -194,8 +208,10 @@ class MemberLayout:
         """True if the node shares no machine with the members, and its zone has room for it."""
         if any(self._machine[other] == self._machine[node] for other in members):
             return False
-        neighbors = sum(self._zone[other] == self._zone[node] for other in members)
-        return not (by_zone and self._per_zone) or neighbors < self._per_zone
+        if not by_zone or not self._per_zone:
+            return True
+        in_same_zone = [other for other in members if self._zone[other] == self._zone[node]]
+        return len(in_same_zone) < self._per_zone
 
     def _swap(self, members: list[NodeId], old: NodeId, new: NodeId) -> None:
         members[members.index(old)] = new

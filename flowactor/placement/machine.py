@@ -1,5 +1,10 @@
 """The state machine of the management group. It applies the committed log, and returns replies and
 notices.
+
+The management group (group 0) stores no runs. Its state is the ``Topology``: the nodes, the
+execution groups, and the group of each hash slot. The rules in ``nodes``, ``groups`` and ``slots``
+change that object directly. It is small, so this module finds out what has changed by comparing it
+with an earlier copy, both for notices and for rows.
 """
 
 from hashlib import blake2b
@@ -87,7 +92,7 @@ class _EarlierState:
     reports: dict[GroupId, GroupReport]
     moves: dict[MoveId, SlotMove]
     slots_version: int
-    others: tuple[Any, ...]
+    others: tuple[Any, ...]  # the settings and the feature level
 
 
 class ManagementMachine:
@@ -109,9 +114,10 @@ class ManagementMachine:
         """For reading."""
         self._clock_ns = read_clock_ns(rows)
         self._sessions = Sessions(rows)
-        fresh = rows.scan("settings") == []
-        self._written = {} if fresh else self._rows()
-        self._changed = False
+        is_new_cluster = rows.scan("settings") == []
+        # The rows as of the last ``take_writes``, by (table, key).
+        self._written = {} if is_new_cluster else self._rows()
+        self._changed = False  # an entry has been applied since then
         self._replies: list[tuple[SessionId, int, ManagementReply]] = []
         self._notices: list[ManagementNotice] = []
 
@@ -123,7 +129,7 @@ class ManagementMachine:
         """
         if index <= 0:
             raise AssertionError(f"{index} is not an index of the log")
-        overdue = overdue_moves(self.topology, self._clock_ns)
+        overdue_before = overdue_moves(self.topology, self._clock_ns)
         self._clock_ns = max(self._clock_ns, batch.stamp_ns)
         self._changed = True
         self._sessions.expire(self._clock_ns)
@@ -131,8 +137,9 @@ class ManagementMachine:
         remove_dead_nodes(self.topology, self._clock_ns)
         for operation in cast("tuple[ManagementOperation, ...]", batch.operations):
             self._perform(operation, term)
-        is_overdue = overdue_moves(self.topology, self._clock_ns) != overdue
-        if self._current_state() != before or is_overdue:
+        # Balancing works around overdue moves, so the mere passing of time can change the plan.
+        overdue_changed = overdue_moves(self.topology, self._clock_ns) != overdue_before
+        if self._current_state() != before or overdue_changed:
             self._follow_up()
         self._note_changes(before)
         replies = self._replies
@@ -177,6 +184,7 @@ class ManagementMachine:
                 assert_never(operation)
 
     def _perform_once(self, request: ManagementRequest) -> None:
+        """Apply a client's request, or repeat the stored reply if it was applied before."""
         # Sessions read the session, the sequence and the acknowledgement, never the body,
         # and store any record as the reply.
         admitted = self._sessions.admit(cast("ClientOperation", request), self._clock_ns)
@@ -207,6 +215,7 @@ class ManagementMachine:
             return Rejected("InvalidInput", changed)
         before = topology.settings
         topology.settings = changed
+        # Groups normally keep surplus voters, but here the operator has asked for a size.
         if plans_by_machines(topology) and dict(changes).keys() & {"failures", "group_size_target"}:
             follow_plan(topology, trim=True)
         return Done(changed=changed != before)

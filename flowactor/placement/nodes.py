@@ -66,31 +66,8 @@ def admit(topology: Topology, body: AdmitNode) -> Admitted | Rejected:
     if problem := _validate(topology, body):
         return problem
     existing = _node_at(topology, body.address)
-    if existing is not None:
-        if (machine := _machine_in(body)) and machine != existing.machine:
-            message = (
-                f"--cores needs the next ports, but {body.address} is the address of node"
-                f" {existing.id}: use fewer cores, or move one of the nodes to another port"
-            )
-            return Rejected("Refused", message)
-        if existing.liveness is Liveness.ALIVE:
-            message = (
-                f"{body.address} is the address of node {existing.id}, which is alive: give this "
-                f"node another one, or stop node {existing.id} and try again"
-            )
-            return Rejected("Refused", message)
-        replaced = [existing] if existing.core else topology.processes_of(existing.id)
-        if at_risk := _first_at_risk(topology, replaced):
-            loss = at_risk.explain(topology.feature_level)
-            message = (
-                f"{body.address} is the address of node {existing.id}, which is silent; if it were "
-                f"given up for another data directory, {loss}. If that of node {existing.id} is "
-                f"there, start it with that{_or_start_others(at_risk, existing)}; if it is lost, "
-                "give this node another address"
-            )
-            return Rejected("Refused", message)
-        for each in replaced:
-            _make_gone(topology, each, NodeState.LOST)
+    if existing is not None and (refusal := _take_address(topology, body, existing)):
+        return refusal
     node = body.node or next_node_id(topology.last_node)
     topology.last_node = max(topology.last_node, node)
     topology.nodes[node] = NodeRecord(
@@ -99,7 +76,42 @@ def admit(topology: Topology, body: AdmitNode) -> Admitted | Rejected:
     return Admitted(node, created=True)
 
 
+def _take_address(topology: Topology, body: AdmitNode, existing: NodeRecord) -> Rejected | None:
+    """Declare the node that has the new node's address ``LOST``, or return why that is unsafe.
+
+    This is what happens when a machine comes back with an empty disk.
+    """
+    machine = _machine_in(body)
+    if machine and machine != existing.machine:
+        message = (
+            f"--cores needs the next ports, but {body.address} is the address of node"
+            f" {existing.id}: use fewer cores, or move one of the nodes to another port"
+        )
+        return Rejected("Refused", message)
+    if existing.liveness is Liveness.ALIVE:
+        message = (
+            f"{body.address} is the address of node {existing.id}, which is alive: give this "
+            f"node another one, or stop node {existing.id} and try again"
+        )
+        return Rejected("Refused", message)
+    # The first process's directory contains the data of all others, so they are lost with it.
+    replaced = [existing] if existing.core else topology.processes_of(existing.id)
+    if at_risk := _first_at_risk(topology, replaced):
+        loss = at_risk.explain(topology.feature_level)
+        message = (
+            f"{body.address} is the address of node {existing.id}, which is silent; if it were "
+            f"given up for another data directory, {loss}. If that of node {existing.id} is "
+            f"there, start it with that{_or_start_others(at_risk, existing)}; if it is lost, "
+            "give this node another address"
+        )
+        return Rejected("Refused", message)
+    for each in replaced:
+        _make_gone(topology, each, NodeState.LOST)
+    return None
+
+
 def _admit_again(topology: Topology, body: AdmitNode, known: NodeRecord) -> Admitted | Rejected:
+    """Answer a data directory that already has a node id. A ``body.node`` of 0 accepts any id."""
     if known.state.is_gone:
         message = (
             f"this data directory was node {known.id}, which is {known.state.value} for good: "
@@ -141,6 +153,7 @@ def _validate(topology: Topology, body: AdmitNode) -> Rejected | None:
 
 def _machine_in(body: AdmitNode) -> NodeId:
     """Return the machine of a further process, or 0 for a first one."""
+    # A placeholder record parses the labels. Without the label, its machine is its own id, 0.
     return NodeRecord(NodeId(0), "", "", labels=body.labels).machine
 
 
@@ -149,6 +162,7 @@ def _stays(topology: Topology, node: NodeId) -> bool:
 
 
 def _first_at_risk(topology: Topology, nodes: list[NodeRecord]) -> QuorumAtRisk | None:
+    """Return the first group that would lose its majority with one of these nodes, if any."""
     return next(filter(None, (quorum_at_risk(topology, node.id) for node in nodes)), None)
 
 
@@ -185,9 +199,11 @@ def announce(topology: Topology, operation: AnnounceMember) -> str:
     node = topology.nodes.get(operation.node)
     if node is None or node.disk != operation.disk or node.state.is_gone:
         return f"node {operation.node} is gone, or another data directory"
+    # Announcements are numbered, so a delayed duplicate cannot overwrite a newer one.
     if operation.announcement != node.announcements:
         return f"{node.announcements} announcements so far, not {operation.announcement}"
     state = NodeState.MEMBER if node.state is NodeState.JOINING else node.state
+    # The machine was restarted with fewer cores, and this process only hands over its data.
     if node.core and RETIRED_LABEL in dict(operation.labels):
         state = NodeState.LEAVING
     topology.nodes[node.id] = evolve(
@@ -202,6 +218,7 @@ def announce(topology: Topology, operation: AnnounceMember) -> str:
     # The level never falls: existing log entries and rows may need it.
     before = topology.feature_level
     topology.feature_level = max(before, topology.common_level)
+    # From this level on, groups are placed by machine. Adapt the old plan to the new rules.
     if before < MACHINES <= topology.feature_level:
         if node.announcements:
             _pin_failures(topology)
@@ -231,6 +248,7 @@ def set_liveness(topology: Topology, operation: DeclareLiveness, term: int, cloc
         return f"of term {operation.term}, the entry's is {term}"
     if node is None or node.state.is_gone:
         return f"there is no node {operation.node} any more"
+    # The epoch counts the changes of the node's liveness, and so reveals an outdated verdict.
     if operation.epoch != node.liveness_epoch:
         return f"of epoch {operation.epoch}, the node's is {node.liveness_epoch}"
     if operation.alive:
@@ -263,7 +281,9 @@ def next_removal_ns(topology: Topology) -> int | None:
 def remove_dead_nodes(topology: Topology, clock_ns: int) -> None:
     """Declare nodes dead that have been suspect for too long. They may still come back."""
     limit_ns = topology.settings.replace_after_seconds * NANOSECONDS
-    for node in topology.nodes_in_order() if limit_ns else []:
+    if not limit_ns:
+        return  # the operator has turned replacement off
+    for node in topology.nodes_in_order():
         suspect = node.liveness is Liveness.SUSPECT and not node.state.is_gone
         if suspect and node.suspected_ns + limit_ns <= clock_ns:
             topology.nodes[node.id] = _with_liveness(node, Liveness.DEAD)
@@ -312,11 +332,12 @@ def _or_start_others(at_risk: QuorumAtRisk, node: NodeRecord) -> str:
 
 
 def _make_gone(topology: Topology, node: NodeRecord, state: NodeState) -> None:
+    """Give a node its final state, and take it out of the planned members of all groups."""
     topology.nodes[node.id] = evolve(node, state=state, voter=False, pin=Pin.NONE)
     for group in topology.groups_in_order():
         if node.id in group.members:
-            rest = tuple(member for member in group.members if member != node.id)
-            set_members(topology, group, rest)
+            remaining = tuple(member for member in group.members if member != node.id)
+            set_members(topology, group, remaining)
 
 
 def conclude_leaving(topology: Topology) -> None:

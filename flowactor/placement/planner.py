@@ -159,7 +159,10 @@ def plan(view: PlannerInput) -> tuple[Action, ...]:
         steps += [reinforce, spread]
     if not settings.automatic:
         steps = [repair, end_drained]
-    return next((actions for step in steps if (actions := step(view))), ())
+    for step in steps:
+        if actions := step(view):
+            return actions
+    return ()
 
 
 def repair(view: PlannerInput) -> tuple[Action, ...]:
@@ -176,6 +179,7 @@ def repair(view: PlannerInput) -> tuple[Action, ...]:
 def _repair_one(
     view: PlannerInput, key: GroupId, group: GroupShape, node: NodeId
 ) -> tuple[Action, ...]:
+    """Return the actions that take a leaving or dead node out of a group, if that is possible."""
     candidates = view.available if view.settings.shared else view.unassigned()
     substitute = least_busy(view, set(candidates) - set(group.members))
     if substitute is not None:
@@ -184,6 +188,7 @@ def _repair_one(
         return ()  # it may come back, and removing it makes the group no safer
     if any(other not in view.leaving and other not in view.dead for other in group.members):
         return (RemoveReplica(key, (node,)),)
+    # No healthy member would remain, so move the group's slots to another group, if one is alive.
     others = (other for other_key, other in view.active() if other_key != key)
     if any(set(other.members) & view.available for other in others):
         return (DrainSlots(key),)
@@ -202,9 +207,11 @@ def _place_first(view: PlannerInput) -> tuple[Action, ...]:
 
 def place(view: PlannerInput, node: NodeId) -> tuple[Action, ...]:
     """Find a place for a node without a group."""
-    smallest = min(view.open(), key=lambda item: (len(item[1].members), item[0]), default=None)
-    if smallest is not None and len(smallest[1].members) < view.settings.group_size_target:
-        return (AddReplica(smallest[0], node),)
+    sizes = [(len(group.members), key) for key, group in view.open()]
+    if sizes:
+        size, smallest = min(sizes)
+        if size < view.settings.group_size_target:
+            return (AddReplica(smallest, node),)
     if view.settings.shared and (actions := _take_over(view, node)):
         return actions
     return (CreateReplicas((node,)),)
@@ -212,10 +219,11 @@ def place(view: PlannerInput, node: NodeId) -> tuple[Action, ...]:
 
 def _take_over(view: PlannerInput, node: NodeId) -> tuple[Action, ...]:
     """Give the node a place of the busiest node that has at least two more places."""
-    lightest = view.load(node) + 2
-    busy = sorted({other for _, group in view.open() for other in group.members})
-    for other in sorted(busy, key=lambda other: (-view.load(other), other)):
-        if view.load(other) < lightest:
+    # With a difference of only one, the two nodes would swap the place back and forth forever.
+    giver_load_min = view.load(node) + 2
+    givers = sorted({other for _, group in view.open() for other in group.members})
+    for other in sorted(givers, key=lambda other: (-view.load(other), other)):
+        if view.load(other) < giver_load_min:
             break
         for key, group in view.open():
             if other in group.members and node not in group.members:
@@ -247,6 +255,7 @@ def rebalance(view: PlannerInput) -> tuple[Action, ...]:
     """Add a node of the largest group above the target to a group below the minimum. ``relieve``
     then removes it from the larger one.
     """
+    # The size is negated so that the largest group sorts first.
     larger = [
         (-len(group.members), key, group.members)
         for key, group in view.open()
@@ -266,16 +275,15 @@ def consolidate(view: PlannerInput) -> tuple[Action, ...]:
     ended = end_drained(view)
     if ended or any(group.draining for group in view.groups.values()):
         return ended
-    groups = [item for item in view.open() if not item[1].kept]
+    drainable = [(key, group) for key, group in view.open() if not group.kept]
     settings = view.settings
-    replicas = sum(len(group.members) for _, group in groups)
-    if (
-        sum(1 for _ in view.active()) <= settings.group_count_min
-        # The threshold is a number of groups per 1000 replicas.
-        or len(groups) * 1000 <= settings.drain_threshold_thousandths * replicas
-    ):
+    replicas = sum(len(group.members) for _, group in drainable)
+    active_count = sum(1 for _ in view.active())
+    # The threshold is a number of groups per 1000 replicas.
+    has_too_many = len(drainable) * 1000 > settings.drain_threshold_thousandths * replicas
+    if active_count <= settings.group_count_min or not has_too_many:
         return ()
-    size, smallest = min((len(group.members), key) for key, group in groups)
+    size, smallest = min((len(group.members), key) for key, group in drainable)
     target = settings.group_size_target
     room = sum(max(0, target - len(group.members)) for key, group in view.open() if key != smallest)
     # Without room elsewhere its nodes would only form another group.

@@ -58,10 +58,15 @@ class QuorumAtRisk:
 def quorum_at_risk(topology: Topology, node: NodeId) -> QuorumAtRisk | None:
     """Return the first group in use that can never have a majority again without this silent node,
     or None.
+
+    For example, a group has reported the voters 1, 2 and 3, and the plan replaces 2 with 4. Node 3
+    is silent. Only node 1 is sure to be a voter and to answer, which is no majority against node 3.
+    So node 3 cannot be removed until the change has been reported.
     """
     for group, voters, planned, possible in _groups(topology):
         if node not in possible:
             continue
+        # These nodes are voters both before and after any change that is in progress.
         certain = planned & voters
         answering = sorted(
             other for other in certain if other != node and _answers(topology, other)
@@ -105,7 +110,9 @@ def _groups(topology: Topology) -> Iterator[tuple[GroupId, Nodes, Nodes, Nodes]]
             report = topology.reports.get(group.id)
             is_behind = report is not None and report.version < group.version
             if is_behind and topology.feature_level >= MACHINES:
-                planned -= set(group.dismissed)  # one step may have swapped them all out
+                # The report predates the plan. A node that was once taken out of the plan may have
+                # lost its vote since, even if it is planned again.
+                planned -= set(group.dismissed)
             yield group.id, frozenset(actual.voters), planned, possible
 
 

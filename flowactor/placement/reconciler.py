@@ -207,8 +207,12 @@ def _is_needed_founder(topology: Topology, group: GroupRecord, node: NodeId) -> 
 
 
 def _is_founder(topology: Topology, group: GroupRecord, node: NodeId) -> bool:
-    kept = node in group.founders and node not in group.dismissed
-    return kept or _is_needed_founder(topology, group, node)
+    """Return True if the node may open its replica as one of the group's initial voters. A founder
+    loses that right once it is taken out of the plan (``dismissed``), unless it is needed for the
+    first election.
+    """
+    never_dismissed = node in group.founders and node not in group.dismissed
+    return never_dismissed or _is_needed_founder(topology, group, node)
 
 
 def _may_close(topology: Topology, node: NodeId, key: GroupId, configured: ConfiguredAt) -> bool:
@@ -224,15 +228,13 @@ def _may_close(topology: Topology, node: NodeId, key: GroupId, configured: Confi
     if group is None:
         return topology.has_ended(key)
     report = topology.reports.get(key)
-    is_removed = (
-        node not in group.members
-        and report is not None
-        and report.version == group.version
-        and node not in report.configuration.members
-    )
-    newest = configured(key) if is_removed else None
+    if node in group.members or report is None:
+        return False
+    if report.version != group.version or node in report.configuration.members:
+        return False  # the leader has not seen the latest plan, or has not carried it out
+    newest = configured(key)
     # Terms are compared first: an entry that a later leader lacks was never committed.
-    return newest is not None and report is not None and (report.term, report.index) >= newest
+    return newest is not None and (report.term, report.index) >= newest
 
 
 # -- the leader of an execution group -------------------------------------------------------------
@@ -249,10 +251,12 @@ def steps_for_group_leader(topology: Topology, local: LocalGroup) -> tuple[Group
     steps += _membership_steps(topology, GroupMembers(group.members), local)
     for move in topology.moves_of(group.id):
         stage = local.stages.get(move.id, MigrationPhase.NONE)
-        side = _SOURCE if move.source == group.id else _TARGET
-        if (next_operation := side.get((move.phase, stage))) is not None:
+        is_source = move.source == group.id
+        operations = _SOURCE if is_source else _TARGET
+        next_operation = operations.get((move.phase, stage))
+        if next_operation is not None:
             steps.append(AdvanceMigration(move, next_operation(move)))
-        elif (move.phase, stage) in _COMPLETED[side is _SOURCE]:
+        elif (move.phase, stage) in _COMPLETED[is_source]:
             steps.append(ProposeOperation(AdvanceMove(move.id, move.phase)))
     return (*steps, *_report_steps(topology, local, group))
 
@@ -340,27 +344,36 @@ def _membership_steps(
     if step is None:
         return []
     # ``MACHINES`` is the feature level from which groups are placed by machine.
-    swaps = topology.feature_level >= MACHINES
+    is_by_machine = topology.feature_level >= MACHINES
     # If the step would replace all voters, first let the old and the new ones vote together.
-    if swaps and set(actual.voters).isdisjoint(step.voters):
-        # The leader needs a successor. Disjoint sets of voters survive together what both survive.
+    if is_by_machine and set(actual.voters).isdisjoint(step.voters):
+        # The leader can hand over only to a voter. The combined set keeps its majority in any
+        # failure that both the old and the new set would survive.
         step = GroupMembers(
             tuple(sorted(actual.voters + step.voters)),
             tuple(node for node in actual.learners if node not in step.voters),
         )
-    has_successor = not swaps or local.reachable.intersection(actual.voters, step.voters)
-    if local.node in actual.voters and local.node not in step.voters and has_successor:
+    # A successor must be a reachable voter both before and after the step. If there is none, the
+    # leader proposes its own removal. Older levels always wait for a successor.
+    has_successor = not is_by_machine or local.reachable.intersection(actual.voters, step.voters)
+    removes_leader = local.node in actual.voters and local.node not in step.voters
+    if removes_leader and has_successor:
         # Transfer leadership first, so that no member waits for an election.
         successors = set(desired.voters).intersection(
             actual.voters, local.caught_up, local.reachable
         )
-        return [HandOverLeadership(local.group, successor) for successor in sorted(successors)[:1]]
+        if not successors:
+            return []  # wait until one has caught up
+        return [HandOverLeadership(local.group, min(successors))]
     return [ChangeMembership(local.group, step)]
 
 
 def _report_steps(
     topology: Topology, local: LocalGroup, group: GroupRecord | None
 ) -> list[GroupStep]:
+    """Return a report for the management group if the last one is outdated. ``group`` is None when
+    the management group reports on itself.
+    """
     if local.changing:
         return []  # the change may bring back a node, which must not close its replica now
     known = topology.reports.get(local.group)
@@ -410,7 +423,8 @@ def steps_for_management_leader(
     steps = _membership_steps(topology, desired_management_configuration(topology), local)
     for node in topology.nodes_in_order():
         alive = node.liveness is Liveness.ALIVE
-        is_outdated = node.id in silent if alive else node.id in local.reachable
+        # The topology says that it is alive although it is silent, or the other way round.
+        is_outdated = (node.id in silent) if alive else (node.id in local.reachable)
         if is_outdated and not node.state.is_gone:
             declared = DeclareLiveness(node.id, local.term, node.liveness_epoch, not alive)
             steps.append(ProposeOperation(declared))

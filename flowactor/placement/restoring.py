@@ -63,6 +63,7 @@ def replace_members(
         for group, source in sources.items()
         if group != MANAGEMENT_GROUP
     }
+    # If only draining groups were restored, their slots have nowhere to go, so they stay in use.
     if not any(group.is_active for group in topology.groups.values()):
         for group in topology.groups_in_order():
             topology.groups[group.id] = evolve(group, state=GroupState.ACTIVE)
@@ -91,8 +92,10 @@ def _restored_group(
 ) -> GroupRecord:
     """Return the record of a group that starts again with one voter.
 
-    It is ``kept`` if the planner would merge the groups while there are few nodes. It is not
-    ``placed``, or it would never get new members. No founder may act as one again.
+    The older planner would merge groups while there are few nodes, so ``kept`` protects the group
+    from it. ``placed``, which means that an operator chose the members, is cleared so that the
+    group gets new members. All founders are ``dismissed``, so none starts an empty replica as a
+    voter.
     """
     known = topology.groups.get(group) or GroupRecord(group, (), ())
     return evolve(

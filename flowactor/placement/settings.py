@@ -73,6 +73,7 @@ class Settings:
         """Return why these settings cannot work together, or an empty string."""
         for field in attrs.fields(type(self)):
             value = getattr(self, field.name)
+            # Defaults are exempt, because ``AUTOMATIC`` is negative.
             if value != field.default and not 0 <= value <= VALUE_MAX:
                 return f"{field.name} must be from 0 to {VALUE_MAX}"
         if not 1 <= self.group_size_min <= self.group_size_target < self.group_size_max:
@@ -88,8 +89,10 @@ class Settings:
 def change_settings(
     settings: Settings, changes: Iterable[tuple[str, int]], level: int
 ) -> Settings | str:
-    """Return the settings with some changed by name (0 and 1 mean no and yes), or the reason why
-    not. A ``group_size_target`` of its own replaces an earlier choice of ``failures``.
+    """Return the settings with these (name, value) changes, or a string that says what is wrong.
+
+    Booleans are given as 0 and 1. Both ``group_size_target`` and ``failures`` determine the number
+    of replicas, so setting only a custom target resets ``failures`` to ``AUTOMATIC``.
     """
     kinds = {field.name: type(getattr(settings, field.name)) for field in attrs.fields(Settings)}
     if level < MACHINES:

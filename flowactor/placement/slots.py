@@ -90,9 +90,11 @@ def abort_move(topology: Topology, move: SlotMove) -> None:
 
 
 def ready_groups(topology: Topology) -> frozenset[GroupId]:
-    """Return the groups that may receive slots. They are active, have a leader that reports, and
-    tolerate the loss of a node, or as much as the best of them does. Unless an operator has
-    placed them, they also have all their voters, or as many as any group has.
+    """Return the groups that may receive slots, because the data would be safe enough there.
+
+    Such a group is active, and its leader has reported enough voters. Three are enough to survive
+    the loss of a node. But a group that is placed automatically by machine needs its full number of
+    replicas. If no group has that many voters, the largest group sets the standard.
     """
     voters = {
         group: len(report.configuration.voters)
@@ -105,11 +107,12 @@ def ready_groups(topology: Topology) -> frozenset[GroupId]:
         sizes = (len(topology.actual_members(each).voters) for each in topology.groups.values())
         full = min(replicas_of(topology), max(sizes, default=0))
     is_automatic = topology.settings.automatic
-    return frozenset(
-        group
-        for group, count in voters.items()
-        if count >= max(1, full if is_automatic and not topology.groups[group].placed else needed)
-    )
+    ready = []
+    for group, count in voters.items():
+        is_managed = is_automatic and not topology.groups[group].placed
+        if count >= max(1, full if is_managed else needed):
+            ready.append(group)
+    return frozenset(ready)
 
 
 def abort_unsafe_moves(topology: Topology) -> None:
@@ -155,26 +158,28 @@ def _expected(topology: Topology) -> dict[GroupId, int]:
     owned = topology.slot_counts()
     counts = {group: owned[group] for group in sorted(topology.groups)}
     for move in topology.moves.values():
-        if move.can_abort:
+        if move.can_abort:  # otherwise the table already shows where the slots end up
             counts[move.source] -= len(move.slots)
             counts[move.target] += len(move.slots)
     return counts
 
 
 def _lightest(topology: Topology, counts: dict[GroupId, int]) -> GroupId | None:
-    """Return the group that receives the next slots."""
+    """Return the ready group with the fewest slots that is not already the target of a move."""
     receiving = {move.target for move in topology.moves.values()}
     ready = ready_groups(topology) - receiving
     return min(ready, key=lambda key: (counts[key], key), default=None)
 
 
 def _choose_slots(topology: Topology, source: GroupId, count: int) -> tuple[Slot, ...]:
+    """Return up to ``count`` slots of a group that are not moving, within the limit for a move."""
     moving = topology.moving_slots()
     idle = [slot for slot in topology.slots_of(source) if slot not in moving]
     return tuple(idle[: min(count, topology.settings.slots_per_move)])
 
 
 def _next_draining(topology: Topology) -> PlannedMove | None:
+    """Return the next move that takes slots from a draining group, if one can start now."""
     sending = {move.source for move in topology.moves.values()}
     target = _lightest(topology, _expected(topology))
     for group in topology.groups_in_order():
@@ -197,25 +202,28 @@ def _next_rebalancing(topology: Topology, clock_ns: int) -> PlannedMove | None:
     target = _lightest(topology, counts)
     sending = {move.source for move in topology.moves.values()}
     active = [group.id for group in topology.groups_in_order() if group.is_active]
-    ready = [group for group in active if group not in sending]
-    if target is None or not ready:
+    possible_sources = [group for group in active if group not in sending]
+    if target is None or not possible_sources:
         return None
-    source = min(ready, key=lambda key: (-counts[key], key))
+    source = min(possible_sources, key=lambda key: (-counts[key], key))
     overdue = [topology.moves[move] for move in overdue_moves(topology, clock_ns)]
     blocked = {group for move in overdue for group in (move.source, move.target)}
     # A group's share is the average over these groups. The source must be above it, and the target
     # below it.
-    participants = ((ready_groups(topology) | sending) - blocked | {source}) & set(active)
+    unblocked = (ready_groups(topology) | sending) - blocked
+    participants = (unblocked | {source}) & set(active)
     total = sum(counts[group] for group in participants)
-    if counts[source] * len(participants) <= total or counts[target] * len(participants) >= total:
+    is_source_above = counts[source] * len(participants) > total
+    is_target_below = counts[target] * len(participants) < total
+    if not (is_source_above and is_target_below):
         return None
     # The slots of a draining group even out the others, so smaller differences are left to that.
-    drains = len(active) < len(topology.groups)
-    tolerated = topology.settings.slots_per_move if drains else 1
+    is_any_draining = len(active) < len(topology.groups)
+    tolerated = topology.settings.slots_per_move if is_any_draining else 1
     if counts[source] - counts[target] <= tolerated:
         return None
     share = total // len(participants)
-    chosen = _choose_slots(
-        topology, source, min(counts[source] - share, max(share - counts[target], 1))
-    )
+    surplus = counts[source] - share
+    shortfall = max(share - counts[target], 1)  # at least 1, because the share is rounded down
+    chosen = _choose_slots(topology, source, min(surplus, shortfall))
     return (chosen, source, target) if chosen else None

@@ -57,7 +57,11 @@ class ReportProgress:
 @record(581)
 @frozen
 class Progress:
-    """The latest report of a step, with the latest details and holder of any of its attempts."""
+    """The latest report of a step, with the latest details and holder of any of its attempts.
+
+    ``attempt`` and ``number`` identify the report, and are 0 before the first one. ``reported_ns``
+    is the log time at which the step's body last reported, or 0 if it never has.
+    """
 
     attempt: int = 0
     number: int = 0
@@ -81,8 +85,8 @@ class StepProgress:
 
     def of(self, run_id: RunId, step: StepKey) -> Progress:
         """The latest progress of a step."""
-        held = self._table.by_run.get(run_id)
-        return _NONE if held is None else held.get(_key(step), _NONE)
+        by_step = self._table.by_run.get(run_id)
+        return _NONE if by_step is None else by_step.get(_key(step), _NONE)
 
     def has_started(self, run_id: RunId, step: StepKey) -> bool:
         """True if a step has a report. An at-most-once step reports before its body starts."""
@@ -94,15 +98,18 @@ class StepProgress:
         last = self.of(run.run_id, report.step)
         if step is None or step.state is not StepState.RUNNING:
             return False
-        number = last.number + 1 if last.attempt == step.attempt else 1
-        return (report.epoch, report.attempt, report.number) == (run.epoch, step.attempt, number)
+        expected = last.number + 1 if last.attempt == step.attempt else 1
+        return (report.epoch, report.attempt, report.number) == (run.epoch, step.attempt, expected)
 
     def apply(self, report: ReportProgress, now_ns: int) -> None:
         """Record the next report of an attempt."""
         last = self.of(report.run_id, report.step)
         details = report.details or last.details
         holder = report.holder or last.holder
-        is_from_body = report.details or report.values or not (report.holder or report.has_begun)
+        # A report that only names the worker, or only says that the body has begun, is not a
+        # heartbeat. So it leaves the time of the last report unchanged.
+        is_announcement = report.holder or report.has_begun
+        is_from_body = report.details or report.values or not is_announcement
         reported_ns = now_ns if is_from_body else last.reported_ns
         progress = Progress(report.attempt, report.number, details, reported_ns, holder)
         self._table.put(report.run_id, _key(report.step), progress)

@@ -57,6 +57,10 @@ _CANCEL: Final = "cancel"
 class AcceptedSignal:
     """The run that accepted a signal with an id, the signal's name, and when the id expires.
     ``uses`` is how many messages have had this id, or 0 if they are not counted.
+
+    The ids of updates and cancellations are stored in this record too, with an empty ``name``. The
+    ``fingerprint`` is a hash of what the caller sent, and reveals an id that is reused for other
+    data.
     """
 
     run_id: RunId
@@ -82,7 +86,9 @@ class SignalIds:
 
     def __init__(self, rows: RowOverlay, journal: HistoryJournal, slots: SlotPlacements) -> None:
         self._rows: Final = ChainedRows(rows, journal)
+        # The ids in the order in which their rows are to be deleted.
         self.expiries: Final = Reminders(rows, slots, SIGNAL_ID_EXPIRIES)
+        # How many ids the current log entry has stored.
         self.added = 0
         self.load()
 
@@ -92,20 +98,20 @@ class SignalIds:
 
     def find(self, workflow_id: str, signal_id: str, now_ns: int) -> AcceptedSignal | None:
         """The latest signal with this id, unless the id has expired."""
-        found = self._read(_key(workflow_id, signal_id))
-        return found if isinstance(found, AcceptedSignal) and now_ns < found.expires_ns else None
+        signal = self._read(_key(workflow_id, signal_id))
+        return signal if isinstance(signal, AcceptedSignal) and now_ns < signal.expires_ns else None
 
     def find_start(self, workflow_id: str, key: str, now_ns: int) -> AcceptedStart | None:
         """The start with this idempotency key, unless the key has expired."""
-        found = self._read(_key(workflow_id, key, _START))
-        return found if isinstance(found, AcceptedStart) and now_ns < found.expires_ns else None
+        start = self._read(_key(workflow_id, key, _START))
+        return start if isinstance(start, AcceptedStart) and now_ns < start.expires_ns else None
 
     def find_cancellation(self, workflow_id: str, key: str, now_ns: int) -> str | None:
         """The run that the cancellation with this id has reached. Empty if there was no run, and
         None if the id is new or has expired.
         """
-        found = self._read(_key(workflow_id, key, _CANCEL))
-        return found.run_id if found is not None and now_ns < found.expires_ns else None
+        accepted = self._read(_key(workflow_id, key, _CANCEL))
+        return accepted.run_id if accepted is not None and now_ns < accepted.expires_ns else None
 
     def add_cancellation(self, workflow_id: str, key: str, run_id: str, now_ns: int) -> None:
         """Remember which run the cancellation with this id has reached."""
@@ -128,21 +134,28 @@ class SignalIds:
         return uses
 
     def is_chosen(self, run: RunState, update_id: str, level: int) -> bool:
-        """True if a caller has chosen the id of this accepted update."""
+        """True if a caller has chosen the id of this accepted update.
+
+        Generated ids begin with ``UNIQUE_ID_PREFIX``, and their uses are not counted. So an id with
+        a counted use must be the caller's own.
+        """
         return self.next_use(run, update_id, level, _UPDATE) > 1
 
     def next_use(self, run: RunState, message_id: str, level: int, *kind: str) -> int:
-        """The number of the next message with this id, from 1; 0 if its uses are not counted.
+        """Return which use of this id the next message would be, counting from 1.
 
-        Each run has its own identity and its own count, but a deleted actor keeps both.
+        The result is 0 if uses are not counted, because the level is too low or the id is unique
+        anyway. Each new run of a workflow id counts from 1 again, but a keyed actor continues its
+        count even after it was deleted. ``kind`` is empty for a signal, and ``_UPDATE`` for an
+        update.
         """
         if level < STABLE_KEYS or message_id.startswith(UNIQUE_ID_PREFIX):
             return 0
         earlier = self._read(_key(run.workflow_id, message_id, *kind))
         if not isinstance(earlier, AcceptedSignal):
             return 1
-        is_same = run.version == ACTOR_VERSION or earlier.run_id == run.run_id
-        return earlier.uses + 1 if is_same else 1
+        is_same_receiver = run.version == ACTOR_VERSION or earlier.run_id == run.run_id
+        return earlier.uses + 1 if is_same_receiver else 1
 
     def add_start(self, started: Started, key: str, now_ns: int, fingerprint: bytes) -> None:
         """Remember the reply to a start with an idempotency key."""
@@ -152,6 +165,7 @@ class SignalIds:
     def _put(
         self, workflow_id: str, key: tuple[Slot, bytes], accepted: AcceptedSignal | AcceptedStart
     ) -> None:
+        """Store an id and schedule its deletion, replacing any earlier row with this key."""
         slot, digest = key
         owner = RunId(workflow_id)  # this index has workflow ids where others have run ids
         if earlier := self._read(key):
@@ -164,12 +178,12 @@ class SignalIds:
         """Delete expired ids at the end of a log entry. An entry may delete more ids than it added,
         so deletion keeps up with any load.
         """
-        left = SIGNAL_IDS_SWEPT + self.added
+        budget = SIGNAL_IDS_SWEPT + self.added
         self.added = 0
-        while left and (expired := self.expiries.pop(now_ns)):
+        while budget and (expired := self.expiries.pop(now_ns)):
             workflow_id, digest = expired
             self._rows.put(SIGNAL_IDS.name, (slot_of(workflow_id), digest), None)
-            left -= 1
+            budget -= 1
 
     def _read(self, key: tuple[Slot, bytes]) -> AcceptedSignal | AcceptedStart | None:
         values = self._rows.get(SIGNAL_IDS.name, key)

@@ -31,6 +31,8 @@ _NO_MOVE: Final = -1
 
 
 class _Pause(NamedTuple):
+    """The backoff of a lane: when it ends, and its length, from which the next one is computed."""
+
     until_ns: int
     length_ns: int
 
@@ -41,13 +43,18 @@ class Route:
     """
 
     def __init__(self) -> None:
+        # Until the target's first reply, the stamp is empty and lists no slots.
         self._stamp = Stamp()
+        # The round-robin position: the slot in which the last full operation stopped (-1 at first),
+        # and the lane at which it stopped in each slot.
         self._last_slot = -1
         self._last_lanes: dict[Slot, Lane] = {}
         self._pauses: dict[Lane, _Pause] = {}
 
     def is_news(self, stamp: Stamp) -> bool:
-        """True if the stamp should replace the one in use."""
+        """True if the stamp should replace the one in use: the target's slots have changed, or the
+        old stamp has used up a quarter of its lifetime.
+        """
         is_old = stamp.time_ns - self._stamp.time_ns > EXPIRY_NS // 4
         return is_old or stamp.served != self._stamp.served
 
@@ -64,29 +71,33 @@ class Route:
         """Return as many deliveries as fit into one operation, for the targets in ``slots``.
         ``now_ns`` is log time.
         """
-        found: list[Delivery] = []
-        count = MESSAGES_AT_ONCE_MAX
-        size = DELIVER_BYTES_MAX
+        chosen: list[Delivery] = []
+        messages_left = MESSAGES_AT_ONCE_MAX
+        bytes_left = DELIVER_BYTES_MAX
         for slot, lane, rows in self._due(outbox, slots, now_ns):
+            # The number of the slot's last migration, or None if the stamp does not list the slot.
             move = self._stamp.move_of(slot)
             # One message is enough to find out whether a refusal still holds.
-            most = 1 if move is None or lane in self._pauses else count
+            lane_limit = 1 if move is None or lane in self._pauses else messages_left
             messages: list[Posted] = []
             for number, row in rows.items():
-                if len(messages) >= most or size <= 0:
+                if len(messages) >= lane_limit or bytes_left <= 0:
                     break
-                if row.send is not None:
-                    messages.append(Posted(number, row.send, now_ns - row.since_ns >= _PATIENCE_NS))
-                    size -= row.size
+                if row.send is not None:  # otherwise it has been answered
+                    # The target refuses a late message, instead of letting it wait any longer.
+                    is_late = now_ns - row.since_ns >= _PATIENCE_NS
+                    messages.append(Posted(number, row.send, is_late))
+                    bytes_left -= row.size
+            # If all rows are answered, an empty delivery tells the target to forget the answers.
             floor = messages[0].number if messages else max(rows) + 1
             move = _NO_MOVE if move is None else move
-            found.append(Delivery(lane, move, self._stamp.time_ns, floor, tuple(messages)))
-            count -= len(messages) or 1
-            if count <= 0 or size <= 0:
+            chosen.append(Delivery(lane, move, self._stamp.time_ns, floor, tuple(messages)))
+            messages_left -= len(messages) or 1
+            if messages_left <= 0 or bytes_left <= 0:
                 self._last_slot = slot
                 self._last_lanes[slot] = lane
                 break
-        return tuple(found)
+        return tuple(chosen)
 
     def _due(
         self, outbox: GroupOutbox, slots: Sequence[Slot], now_ns: int
@@ -115,6 +126,8 @@ class Route:
         for delivery in sent:
             settlement = by_lane.get(delivery.lane)
             pause = self._pauses.pop(delivery.lane, None)
+            # Answers are progress. So is the settlement of an empty delivery, which lets the sender
+            # delete its answered rows.
             if settlement is not None and (settlement.answers or not delivery.messages):
                 useful.append(settlement)
             else:

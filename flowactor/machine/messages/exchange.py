@@ -9,6 +9,9 @@ the numbered messages from one run to one workflow id. For message 5:
 2. The sender's group applies ``settle``. It marks the row as answered, and tells the sending run.
 3. The lane's next delivery has a *floor* above 5, which lets the target forget the answer.
 4. The settlement of that delivery lets the sender delete the row.
+
+An *answer* only says whether the target has accepted a message. An outcome, such as a child's
+result, is a *reply*, which travels back later as a message of its own.
 """
 
 from typing import Final
@@ -60,6 +63,7 @@ class MessageExchange:
         self._lanes: Final = state.live.lanes
         self._slots: Final = slots
         self._at_once: Final = at_once
+        # How many more messages the current log entry may handle directly.
         self._left = 0
 
     def begin(self) -> None:
@@ -83,6 +87,7 @@ class MessageExchange:
             self._live.notices.append(MessageSent(lane, number, send))
             answer = None
             is_here = self._slots.elsewhere(lane.target) is None
+            # A message must not overtake an earlier one that still waits in its lane.
             if is_here and self._left and not outbox.is_waiting(lane):
                 self._left -= 1
                 answer = self._receive(lane, Posted(number, send))
@@ -92,6 +97,7 @@ class MessageExchange:
                 self._tell_sender(lane, send, answer)
 
     def _receive(self, lane: Lane, posted: Posted) -> Done | Rejected | None:
+        """Apply a message to its target. Return the answer, or None if the message must wait."""
         sender = Address(lane.sender, lane.run_id, posted.send.key)
         answer = receive(self._state, sender, posted.send, late=posted.late)
         if answer is not None:
@@ -101,7 +107,11 @@ class MessageExchange:
         return answer
 
     def _with_holders(self, lane: Lane, send: Send, start: StartChild) -> Send:
-        """Name the ancestors that hold slots of queues, as the child's group cannot see them."""
+        """Add to a child's start the ancestors that hold queue slots while they wait for it.
+
+        A queue must learn when a run that holds a slot waits for work in the same queue. The child
+        may be in another group, where it could not look up its ancestors.
+        """
         parent = self._live.open.get(lane.run_id)
         is_awaited = start.on_parent_close is not ParentClose.ABANDON
         if parent is None or not is_awaited or self._live.level < CHILDREN_IN_TURN:
@@ -112,13 +122,19 @@ class MessageExchange:
     # -- the order of children in a queue (``queues.turns``) --------------------------------------
 
     def _with_turn(self, lane: Lane, number: int, send: Send, start: StartChild) -> Send:
-        """Announce a child to its queue, unless it is sure to join it in this entry."""
+        """Reserve a child's place in its queue, and return the start with that *turn* added.
+
+        Children join the queue from their own groups, and could overtake each other. So the parent
+        announces them to the queue in order, unless they are sure to join in this entry.
+        """
         outbox = self._outbox
         declarations = self._state.declarations
+        # Allow two messages for this start and for each new message: a child also sends "joined".
         is_direct = self._slots.serves_all and self._left > 2 * (len(outbox.new) + 1)
         if (is_direct and not outbox.unanswered) or self._live.level < CHILDREN_IN_TURN:
             return send
         parent = self._live.find(lane.sender, lane.run_id)
+        # A delayed child would hold up its siblings, and a refused one will never join.
         if not (parent and start.place) or start.delay_ns or declarations.refusal(start.place):
             return send
         actor = declarations.shard_for(start.place, RunId(send.run_id))
@@ -145,26 +161,32 @@ class MessageExchange:
         return Delivered(settlements, Stamp(self._live.clock_ns, self._slots.served()))
 
     def _deliver(self, delivery: Delivery) -> Settlement | None:
+        """Handle the new messages of one lane, and return all answers that the sender may lack.
+        Return None if the target's slot is not served here, or the delivery may be outdated.
+        """
         lane = delivery.lane
         clock_ns = self._live.clock_ns
         placement = self._slots[slot_of(lane.target)]
         if placement.state is not SlotState.SERVED:
             return None
         handled = self._lanes.get(lane)
+        # A delivery echoes the slot's move number and the log time from an earlier reply of this
+        # group. Without a stored lane, only they show that it is not an old duplicate (see
+        # ``lanes``).
         is_fresh = delivery.move == placement.move and clock_ns - delivery.time_ns < EXPIRY_NS
         if handled is None and delivery.messages and not is_fresh:
             return None  # it may be older than a lane that was cleaned up
-        last, kept = handled or Handled()
-        answers = [answer for answer in kept if answer.number >= delivery.floor]
+        last_handled, stored_answers = handled or Handled()
+        answers = [answer for answer in stored_answers if answer.number >= delivery.floor]
         for posted in delivery.messages:
-            if posted.number > last:
+            if posted.number > last_handled:
                 answer = self._receive(lane, posted)
                 if answer is None:
-                    break
-                last = posted.number
-                answers.append(Answer(last, answer))
-        if last:
-            self._lanes.put(lane, Handled(last, tuple(answers)), clock_ns)
+                    break  # this message must wait, and so must all later ones
+                last_handled = posted.number
+                answers.append(Answer(last_handled, answer))
+        if last_handled:
+            self._lanes.put(lane, Handled(last_handled, tuple(answers)), clock_ns)
         return Settlement(lane, delivery.floor, tuple(answers))
 
     # -- the sender -------------------------------------------------------------------------------
@@ -187,9 +209,12 @@ class MessageExchange:
         it.
         """
         is_refused = isinstance(answer, Rejected)
+        # Any answer but a plain ``Done()`` means that no child was created: the start was refused,
+        # or attached to an existing run.
         if isinstance(send.message, StartChild) and answer != Done():
             parent = (slot_of(lane.sender), lane.run_id)
             self._outbox.relations.remove_child(parent, RunId(send.run_id), existed=False)
+        # No reply will follow a refusal, so the sender stops waiting for one.
         if is_refused:
             self._state.dormancy.wake(lane.run_id)
             self._live.awaited.remove(lane.run_id, send.key)

@@ -54,6 +54,7 @@ class Lanes:
     def __init__(self, rows: ChainedRows, slots: SlotPlacements) -> None:
         self._rows: Final = rows
         self._slots: Final = slots
+        # The next slot to clean up, and when. None until the group has had its first lane.
         self._sweep: tuple[Any, ...] | None = rows.get(LANE_SWEEP.name, _SWEEP)
 
     def get(self, lane: Lane) -> Handled | None:
@@ -70,17 +71,22 @@ class Lanes:
         self._rows.put(LANES.name, _key(lane), self.used((handled.last, answers, 0), clock_ns))
 
     def used(self, values: tuple[Any, ...], clock_ns: int) -> tuple[Any, ...]:
-        """The values of a row that is used now, or arrives from a group with another clock."""
+        """Return a lane's row values with ``used_ns`` set to now, and start the sweep if this is
+        the first lane. Migration calls this too, because the old time is by another group's clock.
+        """
         if self._sweep is None:
             self._set_sweep(0, clock_ns + EXPIRY_NS)
         return (*values[:-1], clock_ns)
 
     def sweep(self, clock_ns: int) -> None:
         """Clean up the slots whose turn has come."""
-        if self._sweep is None or clock_ns < self._sweep[1]:
+        if self._sweep is None:
             return
-        slot = self._sweep[0]
-        due_ns = max(self._sweep[1], clock_ns - EXPIRY_NS)
+        slot, due_ns = self._sweep
+        if clock_ns < due_ns:
+            return
+        # After a long idle time, catch up by at most one round over all slots.
+        due_ns = max(due_ns, clock_ns - EXPIRY_NS)
         for _ in range(LANE_SWEEP_SLOTS_MAX):
             if due_ns <= clock_ns:
                 self._clean(slot, clock_ns)
@@ -89,6 +95,9 @@ class Lanes:
         self._set_sweep(slot, due_ns)
 
     def _clean(self, slot: Slot, clock_ns: int) -> None:
+        """Delete a slot's expired lanes, except lanes with answers that the sender may still
+        need.
+        """
         if self._slots[slot].state is SlotState.SERVED:
             for *key, _, answers, used_ns in self._rows.scan(LANES.name, (slot,)):
                 if answers is None and clock_ns - used_ns >= EXPIRY_NS:

@@ -34,6 +34,7 @@ from flowactor.machine.rows.chained import ChainedRows
 from flowactor.machine.rows.schema import RUN_ID, SLOT, declare_table
 from flowactor.machine.state import RunState, RunSummary
 
+# The key of the messages that end a closed run's children. No call in workflow code sends them.
 _BY_POLICY: Final[StepKey] = ((), "on_parent_close", 0)
 
 OUTBOX: Final = declare_table(
@@ -116,6 +117,7 @@ class GroupOutbox:
                 self.reply(run, watcher, outcome_of(run))
 
     def _end_children(self, run: RunState) -> None:
+        """Apply each child's ``on_parent_close`` policy. An abandoned child gets no message."""
         key = (run.slot, run.run_id)
         reason = f"its parent {run.workflow_id!r} has ended: {run.status.value}"
         messages: dict[str, Message] = {
@@ -141,6 +143,7 @@ class GroupOutbox:
         if not self.unanswered:
             return False
         rows = self.lanes.get(slot_of(lane.target), {}).get(lane)
+        # Answered rows come first, so it is enough to check the last row.
         return rows is not None and next(reversed(rows.values())).send is not None
 
     def undelivered(self) -> Iterator[tuple[Lane, int, Send, int]]:
@@ -163,20 +166,28 @@ class GroupOutbox:
         self._rows.put(OUTBOX.name, key, (lane.sender, lane.target, since_ns, data))
 
     def delete_below(self, lane: Lane, floor: int) -> None:
+        """Delete a lane's rows with numbers below ``floor``, whose answers the target has
+        forgotten.
+        """
         for number in [number for number in self.rows_of(lane) if number < floor]:
             self._forget(lane, number)
             self._rows.put(OUTBOX.name, (slot_of(lane.sender), lane.run_id, number), None)
 
     def _remember(self, lane: Lane, number: int, row: Waiting) -> None:
+        """Add or replace a row in memory only, and keep ``unanswered`` up to date."""
         rows = self.lanes.setdefault(slot_of(lane.target), {}).setdefault(lane, {})
-        was_unanswered = number in rows and rows[number].send is not None
-        self.unanswered += (row.send is not None) - was_unanswered
+        if number in rows and rows[number].send is not None:
+            self.unanswered -= 1
+        if row.send is not None:
+            self.unanswered += 1
         rows[number] = row
 
     def _forget(self, lane: Lane, number: int) -> None:
+        """Remove a row from memory only."""
         slot = slot_of(lane.target)
         lanes = self.lanes[slot]
-        self.unanswered -= lanes[lane].pop(number).send is not None
+        if lanes[lane].pop(number).send is not None:
+            self.unanswered -= 1
         if not lanes[lane]:
             del lanes[lane]
         if not lanes:

@@ -51,11 +51,15 @@ def receive(
         return reply if isinstance(reply, Done) else Done()
     if isinstance(send.message, StartAlert) and state.alerts.handlers:
         late = False  # nobody would learn of the refusal
-    return None if not late and _may_pass(state, send, reply) else reply
+    if not late and _may_pass(state, send, reply):
+        return None
+    return reply
 
 
 def _may_pass(state: MachineState, send: Send, refusal: Rejected) -> bool:
-    """True if the reason of a refusal may soon be gone."""
+    """True if a refusal may be temporary. An unknown type counts as temporary while some voter has
+    not announced its code to this group yet.
+    """
     is_unknown_actor = refusal.code == "NotFound" and state.actors.hint(send.target)
     if refusal.code == "UnknownWorkflowType" or is_unknown_actor:  # the group may be new
         return any(voter not in state.live.nodes for voter in state.ownership.voters)
@@ -63,6 +67,11 @@ def _may_pass(state: MachineState, send: Send, refusal: Rejected) -> bool:
 
 
 def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
+    """Dispatch a message by its kind.
+
+    Groups are upgraded one by one, so a message may need a higher level than this group has. It is
+    then refused as ``Overloaded``, which makes it wait.
+    """
     if send.earlier is not None and state.live.level < send.level:  # the sender's group is ahead
         return Rejected("Overloaded", f"the group of {send.target!r} is being upgraded")
     match message := send.message:
@@ -101,10 +110,13 @@ def _apply(state: MachineState, sender: Address, send: Send) -> Reply:
 
 
 def _reply(state: MachineState, sender: Address, send: Send, reply: SendReply) -> Reply:
+    """Give a run the outcome that it waits for, such as a child's result or an update's answer."""
     run = state.open_run(send.target, send.run_id)
     if isinstance(run, Rejected):
         return run
-    if sender.run_id == id_of_message(run.run_id, send.key):  # it replies to its own start
+    # A child's run id is derived from the message that started it. If the ids match, this reply
+    # says that a child has ended.
+    if sender.run_id == id_of_message(run.run_id, send.key):
         state.live.outbox.relations.remove_child((run.slot, run.run_id), sender.run_id)
     event = ReplyReceived(
         send.key, sender.workflow_id, sender.run_id, reply.outcome, reply.on_end, send.identity
@@ -128,10 +140,9 @@ def _note_fork(state: MachineState, fork: Address, send: Send, message: TellOrig
         workflow_id, run_id = message.descendant or (fork.workflow_id, fork.run_id)
         lineage.note_fork(origin.run_id, NotedFork(workflow_id, RunId(run_id), message.status))
         # Each run passes on only the first repair, because imported runs can form a cycle.
-        is_news = message.descendant and RunStatus.COMPLETED not in (
-            origin.status,
-            before and before.status,
-        )
+        earlier_status = before.status if before else None
+        was_repaired = RunStatus.COMPLETED in (origin.status, earlier_status)
+        is_news = message.descendant and not was_repaired
         if is_news and (report := lineage.report_of_repair(origin.run_id, message.descendant)):
             live.outbox.send(origin, report)
     return Done()
@@ -146,6 +157,7 @@ def _signal(state: MachineState, sender: Address, send: Send, signal: SendSignal
 
 
 def _update(state: MachineState, caller: Address, send: Send, update: SendUpdate) -> Reply:
+    """Send an update to its target, and arrange for the calling run to get the answer."""
     live = state.live
     update_id = update.id or id_of_message(caller.run_id, caller.key)
     if send.earlier is not None and not update.id:  # the origin of this fork may have sent it
@@ -156,6 +168,7 @@ def _update(state: MachineState, caller: Address, send: Send, update: SendUpdate
     run = live.find(send.target, send.run_id)
     if run is None or not isinstance(reply, Done):
         return reply
+    # If nothing changed, the id was already known, and the update may have its answer by now.
     answer = None if reply.changed else live.updates.answer_of(run.run_id, update_id)
     if answer is None:
         live.updates.add_caller(run.run_id, update_id, records.encode(caller))

@@ -13,6 +13,12 @@ children. Its start carries a ``Rerun``, which says whose work it repeats:
   replaced.
 - If the child is still open but is about to end with its origin, the reply is ``Overloaded``. The
   start then waits in the outbox, and is tried again.
+
+In the functions below, ``parent`` or ``fork`` is the address of the start: the sending run, and the
+``key`` of its call. A child's run id is ``id_of_message(parent's run id, key)``, so the id of the
+origin's child can be computed. ``Rerun.original`` is the run that first did the work,
+``Rerun.kept`` has the keys of the starts before the fork point, and a ``Starter`` records who
+started a run.
 """
 
 from typing import Final
@@ -56,10 +62,11 @@ def start_child(state: MachineState, parent: Address, send: Send, start: StartCh
         return Rejected("Overloaded", f"the group of {send.target!r} is being upgraded")
     cause = cause_of_message(live.level, parent, send)
     parent = evolve(parent, on_end=start.on_end, cause=cause) if start.on_end else parent
-    other = live.find(send.target, "")
-    if other is not None and (reply := _instead(state, parent, send, start, other)):
+    existing = live.find(send.target, "")
+    if existing is not None and (reply := _instead(state, parent, send, start, existing)):
         return reply
     run_id = RunId(send.run_id)
+    # The id is free, or belongs to a closed run that is to be replaced.
     reply = StartRun(
         send.target,
         run_id,
@@ -77,11 +84,12 @@ def start_child(state: MachineState, parent: Address, send: Send, start: StartCh
         live.outbox.relations.set_parent((slot_of(send.target), run_id), parent)
         if run_id in live.open:
             live.queued.inherit(run_id, start)
+            # The children of a failure handler must not trigger further alerts.
             if start.of_alert:
                 state.alerts.never_report(run_id)
         if rerun := start.rerun:
             live.lineage.set_starter(run_id, Starter(parent.run_id, rerun.original, send.key))
-            live.lineage.set_rerun(run_id, _rerun_of_child(state, parent, start, rerun, other))
+            live.lineage.set_rerun(run_id, _rerun_of_child(state, parent, start, rerun, existing))
     return reply
 
 
@@ -91,16 +99,18 @@ def _instead(
     """Return the reply to a start whose id belongs to ``other``, or None if it replaces that
     run.
     """
+    # A run of another type is never replaced or attached to.
     choice = IfTaken.REFUSE
     if other.workflow_type == start.workflow_type:
         if _continues(state, send, start, other):
             return _attach(state, parent, send, other)
         choice = StartPolicy(IfTaken.REFUSE, start.if_closed).choice(other.status)
-        if (of_fork := _choice_of_fork(state, parent, start, other)) is not None:
-            if isinstance(of_fork, Rejected):
-                return of_fork
-            if of_fork is IfTaken.REPLACE:
-                return None
+        fork_choice = _choice_of_fork(state, parent, start, other)
+        if isinstance(fork_choice, Rejected):
+            return fork_choice
+        if fork_choice is IfTaken.REPLACE:
+            return None
+        if fork_choice is not None:
             return _attach(state, parent, send, other)
     if choice is IfTaken.REPLACE:
         return None
@@ -120,6 +130,8 @@ def _instead(
 def _continues(state: MachineState, send: Send, start: StartChild, other: _Run) -> bool:
     """True if a retry has chosen to wait for this run. It must not start the child again, even if
     that run has failed in the meantime.
+
+    ``send.earlier`` is the call of the failed run that the retry has matched with this start.
     """
     live = state.live
     return (
@@ -132,20 +144,27 @@ def _continues(state: MachineState, send: Send, start: StartChild, other: _Run) 
 def _choice_of_fork(
     state: MachineState, fork: Address, start: StartChild, other: _Run
 ) -> IfTaken | Rejected | None:
-    """The policy of a fork for a child of its origin. None if it acts like any other parent."""
+    """Decide what a fork does about the run ``other``, which has the id of its new child.
+
+    Return ``REPLACE``, ``ATTACH``, or a refusal that makes the start wait until ``other`` has
+    ended. None means that the ordinary ``if_closed`` policy decides. Below level 6, starts have no
+    ``Rerun``, and all count as being before the fork point.
+    """
     if not start.of_fork:
         return None
-    parent = state.live.lineage.parent_of(other.workflow_id, other.run_id)
+    other_parent = state.live.lineage.parent_of(other.workflow_id, other.run_id)
     rerun = start.rerun
-    if parent is not None and parent.run_id == fork.run_id:
+    if other_parent is not None and other_parent.run_id == fork.run_id:
         return None  # its own child
     if rerun is None or fork.key in rerun.kept:  # the child was in progress at the fork point
         if state.live.level >= OWN_CHILDREN and rerun and _is_stranger(state, fork, rerun, other):
             return None
-        is_orphan = parent is not None and parent.workflow_id == fork.workflow_id
+        # A fork can take over its origin's workflow id only after the origin has ended.
+        is_orphan = other_parent is not None and other_parent.workflow_id == fork.workflow_id
         must_rerun = other.status is not RunStatus.COMPLETED
     elif is_repeated(state, fork, rerun, other):
-        is_orphan = parent is not None and rerun.has_ended
+        # The origin started this child after the fork point.
+        is_orphan = other_parent is not None and rerun.has_ended
         must_rerun = True
     else:
         return None
@@ -165,13 +184,16 @@ def _choice_of_fork(
 
 
 def _is_stranger(state: MachineState, fork: Address, rerun: Rerun, other: _Run) -> bool:
-    """True if the start that a fork sends again never created a run, because ``other`` had the id
-    before. A run that has replaced the origin's child is not a stranger.
+    """True if ``other`` has nothing to do with the origin's child.
+
+    That happens if the id was already taken when the origin tried to start the child, so that no
+    child was created. A run that has later replaced the origin's child is not a stranger.
     """
     starter = state.live.lineage.starter_of(other.workflow_id, other.run_id)
     if starter and starter.key == fork.key and rerun.original in (starter.run_id, starter.original):
-        return False
-    return state.live.find(other.workflow_id, id_of_message(rerun.original, fork.key)) is None
+        return False  # the origin, or another of its forks, started it with this very call
+    original_child = id_of_message(rerun.original, fork.key)
+    return state.live.find(other.workflow_id, original_child) is None
 
 
 def is_repeated(state: MachineState, parent: Address, rerun: Rerun, other: _Run) -> bool:
@@ -185,12 +207,16 @@ def is_repeated(state: MachineState, parent: Address, rerun: Rerun, other: _Run)
 def _rerun_of_child(
     state: MachineState, parent: Address, start: StartChild, rerun: Rerun, replaced: _Run | None
 ) -> Rerun:
-    """The child repeats an earlier child, so it also starts the children of that run again."""
+    """Return the ``Rerun`` for a new child of a fork.
+
+    The child repeats an earlier child from its beginning (era 0). So it too will find the ids of
+    its children taken, and needs to know whose work it repeats.
+    """
     original = id_of_message(rerun.original, parent.key)
     if replaced is not None and is_repeated(state, parent, rerun, replaced):
         original = state.live.lineage.original_of(replaced.run_id) or replaced.run_id
-    is_ended = rerun.has_ended and start.on_parent_close is not ParentClose.ABANDON
-    return Rerun(original, 0, has_ended=is_ended or replaced is not None)
+    ends_with_parent = rerun.has_ended and start.on_parent_close is not ParentClose.ABANDON
+    return Rerun(original, 0, has_ended=ends_with_parent or replaced is not None)
 
 
 def _attach(state: MachineState, parent: Address, send: Send, run: _Run) -> Done:

@@ -227,6 +227,8 @@ class SlotMigrations:
         ended.
         """
         move = self._moves.get(operation.move)
+        # An empty result means only that the operation is not refused. The move may still be
+        # waiting.
         if move is not None and move.phase is MigrationPhase.FINISHING:
             is_overdue = self._live.clock_ns >= move.clock_ns + operation.patience_ns
             if not (is_overdue or self.may_freeze(move.slots)):
@@ -270,18 +272,19 @@ class SlotMigrations:
         rows: list[bytes] = []
         place = after.place
         complete = True
-        room = MOVE_PAGE_BYTES_MAX
-        for reached, row in self._contents(move, after.place):
+        bytes_left = MOVE_PAGE_BYTES_MAX
+        for row_place, row in self._contents(move, after.place):
             encoded = records.encode_plain((row.table, row.key, row.values))
-            room -= len(encoded)
-            if rows and (room < 0 or len(rows) >= MOVE_PAGE_ROWS_MAX):
+            bytes_left -= len(encoded)
+            # A page takes at least one row, however large, so that the copy always advances.
+            if rows and (bytes_left < 0 or len(rows) >= MOVE_PAGE_ROWS_MAX):
                 complete = False
                 break
             rows.append(encoded)
-            place = records.encode_plain(reached)
+            place = records.encode_plain(row_place)
         check = page_check(after, tuple(rows), place, complete)
-        then = CopyProgress(after.pages + 1, place, check, complete)
-        return ImportRows(number, after, tuple(rows), then)
+        progress = CopyProgress(after.pages + 1, place, check, complete)
+        return ImportRows(number, after, tuple(rows), progress)
 
     def _contents(self, move: SlotMigration, after: bytes) -> Iterator[tuple[Place, RowWrite]]:
         """All rows that move. Sessions come last: they keep changing in the source, and the copy
@@ -296,7 +299,10 @@ class SlotMigrations:
         yield from copies(self._rows, move.slots, start)
         # Sessions use the slot number SLOTS, which sorts after all real slots. If the last page
         # ended among them, continue from its session and sequence number.
-        exported = (start[2], start[4]) if start[:1] == (SLOTS,) else ()
+        exported: tuple[Any, ...] = ()
+        if start[:1] == (SLOTS,):
+            _, _, last_session, _, last_sequence = start
+            exported = (last_session, last_sequence)
         for session, sequence, values in self._sessions.export(move.clock_ns, exported):
             place = (SLOTS, _SESSIONS, session, 0, sequence)
             yield place, RowWrite(SESSIONS.name, (session, sequence), values)
@@ -311,6 +317,9 @@ class SlotMigrations:
         return ""
 
     def _import(self, operation: ImportRows) -> str:
+        """Import a page if it is the next one. The operation names the progress that it must follow
+        (``after``), and the progress once it is imported (``then``).
+        """
         move = self._moves.get(operation.move)
         after = operation.after
         then = operation.then
@@ -391,10 +400,13 @@ class SlotMigrations:
                 steps.notify_owner(run)
 
     def _prevent(self, operation: ReleaseMove) -> None:
-        """Ensure that a move which has not begun in this group never will."""
-        for known, slots in self._placements_of(operation.slots).items():
-            if known.move < operation.move and known.state in _AT_REST:
-                self._slots.put(slots, evolve(known, move=operation.move))
+        """Ensure that a move which has not begun in this group never will.
+
+        The slots get the move's number, so ``_why_not_begin`` refuses a delayed first operation.
+        """
+        for placement, slots in self._placements_of(operation.slots).items():
+            if placement.move < operation.move and placement.state in _AT_REST:
+                self._slots.put(slots, evolve(placement, move=operation.move))
 
     def _forget(self, move: SlotMigration | None) -> str:
         """Delete the next batch of rows that this group no longer serves. The last batch ends the
@@ -416,7 +428,8 @@ class SlotMigrations:
         if len(batch) < MOVE_PAGE_ROWS_MAX:
             self._end(move)
         else:
-            reached = records.encode_plain(batch[-1][0])
+            last_place, _ = batch[-1]
+            reached = records.encode_plain(last_place)
             self._put(evolve(move, progress=CopyProgress(move.progress.pages + 1, reached)))
         return ""
 
@@ -457,6 +470,7 @@ class SlotMigrations:
         return ""
 
     def _placements_of(self, slots: Sequence[Slot]) -> dict[SlotPlacement, list[Slot]]:
+        """Group the slots by their current placement. Invalid slot numbers are left out."""
         placements: dict[SlotPlacement, list[Slot]] = {}
         for slot in slots:
             if 0 <= slot < SLOTS:
@@ -483,6 +497,7 @@ class SlotMigrations:
         self.finishing_slots = frozenset(slot for move in moves for slot in move.slots)
 
     def _runs_in(self, runs: Mapping[RunId, RunState], slots: Sequence[Slot]) -> list[RunState]:
+        """Return the runs in these slots, sorted so that all replicas handle them in one order."""
         moving = frozenset(slots)
         found = [run for run in runs.values() if run.slot in moving]
         return sorted(found, key=attrgetter("run_id"))

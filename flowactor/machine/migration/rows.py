@@ -60,6 +60,7 @@ _Key = tuple[Any, ...]
 _Values = tuple[Any, ...] | None
 """None if they have not been read."""
 
+# The kinds, which are the second element of a place.
 _RUN: Final = 0
 _VARIABLE: Final = 1
 _PAST_RUN: Final = 2
@@ -71,6 +72,7 @@ _BY_SLOT: Final = tuple(
 )
 """The other tables whose keys begin with the slot, each with its kind. Add new tables at the end.
 """
+# The parts of a run, which are the fourth element of a place.
 _HEAD_FIRST: Final = 0
 _INBOX, _STEPS, _TIMERS, _VARIABLES, _HISTORY = range(1, 6)
 _RECORD: Final = 5.5
@@ -79,6 +81,7 @@ _HEAD_LAST: Final = 6
 
 _PAGE_ROWS: Final = 200
 
+# The parts that are read with a single scan for each run, and their tables.
 _SCANNED: Final = (
     (_INBOX, INBOX.name),
     (_STEPS, STEPS.name),
@@ -101,7 +104,8 @@ def _other_run_tables(*, is_open: bool) -> dict[str, object]:
     for table in sorted(all_tables(), key=attrgetter("name")):
         if table.key[0] == RUN_ID and table.name not in skipped:
             assert len(table.key) == 2, f"{table.name} needs a key of two columns to be migrated"
-            lowest[table.name] = LOWEST[table.key[1][1]]
+            _, column_type = table.key[1]
+            lowest[table.name] = LOWEST[column_type]
     return lowest
 
 
@@ -109,8 +113,9 @@ def copies(
     rows: RowReader, slots: Sequence[Slot], after: Place
 ) -> Iterator[tuple[Place, RowWrite]]:
     """The rows of ``slots`` (sorted) after the place ``after``."""
-    for place, table, key, found in _walk(rows, slots, after, _HEAD_FIRST):
-        values = rows.get(table, key) if found is None else found
+    for place, table, key, already_read in _walk(rows, slots, after, _HEAD_FIRST):
+        values = rows.get(table, key) if already_read is None else already_read
+        # The walk also names rows that may not exist, such as a closed run's row in ``OPEN_RUNS``.
         if values is not None:
             yield place, RowWrite(table, key, values)
 
@@ -128,16 +133,19 @@ def _walk(
 ) -> Iterator[tuple[Place, str, _Key, _Values]]:
     """Yield the place, table, key and values of each row after the place ``after``. ``head`` is
     ``_HEAD_FIRST`` or ``_HEAD_LAST``.
+
+    Comparisons with a prefix of ``after`` skip whole slots, runs or tables that earlier pages have
+    covered. They also work for the first page, because ``()`` sorts before every place.
     """
     for slot in slots:
         if (slot,) < after[:1]:
             continue
         for _, workflow_id, run_id in rows.scan(WORKFLOWS.name, (slot,)):
             yield from _run_after(rows, (slot, _RUN, workflow_id), run_id, after, head)
-        for _, variable, *held in rows.scan(VARIABLES.name, (slot,)):
+        for _, variable, *values in rows.scan(VARIABLES.name, (slot,)):
             place = (slot, _VARIABLE, variable, 0, 0)
             if place > after:
-                yield place, VARIABLES.name, (slot, variable), tuple(held)
+                yield place, VARIABLES.name, (slot, variable), tuple(values)
         for _, run_id, *_ in rows.scan(PAST_RUNS.name, (slot,)):
             yield from _run_after(rows, (slot, _PAST_RUN, run_id), run_id, after, head)
         yield from _others(rows, slot, after)
@@ -147,11 +155,13 @@ def _run_after(
     rows: RowReader, name: Place, run_id: RunId, after: Place, head: int
 ) -> Iterator[tuple[Place, str, _Key, _Values]]:
     """Like ``_walk``, for the run whose places begin with the three elements ``name``."""
-    if name >= after[:3]:
-        begun = after[3:] if name == after[:3] else ()
-        for part, tail, table, key, values in _run(rows, name, run_id, begun, head):
-            if (part, tail) > begun:
-                yield (*name, part, tail), table, key, values
+    last_name = after[:3]
+    if name < last_name:
+        return  # an earlier page has finished this run
+    begun = after[3:] if name == last_name else ()
+    for part, tail, table, key, values in _run(rows, name, run_id, begun, head):
+        if (part, tail) > begun:
+            yield (*name, part, tail), table, key, values
 
 
 def _others(
@@ -161,7 +171,11 @@ def _others(
     for kind, table in _BY_SLOT:
         if (slot, kind) >= after[:2]:
             width = len(table.key)
-            start = after[2] if (slot, kind) == after[:2] else LOWEST[table.key[1][1]]
+            if (slot, kind) == after[:2]:  # the previous page ended in this table
+                start = after[2]
+            else:
+                _, column_type = table.key[1]
+                start = LOWEST[column_type]
             for row in _rows_from(rows, table.name, slot, start):
                 place = (slot, kind, *row[1:width])
                 if place > after:
@@ -171,6 +185,9 @@ def _others(
 def _rows_from(rows: RowReader, table: str, slot: Slot, start: Any) -> Iterator[_Key]:
     """The rows of a slot whose second key column is at least ``start``. They are read in pages,
     because a slot can have millions.
+
+    Several rows can share a value in that column, and a read can only begin at the first of them.
+    So the rows with a page's last value are held back, and are read again with the next page.
     """
     while len(page := rows.page(table, (slot,), start, _PAGE_ROWS + 1)) > _PAGE_ROWS:
         start = page[-1][1]
@@ -193,23 +210,30 @@ def _run(
     """
     slot, kind, listed_as = name
     listing = WORKFLOWS.name if kind == _RUN else PAST_RUNS.name
-    names = ((RUNS.name, (run_id,)), (OPEN_RUNS.name, (slot, run_id)), (listing, (slot, listed_as)))
-    heads = ((head, number, table, key, None) for number, (table, key) in enumerate(names))
+    head_keys = (
+        (RUNS.name, (run_id,)),
+        (OPEN_RUNS.name, (slot, run_id)),
+        (listing, (slot, listed_as)),
+    )
+    heads = ((head, number, table, key, None) for number, (table, key) in enumerate(head_keys))
     if head == _HEAD_FIRST:
         yield from heads
     run = rows.get(RUNS.name, (run_id,))
-    # Only active actors have parts. A workflow also has them while it is dormant.
+    # Only open runs have an inbox, steps and timers, while closed runs keep their variables.
+    # ``OPEN_RUNS`` lists loaded workflows and active actors, but not dormant workflows.
     is_loaded = rows.get(OPEN_RUNS.name, (slot, run_id)) is not None
     is_open = is_loaded or (run is not None and is_open_workflow(run))
     for part, table in _SCANNED:
-        if (is_open or part == _VARIABLES) and (part,) >= begun[:1]:
+        may_have_rows = is_open or part == _VARIABLES
+        is_done = (part,) < begun[:1]
+        if may_have_rows and not is_done:
             for _, tail, *values in rows.scan(table, (run_id,)):
                 yield part, tail, table, (run_id, tail), tuple(values)
-    if run:
-        first = begun[1] if begun[:1] == (_HISTORY,) else 1
-        if begun[:1] <= (_HISTORY,):
-            for number in _history_numbers(rows, run_id, first, history_length(run)):
-                yield _HISTORY, number, HISTORY.name, (run_id, number), None
+    if run and begun[:1] <= (_HISTORY,):
+        resumes_history = begun[:1] == (_HISTORY,)
+        first = begun[1] if resumes_history else 1
+        for number in _history_numbers(rows, run_id, first, history_length(run)):
+            yield _HISTORY, number, HISTORY.name, (run_id, number), None
     for table, lowest in _other_run_tables(is_open=is_open).items():
         for _, key, *values in _records(rows, table, run_id, lowest, begun):
             yield _RECORD, (table, key), table, (run_id, key), tuple(values)
@@ -220,18 +244,24 @@ def _run(
 def _history_numbers(rows: RowReader, run_id: RunId, first: int, last: int) -> Iterator[int]:
     """The numbers from ``first`` to ``last``. A truncated history has a gap after row 1."""
     yield first
-    kept = rows.page(HISTORY.name, (run_id,), first + 1, 1)
-    yield from range(kept[0][1] if kept else first + 1, last + 1)
+    next_rows = rows.page(HISTORY.name, (run_id,), first + 1, 1)
+    next_number = next_rows[0][1] if next_rows else first + 1
+    yield from range(next_number, last + 1)
 
 
 def _records(
     rows: RowReader, table: str, run_id: RunId, start: object, begun: _Key
 ) -> Iterator[_Key]:
     """The rows of a run in one of ``_other_run_tables``, at least from ``begun`` on."""
-    if begun[:1] == (_RECORD,) and begun[1][0] == table:
-        start = begun[1][1]
-    elif begun > (_RECORD, (table,)):
-        return
+    if begun[:1] == (_RECORD,):
+        _, (last_table, last_key) = begun
+        if last_table > table:
+            return  # an earlier page has finished this table
+        if last_table == table:
+            start = last_key
+    elif begun[:1] > (_RECORD,):
+        return  # only the head of the run is left
+    # Read one extra row, whose key is where the next read starts.
     while len(page := rows.page(table, (run_id,), start, _PAGE_ROWS + 1)) > _PAGE_ROWS:
         start = page.pop()[1]
         yield from page

@@ -14,6 +14,15 @@ voters count, because the report of a learner may arrive after the learner has l
 Since level 10, a schedule with a *revision* also changes within a release. It is replaced once no
 node that takes runs has the known revision, and deleted once no voter declares it. So it changes
 once, at the end of a rolling deploy or a rollback.
+
+The actors get these signals, whose handlers are in ``library``:
+
+- ``declare``: use these settings if their release is higher.
+- ``redeclare``: use these settings even if their release is lower.
+- ``withdraw``: no app declares the actor any more. It is only marked, not deleted.
+- ``revise``, ``retire``: replace or delete a schedule that has a revision.
+- ``confirm``: repeats the settings of such a schedule after it has moved to this group.
+- ``hear``: a batch of events for a queue, such as runs that have joined or left it.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -97,6 +106,7 @@ class Declarations:
         self._live: Final = live
         self._actors: Final = actors
         self._owners: Final = owners
+        # The queue events of the current log entry by shard, until ``flush`` sends them.
         self.events: Final[dict[str, list[tuple[object, ...]]]] = {}
         self.known: Final[dict[str, Declaration]] = {
             actor: records.decode(data) for actor, data in rows.scan(DECLARATIONS.name)
@@ -137,16 +147,23 @@ class Declarations:
         self.follow_apps()
 
     def follow_apps(self) -> None:
-        """Give each queue and schedule the highest release among the live nodes that declare it."""
+        """Give each queue and schedule the highest release among the live nodes that declare it.
+
+        For each actor, ``known`` is the declaration in force. ``wanted`` is the best one on a node
+        that takes runs, or None. ``declared`` also includes the apps of lost and draining voters,
+        so a queue is not withdrawn just because its nodes are down.
+        """
         apps = self._voters_apps()
+        # Decide nothing until each restarted node has reported the app that it runs now.
         if not apps or any(map(self._is_outdated, apps)):
             return
         running = self._running()
         declared = {each.actor for app in apps for each in app.declarations}
-        newest = max(app.release for app in apps)
+        newest_release = max(app.release for app in apps)
         for actor, known in sorted(self.known.items()):
             wanted = running.get(actor)
             if known.revision and actor not in declared:
+                # A deploy has removed a schedule that has a revision.
                 if not known.withdrawn:
                     self._store(evolve(known, withdrawn=True))
                     self._tell([(actor, _NO_ARGUMENTS)], "retire")
@@ -154,11 +171,14 @@ class Declarations:
                 self._store(wanted)
                 self._tell(_shards(wanted), "revise")
             elif wanted is not None and known.release != LAST_RELEASE:
+                # This covers an upgrade, a rollback, and a withdrawn declaration that is back.
                 if known.withdrawn or wanted.release != known.release:
                     self._store(wanted)
+                    # If the number of shards has shrunk, the surplus shards are told too.
                     shards = max(wanted.shards, known.shards)
                     self._tell(_shards(evolve(wanted, shards=shards)), "redeclare")
-            elif actor not in declared and known.release < newest and not known.withdrawn:
+            elif actor not in declared and known.release < newest_release and not known.withdrawn:
+                # A later release no longer has this queue or schedule.
                 self._store(evolve(known, withdrawn=True))
                 self._tell([(shard, _NO_ARGUMENTS) for shard, _ in _shards(known)], "withdraw")
 
@@ -189,6 +209,7 @@ class Declarations:
 
     def _running(self) -> dict[str, Declaration]:
         """For each actor, the declaration with the highest release on a node that takes runs."""
+        # Later items overwrite earlier ones, so the highest release wins, then the lowest node id.
         apps = sorted(self._serving_apps(), key=lambda app: (app.release, -app.node))
         return {each.actor: each for app in apps for each in app.declarations}
 
@@ -207,7 +228,7 @@ class Declarations:
         declarations, so the caller gives this list to ``pass_on`` afterwards.
         """
         shards = (shard for _, each in sorted(self.known.items()) for shard in _shards(each))
-        return [shard for shard in shards if self._slots.elsewhere(shard[0])]
+        return [(actor, arguments) for actor, arguments in shards if self._slots.elsewhere(actor)]
 
     def pass_on(self, shards: Sequence[tuple[str, bytes]]) -> None:
         """Send declarations to the actors that have moved to this group. They ignore the release
@@ -215,7 +236,8 @@ class Declarations:
         """
         running = {shard for each in self._running().values() for shard in _shards(each)}
         for shard in shards:
-            known = self.known.get(shard[0])
+            actor, _ = shard
+            known = self.known.get(actor)
             if known is None or not known.revision:
                 self._tell([shard], "redeclare" if shard in running else "declare")
             elif known.withdrawn:
@@ -233,7 +255,9 @@ class Declarations:
         """The name of the queue and the run id, for each shard in this group."""
         for declaration in self.known.values():
             kind, name = actor_of(declaration.actor)
-            for actor, _ in _shards(declaration) if kind == QUEUE_TYPE else ():
+            if kind != QUEUE_TYPE:
+                continue
+            for actor, _ in _shards(declaration):
                 if not self._slots.elsewhere(actor) and (run := self._live.find(actor, "")):
                     yield name, run.run_id
 
@@ -257,10 +281,10 @@ class Declarations:
         return None
 
     def shard_for(self, place: QueuePlace, run_id: RunId) -> str:
-        """The id of the actor that admits a run."""
-        found = self.known[f"{QUEUE_TYPE}/{place.queue}"]
+        """Return the id of the shard that admits a run. Runs with the same key share a shard."""
+        queue = self.known[f"{QUEUE_TYPE}/{place.queue}"]
         digest = blake2b((place.key or run_id).encode(), digest_size=8).digest()
-        return shard_id(found.actor, int.from_bytes(digest) % found.shards)
+        return shard_id(queue.actor, int.from_bytes(digest) % queue.shards)
 
     def note(self, actor: str, run: Address, message: TellQueue) -> Done | Rejected:
         """Buffer a queue event for ``flush``. Events are accepted even if the inbox is full,
@@ -272,6 +296,8 @@ class Declarations:
         if not message.turn:
             self._buffer(actor, run, message)
             return Done()
+        # The event is about a child with a reserved turn. ``in_turn`` holds it back until the
+        # earlier children have arrived, and returns the events that may now be delivered.
         queue = self._live.find(actor, "") or self._actors.create(actor, "")
         for event in in_turn(self._live.records.table(TURNS), queue.run_id, run, message):
             self._buffer(actor, event.sender, event.message)
@@ -303,6 +329,7 @@ class Declarations:
         self.events.clear()
 
     def _signal(self, actor: str, name: str, arguments: bytes) -> None:
+        """Put a signal into an actor's inbox, after creating or waking the actor if necessary."""
         run = self._live.find(actor, "") or self._actors.create(actor, "")
         if not isinstance(run, RunState):
             run = self._actors.wake(run.run_id)

@@ -94,6 +94,7 @@ class QueuedRuns:
 
     def advanced(self, run: RunState) -> None:
         """Tell the queue about the run's activation, if the queue asked for that."""
+        # Here and below, testing ``by_run`` first saves the lookup in groups without queued runs.
         if self._runs.by_run and (queued := self.of(run)) and queued.reports:
             self.put(run, evolve(queued, reports=False))
             self._tell(run, queued, TellQueue("began"))
@@ -109,12 +110,15 @@ class QueuedRuns:
         A task without a key leaves the queue for its backoff, and later joins the end of the line.
         If retries went first, enough failing tasks could starve all new ones.
         """
+        # The time is at least 1, because 0 means that the run has never stepped aside.
         self.put(run, evolve(queued, reports=False, aside_ns=max(now_ns, 1)))
         loses_place = run.is_task_in_backoff and not queued.place.key
         self._tell(run, queued, TellQueue("left" if loses_place else "aside"))
 
     def paused(self, run: RunState) -> None:
-        """Take a waiting run out of the line. If it has had a slot, it stays ahead of its key."""
+        """Take a waiting run out of its queue. If it has had a slot before, it stays ahead of the
+        other runs with the same key.
+        """
         if (queued := self.of(run)) and queued.aside_ns:
             self._tell(run, queued, TellQueue("aside"))
         else:
@@ -129,11 +133,11 @@ class QueuedRuns:
         """For each queue, the nearest known run that holds a slot on this run's behalf: the run
         itself, or an ancestor that waits for it and that its start has named.
         """
-        found = dict(sorted(self._holders.of(run.run_id).items()))
+        by_queue = dict(sorted(self._holders.of(run.run_id).items()))
         if queued := self.of(run):
             name = queued.place.queue
-            found[name] = SlotHolder(name, queued.actor, run.workflow_id, run.run_id)
-        return found
+            by_queue[name] = SlotHolder(name, queued.actor, run.workflow_id, run.run_id)
+        return by_queue
 
     def inherit(self, child: RunId, start: StartChild) -> None:
         """Keep the holders that the start of a new child has brought."""
@@ -152,26 +156,32 @@ class QueuedRuns:
         self.waits_for(run, start.place.queue, send.run_id, inspect)
 
     def waits_for(self, run: RunState, queue: str, child: str, inspect: Inspect) -> None:
-        """Like ``sent``, for a child or a step that has the id ``child`` in the queue."""
-        if found := self._nearest_holder(run, queue, inspect):
-            message = TellQueue("waits", parent=(found.workflow_id, found.run_id), child=child)
+        """Tell a queue if this run, or an ancestor that waits for it, holds one of its slots while
+        waiting for ``child``. That is the id of a child run or a step in the same queue.
+        """
+        if holder := self._nearest_holder(run, queue, inspect):
+            message = TellQueue("waits", parent=(holder.workflow_id, holder.run_id), child=child)
             key = ((), f"queue waits {child}", 0)
-            self._outbox.send(run, Send(key, found.actor, "", message, Wanted.NONE))
+            self._outbox.send(run, Send(key, holder.actor, "", message, Wanted.NONE))
 
     def _nearest_holder(self, run: RunState, queue: str, inspect: Inspect) -> SlotHolder | None:
-        """Look at the run, and then at the ancestors that wait for it, which may be dormant."""
+        """Return the run or its nearest ancestor that holds a slot of the queue, if any.
+
+        The search stops at a parent that has abandoned its child or is not open in this group.
+        ``inspect`` reads dormant ancestors without waking them.
+        """
         relations = self._outbox.relations
-        found = self.holders(run).get(queue)
+        holder = self.holders(run).get(queue)
         for _ in range(QUEUE_ANCESTORS_MAX - 1):
-            address = None if found else relations.of((run.slot, run.run_id)).parent
-            if address is None:
+            parent_address = None if holder else relations.of((run.slot, run.run_id)).parent
+            if parent_address is None:
                 break
-            with inspect(decode(address).run_id) as parent:
+            with inspect(decode(parent_address).run_id) as parent:
                 if not parent or relations.is_abandoned((parent.slot, parent.run_id), run.run_id):
                     break
-                found = self.holders(parent).get(queue)
+                holder = self.holders(parent).get(queue)
             run = parent
-        return found
+        return holder
 
     def _tell(self, run: RunState, queued: QueuedRun, message: TellQueue) -> None:
         key = ((), f"queue {message.what}", message.ticket or queued.ticket)

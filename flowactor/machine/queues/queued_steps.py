@@ -101,11 +101,12 @@ class QueuedSteps:
     def hold_key(self, run: RunState, step: StepKey, key: str, delay_ns: int) -> None:
         """Ask the queue to admit nothing with this key for a while."""
         if delay_ns and (queued := self.of(run, step)):
+            # This event carries the delay in its field ``ticket``.
             self._tell(run, queued, TellQueue("throttled", delay_ns, key))
 
     def leave(self, run: RunState, step: StepKey) -> None:
-        """Give up the slot or the place in line. Only an attempt that was running may have used
-        its share of the rate.
+        """Give up the step's slot, or its place among the waiting steps. The queue gets different
+        events for the two, because only an attempt that was running counts towards its rate limit.
         """
         if (queued := self.of(run, step)) and queued.status:
             self._put(run, QueuedStep(step, queued.actor))

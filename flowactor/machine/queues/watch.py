@@ -26,10 +26,11 @@ class BuiltInWatch:
         self._rows: Final = rows
         self._slots: Final = slots
         self._actors: Final = actors
+        # The name of each schedule by its actor's run id. None until ``schedules`` has read them.
         self._schedules: dict[RunId, str] | None = None
-        self._suspects: Final[dict[RunId, str]] = {}
-        self._admitted_ns: Final[dict[RunId, int]] = {}
-        self._since_ns = 0
+        self._suspects: Final[dict[RunId, str]] = {}  # the schedules that have failed or skipped
+        self._admitted_ns: Final[dict[RunId, int]] = {}  # the last admission of each queue shard
+        self._since_ns = 0  # the time of the last ``reset``
 
     def reset(self, now_ns: int) -> None:
         """Start again. Called at startup and whenever the served hash slots change."""
@@ -56,8 +57,8 @@ class BuiltInWatch:
         self._admitted_ns[shard] = now_ns
 
     def last_admission_ns(self, shard: RunId) -> int:
-        """The time at which a queue last admitted a run, or a later time if that was before
-        ``reset``.
+        """Return when a queue's shard last admitted a run. If it has admitted none since ``reset``,
+        return the time of that reset.
         """
         return self._admitted_ns.get(shard, self._since_ns)
 
@@ -85,9 +86,11 @@ class BuiltInWatch:
             slot = rows[0][0]
             start = _SCHEDULE
             while self._slots[rows[0][0]].state is SlotState.SERVED:
-                found = self._rows.page(WORKFLOWS.name, (slot,), start, 1)
-                if not found or not found[0][1].startswith(_SCHEDULE):
+                page = self._rows.page(WORKFLOWS.name, (slot,), start, 1)
+                if not page:
                     break
-                _, workflow_id, run_id = found[0]
+                _, workflow_id, run_id = page[0]
+                if not workflow_id.startswith(_SCHEDULE):
+                    break
                 yield run_id, actor_of(workflow_id)[1]
-                start = f"{workflow_id}\x00"
+                start = f"{workflow_id}\x00"  # the smallest string after this id

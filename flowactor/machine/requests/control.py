@@ -54,6 +54,7 @@ class _Control(ABC):
     level: ClassVar[int] = 1
     needs: ClassVar[Role] = Role.OPERATOR
     ends: ClassVar[bool] = False
+    # The name of the request's tracing span, as a template that is formatted with the request.
     span: ClassVar[str] = "{0.command}"
 
     workflow_id: str
@@ -192,7 +193,8 @@ class _Decision(_Control):
         run = state.open_run(self.workflow_id, self.run_id)
         if isinstance(run, Rejected):
             return run
-        if (call := self._call_of(run)) and self.reuses and not decisions.offers_reuse(run.reason):
+        call = self._call_of(run)
+        if call and self.reuses and not decisions.offers_reuse(run.reason):
             text = f"no earlier result fits {call}: use rerun, or terminate the run"
             return Rejected("InvalidInput", text)
         if call and not self.reuses and decisions.is_about_end(run.reason):
@@ -201,6 +203,9 @@ class _Decision(_Control):
         return Done(changed=self.change(run, state))
 
     def _call_of(self, run: RunState) -> str:
+        """Return the doubtful call at which the run is parked, as its reason names it. Return "" if
+        there is none, or if this request is about another call.
+        """
         call = decisions.doubtful_call(run.reason) if run.status is RunStatus.PARKED else ""
         return call if not self.call or decisions.is_named(call, self.call) else ""
 
@@ -268,6 +273,7 @@ class RetryRun(_Control):
     def change(self, run: RunState, state: MachineState) -> bool:
         """End the backoff of every step. A parked run has no node that could run them."""
         if state.live.hold_of(run.run_id):
+            # The run may be delayed, or may have given back its queue slot for the backoff.
             return rules.holds.end_delay(state.live, run) or rules.holds.skip_backoff(
                 state.live, run
             )
@@ -362,9 +368,11 @@ class DiscardMessages(_Control):
 def _with_failed_message(
     request: RedeliverMessages | DiscardMessages, state: MachineState
 ) -> RunState | Done | Rejected:
-    """The actor, or the reply if it has no such message. An idle actor then stays idle."""
-    found = state.live.find(request.workflow_id, request.run_id)
-    if found is not None and not state.actors.failed.has(found.run_id, request.number):
+    """Return the actor if it has the failed message that the request names, and otherwise the
+    reply. The check comes first, so that an idle actor is not woken for nothing.
+    """
+    actor = state.live.find(request.workflow_id, request.run_id)
+    if actor is not None and not state.actors.failed.has(actor.run_id, request.number):
         return Done(changed=False)
     return state.open_run(request.workflow_id, request.run_id)
 
@@ -413,6 +421,7 @@ RunControl = (
 )
 CONTROLS: Final[tuple[type[RunControl], ...]] = get_args(RunControl)
 
+# Fail at import if a new request was not added to ``RunControl``.
 _named = {control.__name__ for control in CONTROLS}
 _defined = {x.__name__ for base in (_Control, _Decision) for x in base.__subclasses__()}
 assert _named == _defined - {_Decision.__name__}, "RunControl lacks a class"

@@ -120,21 +120,7 @@ class ForkRun:
         """Return a refusal if no interpreter could follow the plan. Among other things, it must
         have exactly one ``RunStarted``, as its first event, and no command that ends the history.
         """
-        given = self.plan.events
-        starts = [at for at, event in enumerate(given) if isinstance(event, events.RunStarted)]
-        if (
-            starts == [0]
-            and 0 <= self.plan.position < INTEGER_MAX // 2
-            and 0 <= self.plan.until_ns <= (0 if self.plan.kept else INTEGER_MAX)
-            and all(kept.events for kept in self.plan.kept[:1])
-            and not any(isinstance(event, events.Reminder) for event in given)
-            and not any(
-                isinstance(
-                    command, rules.advance.Terminal | ContinueAsNew | BeginMessage | EndMessage
-                )
-                for command in self.plan.commands
-            )
-        ):
+        if _is_well_formed(self.plan):
             return None
         return Rejected("InvalidInput", "a fork needs the history of a run, from its start on")
 
@@ -143,8 +129,9 @@ class ForkRun:
         live = state.live
         plan = self.plan
         current = live.find(self.workflow_id, "")
-        if earlier := self.malformed() or self.start.repeated(state) or self.conflict(current):
-            return earlier
+        if reply := self.malformed() or self.start.repeated(state) or self.conflict(current):
+            return reply
+        # A claim reserves the failed run for this retry, so that a second retry is refused.
         claim = self.claim
         if claim and claim.workflow_id != self.workflow_id:
             claim = None  # the node has already sent it to that workflow id
@@ -168,6 +155,8 @@ class ForkRun:
         if live.level >= RESUMED_STEPS:
             _note_resumed(live, run, plan)
         run.position = plan.position
+        # The plan stores large values separately, and ``values`` puts them back in order. So the
+        # activations, the inbox and the checkpoints must be read in exactly that order.
         values = PlanValues(plan)
         for kept in values.kept():
             _copy_activation(live, run, kept, values)
@@ -175,17 +164,12 @@ class ForkRun:
             arrive(live, run, event, values)
             if delay_ns and isinstance(event, events.RunStarted):
                 rules.holds.delay(live, run, plan.until_ns)
+        # Copying has armed these timers with the origin's times. ``begin_fork`` restarts them.
         for timer, _ in plan.deadlines:
             live.timers.disarm(run, timer)
         _inherit_checkpoints(live, run, values)
-        again = dict(plan.again)
-        sends = (
-            _for_resending(live, run, command, again.pop(command.key), kept.now_ns)
-            for kept in plan.kept
-            for command in kept.commands
-            if isinstance(command, Send) and command.key in again
-        )
-        start = ForkStart(plan.deadlines, tuple(sends))
+        start = ForkStart(plan.deadlines, _messages_to_resend(live, run, plan))
+        # A queued fork keeps ``start`` until its queue admits it.
         if self.start.place is None:
             rules.holds.begin_fork(live, run, start)
         live.notices.append(rules.notices.RunForked(run.run_id, plan, tuple(run.timers.items())))
@@ -211,12 +195,39 @@ class ForkRun:
         return Rejected("AlreadyExists", text)
 
 
+def _is_well_formed(plan: ForkPlan) -> bool:
+    """True if the plan is the beginning of a workflow's history, which a run can continue."""
+    all_events = plan.events
+    starts = [at for at, event in enumerate(all_events) if isinstance(event, events.RunStarted)]
+    if starts != [0]:
+        return False
+    if not 0 <= plan.position < INTEGER_MAX // 2:  # the position needs room to grow
+        return False
+    # Only a fork whose code has not run yet can wait for a start delay.
+    if not 0 <= plan.until_ns <= (0 if plan.kept else INTEGER_MAX):
+        return False
+    if plan.kept and not plan.kept[0].events:  # the first activation must consume RunStarted
+        return False
+    # Reminders, ``BeginMessage`` and ``EndMessage`` belong to keyed actors.
+    if any(isinstance(event, events.Reminder) for event in all_events):
+        return False
+    return not any(
+        isinstance(command, rules.advance.Terminal | ContinueAsNew | BeginMessage | EndMessage)
+        for command in plan.commands
+    )
+
+
 def _note_rerun(live: "LiveState", run: RunState, plan: ForkPlan, *, takes_over: bool) -> None:
-    """Note which children the fork starts again: those that the origin started after the point."""
+    """Record whose work the fork repeats, and which children were started before the fork point.
+
+    ``messages.starts`` needs this when the fork finds a child's id taken. ``takes_over`` means that
+    the fork has the same workflow id as its origin.
+    """
     lineage = live.lineage
     origin = plan.origin
     first = plan.events[0]
     assert isinstance(first, events.RunStarted), "a plan without it is malformed"
+    # For a fork of a fork, this is the run that first did the work.
     original = origin.run_id if first.origin is None else first.origin.seed
     if takes_over:  # the origin is in this group
         original = lineage.original_of(origin.run_id) or original
@@ -236,8 +247,9 @@ def _note_resumed(live: "LiveState", run: RunState, plan: ForkPlan) -> None:
     keeps its idempotency key.
     """
     for event in plan.inbox:
-        for step, first_run in event.resumed if isinstance(event, events.Forked) else ():
-            live.lineage.resume_step(run.run_id, step, first_run)
+        if isinstance(event, events.Forked):
+            for step, first_run in event.resumed:
+                live.lineage.resume_step(run.run_id, step, first_run)
 
 
 def _inherit_answers(live: "LiveState", run: RunState, plan: ForkPlan) -> None:
@@ -256,11 +268,11 @@ def _inherit_checkpoints(live: "LiveState", run: RunState, values: PlanValues) -
     """Copy the checkpoints, and link each one to the previous row of its step in the new
     history.
     """
-    rows: dict[StepKey, int] = {}
+    last_rows: dict[StepKey, int] = {}
     for checkpoint in values.checkpoints():
-        row = evolve(checkpoint, attempt=0, previous=rows.get(checkpoint.step, 0))
+        row = evolve(checkpoint, attempt=0, previous=last_rows.get(checkpoint.step, 0))
         live.record_checkpoint(run, row, values.row(row, run.history_length + 1))
-        rows[checkpoint.step] = run.history_length
+        last_rows[checkpoint.step] = run.history_length
 
 
 def _copy_activation(
@@ -275,7 +287,8 @@ def _copy_activation(
         live.inbox.take(run, run.inbox_last)
         consumed.append(InboxRef(run.inbox_last))
     place = (run.run_id, run.epoch, run.position)
-    commands = tuple(  # whatever the fork does again is a call of its own
+    # Drop each step's link to the origin's call: if the fork executes it, that is a new call.
+    commands = tuple(
         evolve(each, identity=b"", earlier=None) if isinstance(each, ScheduleStep) else each
         for each in kept.commands
     )
@@ -293,7 +306,9 @@ def _copy_activation(
 
 
 def arrive(live: "LiveState", run: RunState, event: events.RunEvent, values: PlanValues) -> None:
-    """Add an event to the inbox, and change the run as the rule that made the event did."""
+    """Add a copied event to the inbox and the history, with the side effects that it had in the
+    origin. For example, a step's outcome removes the pending step.
+    """
     match event:
         case events.StepCompleted() | events.StepEnded():
             live.steps.drop(run, event.step)
@@ -309,6 +324,18 @@ def arrive(live: "LiveState", run: RunState, event: events.RunEvent, values: Pla
             pass
     row = Arrived(live.inbox.add(run, event, 0), event)
     live.record(run, row, kept=values.row(row, run.history_length + 1))
+
+
+def _messages_to_resend(live: "LiveState", run: RunState, plan: ForkPlan) -> tuple[Send, ...]:
+    """Return the copied messages that ``plan.again`` names, once each and in their old order."""
+    update_ids = dict(plan.again)
+    sends = []
+    for kept in plan.kept:
+        for command in kept.commands:
+            if isinstance(command, Send) and command.key in update_ids:
+                update_id = update_ids.pop(command.key)
+                sends.append(_for_resending(live, run, command, update_id, kept.now_ns))
+    return tuple(sends)
 
 
 def _for_resending(

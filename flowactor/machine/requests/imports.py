@@ -65,6 +65,7 @@ class ImportRun:
 
     @property
     def _source(self) -> bytes:
+        """Identifies the export, so that pieces of two exports of one run are never mixed."""
         return encode_plain((self.workflow_id, self.workflow_type, self.version, self.digest))
 
     def apply(self, state: MachineState) -> Reply:
@@ -73,6 +74,7 @@ class ImportRun:
         run_id = self.run_id
         if reply := self._instead(state) or self._busy(state):
             return reply
+        # Rows of a deleted run with the same id must be gone before the import begins.
         if run_id in state.deletion.unfinished:
             state.deletion.discard(run_id)  # the client asks again until all are gone
         elif self.rows and self.after == imports.rows_of(run_id):
@@ -86,8 +88,8 @@ class ImportRun:
         """The reply if the run id or workflow id is taken. An existing run is never changed."""
         name = self.workflow_id
         if run := state.live.find("", self.run_id):
-            own = (name, self.workflow_type, self.started_ns, self.position)
-            is_same = (run.workflow_id, run.workflow_type, run.started_ns, run.position) == own
+            ours = (name, self.workflow_type, self.started_ns, self.position)
+            is_same = (run.workflow_id, run.workflow_type, run.started_ns, run.position) == ours
             if is_same and not run.status.is_open:
                 return Started(name, run.run_id, run.version, created=False)
             return Rejected(
@@ -96,6 +98,8 @@ class ImportRun:
             )
         if state.actors.is_actor_id(name):
             return Rejected("InvalidInput", f"{name!r} is the id of a keyed actor in this cluster")
+        # A run that had been replaced does not become the current run of its workflow id, so it can
+        # be imported even if that id is taken.
         if not self.details.replaced_by and state.live.find(name, ""):
             return Rejected(
                 "AlreadyExists",
@@ -116,6 +120,7 @@ class ImportRun:
         return Rejected("Refused", f"{why}, or wait {IMPORT_PATIENCE_SECONDS} s")
 
     def _run(self, closed: Closed) -> RunState:
+        """Build the state of the imported run. Call this only for the last piece."""
         return RunState(
             workflow_id=self.workflow_id,
             run_id=self.run_id,

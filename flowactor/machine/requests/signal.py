@@ -54,7 +54,9 @@ class SignalRun:
         """The lowest feature level that a node needs in order to handle this request."""
         if self.fingerprint:
             return FINGERPRINTS
-        return REPEATABLE_SIGNALS if self.id else 1 if self.start is None else UPDATES
+        if self.id:
+            return REPEATABLE_SIGNALS
+        return 1 if self.start is None else UPDATES
 
     @property
     def feature(self) -> str:
@@ -70,8 +72,8 @@ class SignalRun:
                     f"the id {self.id!r} belongs to signal {earlier.name}, not to {self.name}:"
                     " give each signal its own id",
                 )
-            is_other = contradict(earlier.fingerprint, self.fingerprint)
-            return KEY_REUSED if is_other else Done(changed=False)
+            has_other_content = contradict(earlier.fingerprint, self.fingerprint)
+            return KEY_REUSED if has_other_content else Done(changed=False)
         if self.start is not None and (rejected := self.start.apply_if_new(state)):
             return rejected
         run = state.receiver(self.workflow_id, self.run_id)
@@ -81,19 +83,31 @@ class SignalRun:
             return Rejected(
                 "Overloaded", f"{INBOX_ITEMS_MAX} items wait in the inbox of {run.workflow_id!r}"
             )
+        # A run cannot end while a signal waits. If that has stopped it too often, senders must back
+        # off, or a steady stream of signals would keep it open forever.
         if run.refused_ends >= ENDS_REFUSED_MAX:
             return Ending(run.run_id)
         live = state.live
-        uses = live.signal_ids.next_use(run, self.id, live.level) if self.id else 0
-        live.enqueue(run, self._event(live, run, reuse_cause(self.id, uses) if self.id else cause))
+        uses = 0
+        if self.id:
+            # An expired id may be used again. Counting its uses tells these signals apart.
+            uses = live.signal_ids.next_use(run, self.id, live.level)
+            cause = reuse_cause(self.id, uses)
+        live.enqueue(run, self._event(live, run, cause))
         if self.id:
             live.signal_ids.add(run, self.id, self.name, live.clock_ns, self.fingerprint, uses)
         return Done()
 
     def _event(self, live: "LiveState", run: RunState, cause: bytes) -> SignalReceived:
+        """Build the event for the inbox.
+
+        The idempotency keys of the handler's steps derive from the signal's id and its ``cause``
+        (see ``call_identities``). A signal that has neither is given a unique cause.
+        """
         if live.level < STABLE_KEYS:
             return SignalReceived(self.name, self.arguments, self.trace)
-        cause = cause if self.id else cause or new_cause(run, live.clock_ns)
+        if not self.id and not cause:
+            cause = new_cause(run, live.clock_ns)
         return SignalReceived(self.name, self.arguments, self.trace, cause, self.id)
 
     def _repeated(self, live: "LiveState") -> AcceptedSignal | None:

@@ -86,8 +86,8 @@ class StartRun:
     origin: NodeId
     timeout_ns: int = 0
     trace: str = since(4, default="")
-    filing: Filing | None = since(4, default=None)  # a field
-    policy: StartPolicy | None = since(REPAIR, default=None)  # a field
+    filing: Filing | None = since(4, default=None)  # search attributes and retention
+    policy: StartPolicy | None = since(REPAIR, default=None)  # delay, queue, and reuse of the id
     digest: InputDigest = since(DIGESTS_IN_ADVANCE, default=b"")
     fingerprint: NotPayload = since(FINGERPRINTS, default=b"")
     key: str = since(FINGERPRINTS, default="")
@@ -135,6 +135,7 @@ class StartRun:
         turn: QueueTurn | None,
         alert: Alert | None,
     ) -> Reply:
+        """Do the work of ``apply``, for a start that does not repeat an idempotency key."""
         live = state.live
         policy = self.policy or _DEFAULT
         existing = None if self._is_malformed else live.find(self.workflow_id, "")
@@ -142,10 +143,13 @@ class StartRun:
             existing = live.find(self.workflow_id, "")  # it may have timed out
         if existing is not None and (reply := self._reply_if_taken(state, existing)):
             return reply
-        run = self.open(state, existing, stays=bool(cause and self.origin))
+        # Only children have a cause, and they have an origin only if they have no siblings.
+        is_only_child = bool(cause and self.origin)
+        run = self.open(state, existing, stays=is_only_child)
         if isinstance(run, Rejected):
             return run
-        identity = cause and digest_of(cause, self.workflow_id, run.input_digest)
+        # A child's idempotency keys derive from this identity. Other runs use their run id.
+        identity = digest_of(cause, self.workflow_id, run.input_digest) if cause else b""
         started = RunStarted(self.arguments, live.level, scheduled=scheduled, identity=identity)
         live.enqueue(run, started if alert is None else evolve(started, alert=alert))
         if self.fingerprint:
@@ -227,6 +231,8 @@ class StartRun:
             )
         if self.place and (refusal := state.declarations.refusal(self.place)):
             return refusal
+        # A replaced run that is still open must be loaded, so that it can be terminated. After
+        # this, it is a ``RunState`` if it is open, and a ``RunSummary`` if it is closed.
         if replaced is not None and state.dormancy.wake(replaced.run_id):
             replaced = state.live.find("", replaced.run_id)
         if isinstance(replaced, RunState):
@@ -270,6 +276,7 @@ class StartRun:
         return version
 
     def _open(self, state: MachineState, version: int, digest: bytes, *, stays: bool) -> RunState:
+        """Create the run of a valid start, choose its owner, and add it to the search index."""
         live = state.live
         ownership = state.ownership
         name = self.workflow_type
@@ -298,6 +305,7 @@ class StartRun:
             run.reason = ownership.no_node_reason(name, version)
         live.open_run(run)
         if begins_now:
+            # Count it at once, so that further starts in this log entry see the owner as busier.
             live.load.add(run)
         place = self.place
         queue: str | None = None  # older levels do not index the queue separately
@@ -322,6 +330,7 @@ def _has_same_input(existing: RunState | RunSummary, start: StartRun, live: "Liv
 def _same_or_conflict(
     existing: RunState | RunSummary, operation: StartRun, live: "LiveState"
 ) -> Reply:
+    """Reply with the existing run if it has the same type and input, and refuse otherwise."""
     is_same_type = existing.workflow_type == operation.workflow_type
     if is_same_type and _has_same_input(existing, operation, live):
         return Started(existing.workflow_id, existing.run_id, existing.version, created=False)
@@ -336,4 +345,5 @@ def _same_or_conflict(
 
 def _with_queue(filing: Filing | None, place: QueuePlace | None) -> Filing | None:
     """A queued run has the attribute ``queue``, unless its start gives it another value."""
+    # The prefix "s" marks an attribute's value as a string.
     return filing if place is None else with_attributes(filing, (("queue", f"s{place.queue}"),))

@@ -61,11 +61,12 @@ class UpdateRun:
         ``UpdateReceived``.
         """
         live = state.live
-        found = live.find(self.workflow_id, self.run_id)
-        if found is not None and state.actors.has_expired(found, self.id, live.clock_ns):
-            state.actors.forget_answer(found.run_id, self.id)
-        if found is not None and (known := live.updates.find(found.run_id, self.id)):
-            return same_update(found.run_id, self.id, self.name, self.fingerprint, known)
+        existing = live.find(self.workflow_id, self.run_id)
+        # A keyed actor remembers answers only for a limited time. After that, the id is new again.
+        if existing is not None and state.actors.has_expired(existing, self.id, live.clock_ns):
+            state.actors.forget_answer(existing.run_id, self.id)
+        if existing is not None and (known := live.updates.find(existing.run_id, self.id)):
+            return same_update(existing.run_id, self.id, self.name, self.fingerprint, known)
         if self.start is not None and (rejected := self.start.apply_if_new(state)):
             return rejected
         run = state.receiver(self.workflow_id, self.run_id, self.id)
@@ -81,6 +82,8 @@ class UpdateRun:
         accepted = PendingUpdate(self.name, live.clock_ns, (), self.fingerprint)
         live.updates.accept(run.run_id, self.id, accepted)
         if self.refusal is None:
+            # The cause goes into the idempotency keys of the handler's steps. Counting the uses of
+            # the id gives new keys to an update that reuses an expired id.
             if not cause:
                 uses = live.signal_ids.add_update(run, self.id, live.clock_ns, live.level)
                 cause = reuse_cause(self.id, uses)

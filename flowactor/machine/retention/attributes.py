@@ -100,10 +100,12 @@ def _encode(name: str, value: object) -> str:
         case int() if abs(value) < 10**ATTRIBUTE_BYTES_MAX:
             return f"i{int(value)}"
         case float() if math.isfinite(value):
+            # Searches compare strings, so -0.0 becomes 0.0, and 2.0 is written like the integer 2.
             return f"f{float(value) + 0.0!r}".removesuffix(".0")
         case datetime() if value.utcoffset() is not None:
             return "t" + value.astimezone(UTC).isoformat().replace("+00:00", "Z")
         case str():
+            # A string with lone surrogates does not survive this round trip, and is refused.
             data = value.encode(errors="replace")
             if len(data) <= ATTRIBUTE_BYTES_MAX and data.decode() == value:
                 return "s" + data.decode()
@@ -147,7 +149,8 @@ def with_attributes(filing: Filing | None, defaults: Attributes) -> Filing | Non
     if not defaults:
         return filing
     filing = filing or Filing()
-    return evolve(filing, attributes=tuple(sorted(dict((*defaults, *filing.attributes)).items())))
+    merged = dict((*defaults, *filing.attributes))
+    return evolve(filing, attributes=tuple(sorted(merged.items())))
 
 
 def task_name(workflow_type: str, filing: Filing | None) -> str:

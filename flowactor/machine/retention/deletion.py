@@ -100,6 +100,7 @@ class Deletion:
         due_ns = clock_ns if self.unfinished else self._retention.expiries.next_ns
         if due_ns is None:
             return None
+        # Round up to the next sweep period if there is a backlog, and else to the next second.
         period_ns = SWEEP_NS if due_ns <= clock_ns else NANOSECONDS
         return (max(due_ns, clock_ns) // period_ns + 1) * period_ns
 
@@ -111,22 +112,24 @@ class Deletion:
         """
         retention = self._retention
         clock_ns = self._live.clock_ns
-        runs = retention.added
-        rows = SWEEP_ROWS * retention.added
+        runs_left = retention.added
+        rows_left = SWEEP_ROWS * retention.added
         retention.added = 0
         if clock_ns // SWEEP_NS > before_ns // SWEEP_NS:
-            runs = runs + SWEEP_RUNS
-            rows = rows + SWEEP_ROWS
-        while runs and rows > 0 and self.unfinished:
-            runs = runs - 1
-            rows = rows - self._clear(min(self.unfinished))
+            runs_left += SWEEP_RUNS
+            rows_left += SWEEP_ROWS
+        # Finish the deletions that have begun, before beginning new ones.
+        while runs_left and rows_left > 0 and self.unfinished:
+            runs_left -= 1
+            rows_left -= self._clear(min(self.unfinished))
         is_prepared = False
-        while runs and rows > 0 and (expired := retention.expiries.pop(clock_ns)):
+        while runs_left and rows_left > 0 and (expired := retention.expiries.pop(clock_ns)):
             if not is_prepared:
                 self._prepare()
                 is_prepared = True
-            runs = runs - 1
-            rows = rows - self._delete(expired[0], expired=True)
+            run_id, _ = expired
+            runs_left -= 1
+            rows_left -= self._delete(run_id, expired=True)
 
     def delete(self, run_id: RunId) -> None:
         """Delete a closed run in a served hash slot."""
@@ -139,15 +142,18 @@ class Deletion:
         values = rows.get(RUNS.name, (run_id,))
         assert values is not None, f"run {run_id} has no row"
         run = summary_from_values(run_id, values)
-        slot = slot_of(workflow_id := run.workflow_id)
+        workflow_id = run.workflow_id
+        slot = slot_of(workflow_id)
         self._retention.remove(slot, run_id, self._live.level)
         deleted: list[tuple[str, tuple[Any, ...]]] = [(table, (run_id,)) for table in self._single]
+        # Free the workflow id, unless a newer run has taken it.
         if rows.get(WORKFLOWS.name, (slot, workflow_id)) == (run_id,):
             deleted.append((WORKFLOWS.name, (slot, workflow_id)))
         # Most runs have no row in most tables, and each statement holds up the group.
         tables = rows.candidates(
             {**dict.fromkeys(self._many, (run_id,)), **dict.fromkeys(self._by_slot, (slot, run_id))}
         )
+        # If the run is a fork, the run that it was forked from should remember how it ended.
         if ORIGINS.name in tables and self._live.level >= REMEMBERED_FORKS:
             self._live.lineage.note_deleted(NotedFork(workflow_id, run_id, run.status))
             self._prepare()  # this entry may delete its origin next
@@ -166,7 +172,11 @@ class Deletion:
         self._clear(run_id, length)
 
     def _clear(self, run_id: RunId, length: int = 0, tables: Container[str] | None = None) -> int:
-        """Delete one batch of a run's rows. The first call passes the ``length`` of its history."""
+        """Delete one batch of a run's rows, and return the size of that batch.
+
+        The first call passes the ``length`` of the history. Later calls pass 0, and the length is
+        read from ``REMAINS``. ``tables`` limits the search to these tables, and None means all.
+        """
         if not length:
             (length,) = self._rows.get(REMAINS.name, (run_id,)) or (0,)
         batch = list(islice(self._remaining_rows(run_id, length, tables), SWEEP_ROWS))
@@ -186,12 +196,15 @@ class Deletion:
         first = 2
         if run_id not in self.unfinished:
             yield HISTORY.name, (run_id, 1)
+        # Earlier batches, or a truncation of the history, may have left a gap after row 1. Skip to
+        # the first row that still exists.
         if run_id in self.unfinished or length > SWEEP_ROWS:
-            kept = self._rows.page(HISTORY.name, (run_id,), first, 1)
-            first = kept[0][1] if kept else length + 1
+            next_rows = self._rows.page(HISTORY.name, (run_id,), first, 1)
+            first = next_rows[0][1] if next_rows else length + 1
         for number in range(first, length + 1):
             yield HISTORY.name, (run_id, number)
         for table, key in self._many.items():
             if tables is None or table in tables:
-                for row in self._rows.page(table, (run_id,), LOWEST[key[1][1]], SWEEP_ROWS):
+                _, column_type = key[1]
+                for row in self._rows.page(table, (run_id,), LOWEST[column_type], SWEEP_ROWS):
                     yield table, row[: len(key)]

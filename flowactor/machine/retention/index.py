@@ -124,15 +124,16 @@ class RetentionIndex:
 
     def _default(self, run: RunState, nodes: Iterable[RegisteredNode]) -> Keep | None:
         """The longest retention that the nodes with the run's code have declared."""
-        holders = [node for node in nodes if node.has(run.workflow_type, run.version)]
-        holders = [node for node in holders if node.alive] or holders
-        keeps = [self.declared[node.node] for node in holders if node.node in self.declared]
+        with_code = [node for node in nodes if node.has(run.workflow_type, run.version)]
+        # Lost nodes count only if no live node has the code.
+        with_code = [node for node in with_code if node.alive] or with_code
+        keeps = [self.declared[node.node] for node in with_code if node.node in self.declared]
         if not keeps:
             return None
         completed = [keep.completed_ns for keep in keeps]
         failed = [keep.failed_ns for keep in keeps]
         # 0 means forever, so it wins over any other period.
-        return Keep(min(completed) and max(completed), min(failed) and max(failed))
+        return Keep(max(completed) if min(completed) else 0, max(failed) if min(failed) else 0)
 
     def set_attributes(self, run: RunState, changes: Attributes) -> None:
         filing = self.filing_of(run.run_id) or Filing()
@@ -150,6 +151,7 @@ class RetentionIndex:
             self._add_queue_row(run, self.filing_of(run.run_id) or Filing(), queue)
 
     def _add_queue_row(self, run: RunState, filing: Filing, queue: str | None) -> None:
+        """Index the run's real queue, unless its attribute ``queue`` already names it."""
         if queue is not None and text_of(dict(filing.attributes).get("queue", "")) != queue:
             self._index(run, ((QUEUE_ROW, f"s{queue}"),))
 
@@ -158,10 +160,12 @@ class RetentionIndex:
         filing = self.filing_of(run.run_id)
         if filing is None:
             return
+        # The index rows contain the run's status, so they must be written again.
         self._index(run, filing.attributes)
         self._add_queue_row(run, filing, queue)
         keep = filing.keep or Keep()
-        if span_ns := keep.completed_ns if run.status is RunStatus.COMPLETED else keep.failed_ns:
+        span_ns = keep.completed_ns if run.status is RunStatus.COMPLETED else keep.failed_ns
+        if span_ns:  # 0 means forever
             expires_ns = min(max(clock_ns, run.closed_ns) + span_ns, REQUEST_NUMBER_MAX)
             self.expire(run, filing, expires_ns)
 
@@ -183,7 +187,8 @@ class RetentionIndex:
                 self.expiries.discard(slot, filing.expires_ns, run_id, b"")
 
     def _index(self, run: RunState, changes: Attributes) -> None:
-        place = (run.workflow_type, phase_of(run.status), run.started_ns)
+        """Write the index rows of these attributes. An empty value deletes the attribute's row."""
+        run_columns = (run.workflow_type, phase_of(run.status), run.started_ns)
         for name, value in changes:
-            row = (text_of(value), *place) if value else None
+            row = (text_of(value), *run_columns) if value else None
             self._rows.put(ATTRIBUTES.name, (run.run_id, name), row)

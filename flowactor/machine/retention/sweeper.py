@@ -63,17 +63,21 @@ class Sweeper:
             self._continue_backlogs()
         if not (history.old or cleared.by_run):
             return
-        left = (added + live.journal.ordinals) * live.batch_rows // SWEEP_ROWS
+        # ``ordinals`` is at least the number of history rows that this entry has added. The factor
+        # is 1, except in simulations with small batches.
+        budget = (added + live.journal.ordinals) * live.batch_rows // SWEEP_ROWS
         if is_new_period:
-            left += live.batch_rows
-        while left and (run_id := self._first(cleared.by_run)):
-            left -= cleared.sweep(run_id, left)
+            budget += live.batch_rows
+        while budget and (run_id := self._first(cleared.by_run)):
+            budget -= cleared.sweep(run_id, budget)
             if run_id not in cleared.by_run:
+                # The clearing has kept the actor active. Restart its idle timer.
                 self._actors.resumed(live.open[run_id])
-        while left and (run_id := self._first(history.old)):
-            left -= history.sweep(run_id, left)
+        while budget and (run_id := self._first(history.old)):
+            budget -= history.sweep(run_id, budget)
 
     def _continue_backlogs(self) -> None:
+        """Redeliver or discard the next batch of one actor's failed messages."""
         if run_id := self._first_backlog():
             run = self._live.open[run_id]
             self._failed.sweep(run, self._live.batch_rows)
@@ -84,4 +88,7 @@ class Sweeper:
         return min(filter(self._failed.can_continue, self._failed.backlogs), default=None)
 
     def _first(self, runs: Iterable[RunId]) -> RunId | None:
+        """Return the lowest of these run ids whose run is loaded, so that all replicas choose
+        alike.
+        """
         return min((run_id for run_id in runs if run_id in self._live.open), default=None)

@@ -10,6 +10,9 @@ rows:
 
 A row may refer to a large value in an earlier row instead of repeating it
 (``values.shared_values``). The functions with "whole" in their names put such values back.
+
+A row's key is (run id, row number), and its last column is the encoded record. ``scan`` and
+``page`` return the key followed by the other columns, while ``get`` leaves the key out.
 """
 
 from collections.abc import Iterator, Mapping
@@ -38,21 +41,23 @@ HISTORY_STARTS: Final = declare_table(
 
 def history_start(rows: RowReader, run_id: RunId) -> int:
     """The first visible row after row 1. The rows in between are obsolete."""
-    first: int = (rows.get(HISTORY_STARTS.name, (run_id, "")) or (2,))[0]
+    values = rows.get(HISTORY_STARTS.name, (run_id, ""))
+    first: int = values[0] if values else 2
     return first
 
 
 def kept_rows(rows: RowReader, run_id: RunId) -> list[tuple[Any, ...]]:
     """All rows of a history, except the obsolete ones, with their shared values in place."""
     obsolete = range(2, history_start(rows, run_id))
-    found = rows.scan(HISTORY.name, (run_id,))
-    return [whole_row(rows, row) for row in found if row[1] not in obsolete]
+    all_rows = rows.scan(HISTORY.name, (run_id,))
+    return [whole_row(rows, row) for row in all_rows if row[1] not in obsolete]
 
 
 def whole_row(rows: RowReader, row: tuple[Any, ...]) -> tuple[Any, ...]:
     """A history row with its shared values in place. Its data is None if they were deleted."""
-    data = restored(row[-1], partial(_stored, rows, row[0]))
-    return row if data is row[-1] else (*row[:-1], data)
+    run_id, stored_data = row[0], row[-1]
+    data = restored(stored_data, partial(_stored, rows, run_id))
+    return row if data is stored_data else (*row[:-1], data)
 
 
 def _stored(rows: RowReader, run_id: RunId, number: int) -> bytes | None:
@@ -114,7 +119,7 @@ class HistoryRows:
         return self._overlay
 
     def first(self, run_id: RunId) -> int:
-        """The number of the row that follows row 1."""
+        """Return the number of the first stored row after row 1, even if that row is obsolete."""
         number: int = self._rows().page(HISTORY.name, (run_id,), 2, 1)[0][1]
         return number
 
@@ -176,6 +181,7 @@ class HistoryRows:
         stop = run.history_length + 1
         self._old.put(run.run_id, "", OldHistory(self.first(run.run_id), stop))
         self.sweep(run.run_id, count)
+        # If the first batch has deleted all obsolete rows, there is nothing to hide.
         if run.run_id in self.old:
             self._overlay.add((RowWrite(HISTORY_STARTS.name, (run.run_id, ""), (stop,)),))
 

@@ -20,6 +20,7 @@ class RowOverlay:
     def __init__(self, rows: RowReader) -> None:
         self._rows = rows
         self._key_width = {table.name: len(table.key) for table in all_tables()}
+        # The added writes, by table name and then by key.
         self._waiting: dict[str, UnflushedRows[RowWrite]] = {}
 
     def __bool__(self) -> bool:
@@ -43,34 +44,36 @@ class RowOverlay:
         return [write for rows in waiting.values() for write in rows.values()]
 
     def get(self, table: str, key: Sequence[Any]) -> tuple[Any, ...] | None:
-        """See ``ports.RowReader``."""
+        """Return the value columns of the row with this key, or None if there is no such row."""
         rows = self._waiting.get(table)
         write = rows.get(tuple(key)) if rows else None
         return self._rows.get(table, key) if write is None else write.values
 
     def scan(self, table: str, prefix: Sequence[Any] = ()) -> list[tuple[Any, ...]]:
-        """See ``ports.RowReader``."""
+        """Return the whole rows whose keys begin with ``prefix``, in key order."""
         rows = self._rows.scan(table, prefix)
         if table not in self._waiting:
             return rows
         newer = self._waiting[table].under(prefix)
         if not newer:
             return rows
-        cut = self._key_width[table]
+        key_width = self._key_width[table]
         merged: dict[tuple[Any, ...], tuple[Any, ...] | None] = {
-            row[:cut]: row[cut:] for row in rows
+            row[:key_width]: row[key_width:] for row in rows
         }
         merged.update((key, write.values) for key, write in newer)
         return [(*key, *values) for key, values in sorted(merged.items()) if values is not None]
 
     def candidates(self, prefixes: Mapping[str, tuple[Any, ...]]) -> set[str]:
-        """See ``ports.RowReader``."""
+        """Return the tables that may have rows under their given key prefix. Some may have none."""
         return self._rows.candidates(prefixes) | (prefixes.keys() & self._waiting)
 
     def page(
         self, table: str, prefix: Sequence[Any], start: Any, limit: int
     ) -> list[tuple[Any, ...]]:
-        """See ``ports.RowReader``."""
+        """Like ``scan``, but return at most ``limit`` rows, whose next key column is at least
+        ``start``.
+        """
         rows = self._waiting.get(table)
         newer = [(key, write.values) for key, write in rows.under(prefix)] if rows else []
         older = partial(self._rows.page, table, prefix, start)

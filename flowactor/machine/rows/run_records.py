@@ -63,12 +63,17 @@ def resident_tables() -> list[str]:
 
 
 class StoredRecords(Generic[_Record]):
-    """A group's records in a ``StoredTable``. The digest covers them through the journal."""
+    """A group's records in a ``StoredTable``.
+
+    The digest by which replicas are compared does not read these rows. Instead, ``put`` adds each
+    record to the journal's running hash.
+    """
 
     def __init__(self, name: str, rows: RowReader, journal: HistoryJournal) -> None:
         self._name: Final = name
         self._rows: Final = rows
         self._journal: Final = journal
+        # The encoded records that have changed since ``take_writes``. None stands for a deletion.
         self._changed: Final[dict[tuple[RunId, str], tuple[bytes] | None]] = {}
 
     def get(self, run_id: RunId, key: str = "") -> _Record | None:
@@ -135,16 +140,16 @@ class ResidentRecords(Generic[_Record]):
         return self.of(run_id).get(key)
 
     def put(self, run_id: RunId, key: str, record: _Record) -> None:
-        held = self.by_run.setdefault(run_id, {})
-        self._had_row.setdefault((run_id, key), key in held)
-        held[key] = record
+        by_key = self.by_run.setdefault(run_id, {})
+        self._had_row.setdefault((run_id, key), key in by_key)
+        by_key[key] = record
 
     def delete(self, run_id: RunId, key: str = "") -> None:
         """Delete a record, if it exists."""
-        held = self.by_run.get(run_id)
-        if held is not None and held.pop(key, None) is not None:
+        by_key = self.by_run.get(run_id)
+        if by_key is not None and by_key.pop(key, None) is not None:
             self._had_row.setdefault((run_id, key), True)
-            if not held:
+            if not by_key:
                 del self.by_run[run_id]
 
     def clear(self, run_id: RunId) -> None:

@@ -63,7 +63,8 @@ class FailingSteps:
         self._records: Final = records.table(FAILING)
         self._recovering: Final = records.table(RECOVERING)
         self._filings: Final = records.table(FILING_RECORDS)
-        self._tasks: Final[dict[tuple[RunId, StepKey], str]] = {}  # of the steps in the index
+        # The Django task under which a step was indexed, so that ``leave`` finds the same entry.
+        self._tasks: Final[dict[tuple[RunId, StepKey], str]] = {}
         self._due: Final = due
         self.by_error: Final[dict[tuple[str, str, str], dict[tuple[RunId, StepKey], int]]] = {}
         self.alert_after_ns: Callable[[RunState], int] = lambda _: 0
@@ -133,9 +134,8 @@ class FailingSteps:
         if not failing.is_reported:
             after_ns = self.alert_after_ns(run)
             alert_ns = max(failing.since_ns + after_ns, now_ns)
-            failing = Failing(
-                failing.since_ns, alert_ns if after_ns and alert_ns <= retry_ns else 0
-            )
+            alerts_before_retry = after_ns and alert_ns <= retry_ns
+            failing = Failing(failing.since_ns, alert_ns if alerts_before_retry else 0)
             self._records.put(run.run_id, _name(step), failing)
 
     def settle(self, run: RunState, step: PendingStep, *, is_reported: bool) -> None:

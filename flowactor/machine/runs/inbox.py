@@ -76,7 +76,8 @@ class Inboxes:
         if type(getattr(event, "arguments", None)) is StoredArguments:
             row = self._rows.get(INBOX.name, (run.run_id, number))
             assert row is not None, f"event {number} of run {run.run_id} has no row"
-            event = records.decode(row[1])
+            _, encoded = row
+            event = records.decode(encoded)
         return event
 
     def take(self, run: RunState, number: int) -> RunEvent:
@@ -102,7 +103,8 @@ class Inboxes:
             run_id = page[-1][0]
             while page:
                 yield from page
-                page = self._rows.page(INBOX.name, (run_id,), page[-1][1] + 1, _PAGE_ROWS)
+                _, last_number, _, _ = page[-1]
+                page = self._rows.page(INBOX.name, (run_id,), last_number + 1, _PAGE_ROWS)
             start = f"{run_id}\0"  # the smallest string after this id
 
     def stored_rows_of(self, run_id: RunId) -> Iterator[tuple[Any, ...]]:
@@ -110,7 +112,8 @@ class Inboxes:
         page = self._rows.page(INBOX.name, (run_id,), 0, _PAGE_ROWS)
         while len(page) == _PAGE_ROWS:
             yield from page
-            page = self._rows.page(INBOX.name, (run_id,), page[-1][1] + 1, _PAGE_ROWS)
+            _, last_number, _, _ = page[-1]
+            page = self._rows.page(INBOX.name, (run_id,), last_number + 1, _PAGE_ROWS)
         yield from page
 
     def load(self, run: RunState, row: tuple[Any, ...]) -> None:
@@ -119,12 +122,15 @@ class Inboxes:
 
     def take_writes(self, run_of: RunLookup) -> Iterator[RowWrite]:
         for key, had_row in self._had_row.items():
-            inbox = run_of(key[0]).inbox
-            event = inbox.get(key[1])
-            if event is not None or had_row:
-                yield RowWrite(INBOX.name, key, None if event is None else _values(event))
+            run_id, number = key
+            inbox = run_of(run_id).inbox
+            event = inbox.get(number)
             if event is not None:
-                inbox[key[1]] = _without_large_arguments(event)
+                yield RowWrite(INBOX.name, key, _values(event))
+                # Now that the event has a row, its large arguments can leave memory.
+                inbox[number] = _without_large_arguments(event)
+            elif had_row:
+                yield RowWrite(INBOX.name, key, None)
         self._had_row.clear()
 
     def digestible(self, run: RunState) -> list[object]:

@@ -103,7 +103,11 @@ class PendingSteps:
         run.steps[key] = step
 
     def change(self, run: RunState, step: PendingStep, state: StepState, due_ns: int) -> None:
-        """Add or change a step, and queue the time at which it is due."""
+        """Add or change a step, and queue the time at which it is due.
+
+        A ``due_ns`` of 0 means never. Every due time of a step is queued as ``DueKind.RETRY``, even
+        if it is a timeout (see ``PendingStep``).
+        """
         key = step.command.step
         self._due.discard((step.due_ns, run.run_id, DueKind.RETRY, key))
         step.state, step.due_ns = state, min(due_ns, INTEGER_MAX)
@@ -131,7 +135,11 @@ class PendingSteps:
         self.became_due.setdefault(run.run_id, [])
 
     def release(self, run: RunState) -> None:
-        """Record that the owner has begun none of the attempts that are due (``handover``)."""
+        """Record that the owner has begun none of the attempts that are due.
+
+        An owner promises this before a planned handover (``machine.handover``). The next owner can
+        then execute these same attempts, instead of treating them as interrupted.
+        """
         for key, step in sorted(run.steps.items()):
             if step.state is StepState.RUNNING:
                 self._released.put(run.run_id, name_in_queue(key), ReleasedAttempt(step.attempt))
@@ -152,6 +160,7 @@ class PendingSteps:
     def may_be_executing(self, run: RunState) -> bool:
         """True if a change of the run's owner could cut off an attempt."""
         hold = self._holds.of(run.run_id)
+        # An owner that got the run while it was held has not begun any of its steps.
         if not run.owner or (hold and hold.has_new_owner):
             return False
         return any(

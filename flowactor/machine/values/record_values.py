@@ -108,7 +108,9 @@ _BY_MARK: Final[dict[Mark, _Walk | None]] = {
 
 
 class _Walks(dict[type, _Walk | None]):
-    """The function for each class; None if its instances hold no values."""
+    """A cache of the walk for each class, which builds missing walks on first use. Only record
+    classes (``BY_CLASS``) and the types listed in ``_WALKS`` can have one.
+    """
 
     def __missing__(self, cls: type) -> _Walk | None:
         walk = None
@@ -121,13 +123,18 @@ class _Walks(dict[type, _Walk | None]):
 
 
 def _of_hint(hint: Any) -> _Walk | None:
+    """Build the walk for a type annotation, or return None if the type holds no values.
+
+    For ``tuple[tuple[str, Payload], ...]``, for example, ``_of_items`` loops over the pairs,
+    ``_of_parts`` picks the second element of each, and the mark of ``Payload`` converts it.
+    """
     origin = typing.get_origin(hint)
     arguments = typing.get_args(hint)
     if origin is Annotated:
         return _BY_MARK[arguments[1]]
     if origin is tuple and arguments[-1] is Ellipsis:
-        item = _of_hint(arguments[0])
-        return item and _of_items(item)
+        item_walk = _of_hint(arguments[0])
+        return None if item_walk is None else _of_items(item_walk)
     if origin is tuple:
         return _of_parts(arguments, tuple, lambda *items: items)
     if arguments:
@@ -136,6 +143,9 @@ def _of_hint(hint: Any) -> _Walk | None:
 
 
 def _of_union(members: tuple[Any, ...]) -> _Walk | None:
+    """Build the walk for a union. It dispatches on the class of the value, which is plain ``bytes``
+    for a marked member such as ``Payload``.
+    """
     walks = {
         bytes if typing.get_origin(member) is Annotated else member: walk
         for member in members
@@ -150,6 +160,8 @@ def _of_union(members: tuple[Any, ...]) -> _Walk | None:
 
 
 def _of_items(walk: _Walk) -> _Walk:
+    """Build the walk for a tuple of any length. The tuple is copied only once an item changes."""
+
     def walk_items(items: tuple[Any, ...], conversion: Conversion) -> tuple[Any, ...]:
         changed: list[Any] | None = None
         for index, old in enumerate(items):
@@ -164,7 +176,11 @@ def _of_items(walk: _Walk) -> _Walk:
 def _of_parts(
     hints: typing.Sequence[Any], split: Callable[[Any], tuple[Any, ...]], join: Callable[..., Any]
 ) -> _Walk | None:
-    """The function for a record, or for a tuple of fixed length."""
+    """Build the walk for a record, or for a tuple of fixed length.
+
+    ``hints`` are the types of its fields. ``split`` returns the fields of a value, and ``join``
+    builds a new value from them.
+    """
     parts = [(index, walk) for index, hint in enumerate(hints) if (walk := _of_hint(hint))]
 
     def walk_parts(value: Any, conversion: Conversion) -> Any:

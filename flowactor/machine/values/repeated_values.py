@@ -39,6 +39,7 @@ _COPIED: Final = _IN_HISTORY | {SetVariable: "value"}
 """Values that may be deltas when a fork or an import copies a history. That includes variables,
 because only the last value of each is then stored outside the history.
 """
+# All values that may repeat earlier bytes, including the values that must not be deltas.
 _REPEATED: Final = _COPIED | {ContinueAsNew: "arguments", CompleteRun: "result"}
 
 
@@ -52,7 +53,8 @@ def with_repeated_value(part: T, new: Callable[[bytes], bytes]) -> T:
     given: Any = part
     if (name := _COPIED.get(type(part))) is None:
         return part
-    value = new(old := getattr(part, name))
+    old = getattr(part, name)
+    value = new(old)
     return part if value is old else evolve(given, **{name: value})
 
 
@@ -69,6 +71,7 @@ def with_repeated_values(row: HistoryRecord, new: Callable[[bytes], bytes]) -> H
 
 def has_large_values(advance: Advance, actor_type: str) -> bool:
     """True if ``with_large_values`` finds a value."""
+    # The same object comes back unless a value was replaced. The replacement does not matter.
     return with_large_values(advance, actor_type, lambda *_: b"") is not advance
 
 
@@ -86,6 +89,7 @@ def with_large_values(
             items[index] = evolve(item, **{name: new(value, item)})
             is_changed = True
         elif type(item) is EndMessage and actor_type not in BUILT_IN_TYPES:
+            # A keyed actor writes its changed attributes when it has handled a message.
             rows = list(item.writes)
             for at, (key, value) in enumerate(item.writes):
                 if len(value) >= DELTA_BYTES_MIN and key.startswith(ATTRIBUTE):

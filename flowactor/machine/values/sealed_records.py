@@ -41,6 +41,7 @@ from flowactor.machine.values.sealed_failures import is_sealed_failure, open_fai
 T = TypeVar("T")
 
 _PLAIN_ROWS: Final = {
+    # The empty prefix matches all rows.
     QUEUE_TYPE: (b"",),
     SCHEDULE_TYPE: (HEAD, SCHEDULE_COUNTS, ATTRIBUTE + b"paused", ENTRY + b"recent\x00"),
 }
@@ -70,6 +71,7 @@ def sealed_copy(record: T, sealer: Sealer) -> T:
     """
 
     def once(seal: Callable[[bytes], bytes], data: bytes) -> bytes:
+        # A value without a key id may still be compressed, so it is opened first.
         return data if key_id_of(data) else seal(sealer.open(data))
 
     sealing = _sealing(sealer, ())
@@ -82,8 +84,10 @@ def has_new_values(operation: bytes) -> bool:
     Other operations only copy what is stored already.
     """
     record = records.decode(operation)
-    is_new = isinstance(record, ClientOperation | Advance | ReportProgress | KeepResult)
-    return isinstance(record, FailAttempt | ParkRun) or (is_new and plain_bytes(record) > 0)
+    if isinstance(record, FailAttempt | ParkRun):  # these always describe an error
+        return True
+    may_have_values = isinstance(record, ClientOperation | Advance | ReportProgress | KeepResult)
+    return may_have_values and plain_bytes(record) > 0
 
 
 def opened(record: T, sealer: Sealer) -> T:
@@ -112,12 +116,12 @@ def opening(sealer: Sealer) -> Conversion:
 @lru_cache(_CONVERSIONS_MAX)
 def _sealing(sealer: Sealer, plain_rows: tuple[bytes, ...]) -> Conversion:
     return Conversion(
-        sealer.seal,
-        partial(sealer.seal, is_start=True),
-        partial(seal_failure, sealer=sealer),
+        payload=sealer.seal,
+        start_input=partial(sealer.seal, is_start=True),
+        failure=partial(seal_failure, sealer=sealer),
         # An unkeyed digest would let anybody test guesses. The machine uses the HMAC instead.
-        lambda digest: digest if sealer.keys is None else b"",
-        lambda key: key.startswith(plain_rows),
+        input_digest=lambda digest: digest if sealer.keys is None else b"",
+        skips_row=lambda key: key.startswith(plain_rows),
     )
 
 

@@ -70,7 +70,7 @@ class SharedAdvance:
 @record(_CHECKPOINT_TAG)
 @fast_frozen
 class SharedRow:
-    """The same for a ``Checkpoint`` since level 8, and for any row since level 9."""
+    """Like ``SharedAdvance``, for a ``Checkpoint`` since level 8, and for any row since level 9."""
 
     values: tuple[SharedValue, ...]
     rest: NotPayload
@@ -80,7 +80,11 @@ _HEADS: Final = tuple(
     records.encode_plain((tag, *[0] * fields))[:-fields]
     for tag, fields in ((_ADVANCE_TAG, 5), (_CHECKPOINT_TAG, 2))
 )
-"""The first bytes of these two records."""
+"""The first bytes of these two records, which identify them without decoding.
+
+A record is encoded as an array of its tag and its fields. Each placeholder 0 takes one byte, so
+cutting them off leaves the array's header and the tag. The counts must match the classes above.
+"""
 
 
 def is_shared(data: bytes) -> bool:
@@ -104,18 +108,18 @@ def pieces_of(data: bytes, row: int) -> list[Piece]:
         return [(row, 0, len(data))]
     shared: SharedAdvance | SharedRow = records.decode(data)
     # The field ``rest`` comes last in the record, which gives its offset in the stored bytes.
-    rest = len(data) - len(shared.rest)
-    done = 0
+    rest_start = len(data) - len(shared.rest)
+    rest_used = 0
     pieces: list[Piece] = []
     for value in shared.values:
-        if value.offset > done:
-            pieces.append((row, rest + done, value.offset - done))
-        done = value.offset
+        if value.offset > rest_used:
+            pieces.append((row, rest_start + rest_used, value.offset - rest_used))
+        rest_used = value.offset
         if value.row == SAME_ROW:
-            pieces.append((row, rest + value.start, value.size))
+            pieces.append((row, rest_start + value.start, value.size))
         else:
             pieces.append((value.row, value.start, value.size))
-    return [*pieces, (row, rest + done, len(shared.rest) - done)]
+    return [*pieces, (row, rest_start + rest_used, len(shared.rest) - rest_used)]
 
 
 def joined(pieces: Iterable[Piece], stored: Stored) -> bytes | None:
@@ -137,11 +141,16 @@ def part_of(pieces: Iterable[Piece], offset: int, size: int) -> Iterator[Piece]:
         stop = min(offset + size, length)
         if first < stop:
             yield row, start + first, stop - first
+        # Make the offset relative to the next piece. It is negative once the slice has begun.
         offset -= length
 
 
 def locate(value: bytes, data: bytes, start: int = 0) -> int:
-    """Like ``data.index(value, start)``, which is slow for a long value."""
+    """Like ``data.index(value, start)``, which is slow for a long value.
+
+    It searches for a short prefix and checks each hit. After a few false hits, the data is probably
+    repetitive, so it falls back to the full search.
+    """
     for _ in range(8):
         start = data.index(value[:64], start)
         if data.startswith(value, start):
@@ -165,4 +174,6 @@ def block_start(row: int) -> int:
 
 def outlives_base(data: bytes, row: int) -> bool:
     """True if these stored bytes, as this row of a keyed actor, would refer to an earlier block."""
-    return is_shared(data) and any(piece[0] < block_start(row) for piece in pieces_of(data, row))
+    if not is_shared(data):
+        return False
+    return any(source_row < block_start(row) for source_row, _, _ in pieces_of(data, row))
