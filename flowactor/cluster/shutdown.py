@@ -77,7 +77,8 @@ async def transfer(
     voters = sorted(group.progress().configuration.voters)
     if to == node:
         return Done(changed=False)
-    if to not in voters and (to or voters == [node]):
+    has_candidate = to in voters if to else voters != [node]
+    if not has_candidate:
         who = f"node {to} is not a voter" if to else "there is no other voter"
         raise InvalidInput(
             f"{who} in group {group.group}, and only a voter can lead it; its voters are: "
@@ -87,7 +88,7 @@ async def transfer(
     with trio.move_on_after(_TRY_SECONDS):
         while reason := _obstacle(group, candidates, hears):
             if not any(map(hears, candidates)):
-                break
+                break  # waiting helps only a candidate that is alive and catching up
             await trio.sleep(LOOK_SECONDS)
     if reason:
         raise Refused(f"{reason}; `status` shows leaders and how far followers are behind")
@@ -137,8 +138,11 @@ def _obstacle(
 async def announce_drain(
     group: ExecutionGroup, node: NodeId, incarnation: str, connected: Callable[[NodeId], bool]
 ) -> None:
-    """Ask the group to give new work to other nodes. Returns at once if that is not possible."""
-    proposed_at = -RESEND_SECONDS
+    """Ask the group to give new work to other nodes. Returns at once if that is not possible.
+
+    ``incarnation`` identifies this start of the replica, so a late proposal cannot affect the next.
+    """
+    proposed_at = -RESEND_SECONDS  # makes the first proposal due at once
     while group.machine.level >= PLANNED_HANDOVERS and can_commit(group, node, connected):
         known = group.machine.nodes.get(node)
         if known is None or known.incarnation != incarnation or group.machine.voters == (node,):
@@ -182,9 +186,10 @@ async def hand_over(
         async with trio.open_nursery() as nursery:
             for group, incarnation in replicas:
                 nursery.start_soon(_drain, group, node, incarnation, connected)
-    while (now := trio.current_time()) < drain.deadline and any(
-        _is_peer_finishing(group, node, connected) for group, _ in replicas
-    ):
+    # Stay while other draining nodes may need this node's vote.
+    while (now := trio.current_time()) < drain.deadline:
+        if not any(_is_peer_finishing(group, node, connected) for group, _ in replicas):
+            break
         deadline = max(deadline, now + _AFTER_DRAIN_SECONDS)
         await trio.sleep(LOOK_SECONDS)
     with trio.move_on_at(deadline):
@@ -220,6 +225,7 @@ async def _drain(
 async def _resign(
     group: ExecutionGroup | ManagementGroup, node: NodeId, connected: Callable[[NodeId], bool]
 ) -> None:
+    """Pass the leadership to the best prepared voter, which the node id 0 stands for."""
     while group.is_leader and _has_successor(group, node, connected):
         if not group.progress().transferring:
             group.transfer_leadership(NodeId(0))

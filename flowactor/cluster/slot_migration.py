@@ -73,7 +73,8 @@ class SlotMigrator:
         self._groups: Final = groups
         self._members: Final = members
         self._links: Final = links
-        self._sending: Final[set[MoveId]] = set()
+        self._sending: Final[set[MoveId]] = set()  # the moves whose ``_send`` task is running
+        # For each kind of operation: the group's applied index and the time at its last proposal.
         self._proposed: Final[
             dict[tuple[GroupId, MoveId, type[MoveOperation]], tuple[int, float]]
         ] = {}
@@ -93,11 +94,12 @@ class SlotMigrator:
         """
         key = (group.group, move, type(operation))
         now = trio.current_time()
-        index, proposed_at = self._proposed.get(key, (-1, -RESEND_SECONDS))
-        progressed = isinstance(operation, ForgetSlots) and group.applied > index
+        applied_then, proposed_at = self._proposed.get(key, (-1, -RESEND_SECONDS))
+        has_applied_more = group.applied > applied_then
+        progressed = isinstance(operation, ForgetSlots) and has_applied_more
         if isinstance(operation, FreezeSlots) and group.machine.level >= PLANNED_HANDOVERS:
             operation = evolve(operation, patience_ns=round(DRAIN_SECONDS * NANOSECONDS))
-            if move in group.machine.moves and group.applied > index:
+            if move in group.machine.moves and has_applied_more:
                 progressed = group.machine.may_freeze(operation.slots)
         if progressed or now - proposed_at >= RESEND_SECONDS:
             if len(self._proposed) > _PROPOSALS_REMEMBERED_MAX:
@@ -110,18 +112,20 @@ class SlotMigrator:
     async def _send(self, group: ExecutionGroup, move: SlotMove) -> None:
         """Send pages for as long as this node leads the source and the slots are leaving it."""
         try:
-            last_page: tuple[CopyProgress | None, float] = (None, 0.0)
+            sent_after: CopyProgress | None = None  # the target's progress before the last page
+            sent_at = 0.0
             while self._is_sender(group, move):
                 progress = await self._progress(move, group.machine.level)
                 if not self._is_sender(group, move) or (progress is not None and progress.complete):
                     return
                 now = trio.current_time()
-                is_in_flight = progress == last_page[0] and now - last_page[1] < RESEND_SECONDS
+                is_in_flight = progress == sent_after and now - sent_at < RESEND_SECONDS
                 if progress is not None and not is_in_flight:
                     page = group.machine.page(move.id, progress)
                     if page is None:
                         return
-                    last_page = (progress, now)
+                    sent_after = progress
+                    sent_at = now
                     self._propose_to_target(move.target, encode(page))
                 await trio.sleep(LOOK_SECONDS)
         finally:
@@ -134,7 +138,8 @@ class SlotMigrator:
 
     async def _progress(self, move: SlotMove, level: int) -> CopyProgress | None:
         """Return the target's progress according to one of its replicas, which may be slightly
-        behind. Return None while the target is below ``level``.
+        behind. Return None if no replica answers, or while the target is below ``level``, the
+        source's version of the replicated rules.
         """
         replica = self._groups().get(move.target)
         if replica is not None:

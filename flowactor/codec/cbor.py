@@ -4,6 +4,9 @@
 damaged or duplicated message would be accepted. Both codecs therefore decode with ``load_one``.
 
 It also refuses the CBOR tags with which a few bytes can stand for a large value.
+
+The first byte of a CBOR item has the *major type* in its upper three bits. The lower five hold a
+number below 24 directly. The values 24 to 27 mean that the number follows in 1, 2, 4 or 8 bytes.
 """
 
 import io
@@ -26,7 +29,9 @@ HARMLESS_BYTES: Final = 2048
 """Input of this size is cheap to decode, whatever it contains."""
 
 _OPENS_NOTHING: Final = bytes([*range(0x80), *range(0xE0, 0x100)])
+"""The first bytes of numbers, strings and simple values, which contain no other items."""
 _LONG_INTEGER: Final = re.compile(rb"[\xc2\xc3][\x59-\x5f]")
+"""The tag of a big integer, followed by a byte string whose length does not fit into one byte."""
 _PAIR: Final = b"\x82"
 _MARK: Final = b"one item"
 _MARK_BYTES: Final = cbor2.dumps(_MARK)
@@ -73,9 +78,9 @@ def load_one(data: bytes, *, depth_max: int, immutable: bool = False) -> Any:
     """
     if data and _SIZES.get(data[0]) == len(data):
         return cbor2.loads(data)
-    if len(data) > HARMLESS_BYTES and CALL.work:
+    if len(data) > HARMLESS_BYTES and CALL.work:  # ``work`` limits the cost of untrusted input
         CALL.work.check_bytes(data)
-    if data.endswith(_MARK_BYTES):
+    if data.endswith(_MARK_BYTES):  # trailing bytes could be mistaken for the mark below
         return load_unchecked(data, depth_max, immutable=immutable)
     # Decode the item as the first half of a pair whose second half is a fixed mark. This is three
     # times as fast as asking a file object for the decoder's position.

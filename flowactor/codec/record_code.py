@@ -1,7 +1,11 @@
 """Generates the functions that encode the records of one class, and build them from tuples.
 
-They do what ``record_layouts`` does, with each field written out, and only for valid input. For
-anything else they raise one of ``MISFITS``, and the caller asks ``record_layouts`` for the reason.
+A *record* is one of the engine's own attrs classes that is stored or sent. Its *plain* form is a
+tuple of the class's number (its *tag*) and its fields. A field declared with ``since`` was appended
+in a later version.
+
+The functions do what ``record_layouts`` does, with each field written out. For invalid input they
+raise one of ``MISFITS``, and the caller asks ``record_layouts`` for the reason.
 The source is made of the names and types of a class's fields, never of data. For ``InboxRef``::
 
     def decode(plain):
@@ -74,6 +78,7 @@ class _Source:
         return made
 
     def _is_not(self, name: str, kinds: Iterable[type]) -> str:
+        """Return an expression that is true if the variable has none of these exact types."""
         others = (f"type({name}) is not {self.name(kind)}" for kind in dict.fromkeys(kinds))
         return " and ".join(others)
 
@@ -165,6 +170,7 @@ def _is_plain(hint: Any) -> bool:
 
 
 def _fields(count: int) -> str:
+    """Return the argument list ``f0, f1, ...`` for the first ``count`` fields."""
     return "".join(f"f{index}, " for index in range(count))
 
 
@@ -180,6 +186,7 @@ def _encoder(cls: type) -> Function:
     body.append(f"count = {total}")
     for index, default in reversed([*enumerate(layout.added, first_added)]):
         body.append(f"if count == {index + 1} and f{index} == {source.name(default)}: count -= 1")
+    # For each number of fields: the head of the array, followed by the tag.
     starts = [head(ARRAY, count + 1) + dumps(layout.tag) for count in range(total + 1)]
     body.append(f"add({source.name(starts)}[count])")
     for index, hint in enumerate(layout.hints()):

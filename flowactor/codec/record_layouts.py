@@ -46,7 +46,8 @@ class RecordLayout:
         required: how many of them have no default.
         added: the defaults of the trailing fields that were declared with ``since``.
         get: returns the values of a record's fields.
-        recurs: see ``record``.
+        recurs: equal records occur often, so decoded records are cached and shared.
+        resolved: ``resolve`` has filled in ``encoders``, ``decoders`` and ``flat``.
         encoders, decoders: the index and function for each field that needs converting or checking.
         flat: for each field, the types that are allowed in the array.
         accepted: the combinations of types that have passed, so that a typical check is one lookup.
@@ -167,6 +168,7 @@ def _without_defaults(plain: tuple[Any, ...], added: tuple[Any, ...]) -> tuple[A
 
 
 def _getter(names: tuple[str, ...]) -> Callable[[Any], tuple[Any, ...]]:
+    """Like ``attrgetter``, but the function returns a tuple even for no name or one name."""
     if not names:
         return lambda _: ()
     if len(names) == 1:
@@ -187,7 +189,7 @@ class _Shape:
 
 
 def _shape(hint: Any) -> _Shape:
-    hint = getattr(hint, "__supertype__", hint)
+    hint = getattr(hint, "__supertype__", hint)  # unwrap a ``NewType``
     origin = typing.get_origin(hint)
     if hint in PLAIN:
         return _Shape(frozenset({hint}))
@@ -202,7 +204,7 @@ def _shape(hint: Any) -> _Shape:
             lambda value: members(value).value,
             members,
         )
-    return _union_shape((hint,))
+    return _union_shape((hint,))  # a record class
 
 
 def _union_shape(members: tuple[Any, ...]) -> _Shape:
@@ -260,15 +262,15 @@ def _tuple_shape(arguments: tuple[Any, ...]) -> _Shape:
         return value
 
     check = check_all if variadic else check_each
+    if plain or encode_item is None:
+        return _Shape(frozenset({tuple}), encode=check, decode=check)
     return _Shape(
-        frozenset({tuple}),
-        check if plain or encode_item is None else lambda items: tuple(map(encode_item, items)),
-        check,
+        frozenset({tuple}), encode=lambda items: tuple(map(encode_item, items)), decode=check
     )
 
 
 def to_plain(value: Any) -> tuple[Any, ...]:
-    """See ``records.to_plain``."""
+    """Convert a record to the tuple of its tag and fields, or raise ``InvalidInput``."""
     layout = BY_CLASS.get(type(value))
     assert layout is not None, f"{type(value).__name__} is not a record"
     if not layout.resolved:
@@ -288,7 +290,7 @@ def to_plain(value: Any) -> tuple[Any, ...]:
 
 
 def from_plain(plain: Sequence[Any]) -> Any:
-    """See ``records.from_plain``."""
+    """Build a record from the tuple of its tag and fields, or raise ``MalformedDataError``."""
     if type(plain) is not tuple or not plain or type(plain[0]) is not int:
         raise MalformedDataError(f"not a record: {shown(plain)}")
     if plain[0] not in BY_TAG:

@@ -75,6 +75,10 @@ KEY_LACKING: Final = (
 HEAD: Final = b"\xd8\x1b\x83" + cbor2.dumps("fa.sealed")
 """Bytes that do not contain this have no envelope anywhere inside them."""
 
+# Envelopes are written and matched as raw CBOR. These bytes occur:
+#   f7  undefined             58 20      32 bytes follow    60 to 78  a string
+#   80  an empty array        84         an array of four   9f ... ff an array of any length
+#   1a  a four-byte integer   5a         bytes with a four-byte length
 _NO_FIRST: Final = HEAD + b"\xf7\x84"
 _WITH_FIRST: Final = HEAD + b"\x58\x20"
 _PREFIXES: Final = (_NO_FIRST, _WITH_FIRST)
@@ -88,14 +92,13 @@ _ENVELOPE: Final = re.compile(
     + rb"(.{4})(?:\x80|\x9f(?:\x78\x27\w{39})++\xff)\x5a(.{4})([\x00\x01\x03]|\x02(?!\0\0)(..))",
     re.DOTALL,
 )
-"""Matches an envelope up to the contents of its box. The groups are:
+"""Matches an envelope up to the contents of its box. The numbers of its groups follow."""
+_KEY_ID: Final = 1
+_PLAIN_SIZE: Final = 2
+_BOX_SIZE: Final = 3
+_FORMAT: Final = 4  # the format byte, and for a delta also its version number
+_VERSION: Final = 5  # that version number alone, or None for the other formats
 
-1. the key id;
-2. the size of the plain value;
-3. the size of the box;
-4. the format byte, and for a delta also its version number;
-5. that version number alone, or None for the other formats.
-"""
 _MISSING: Final = "a value is encrypted with the key "
 _SALT_BYTES: Final = 16
 _SALTS_PER_DRAW: Final = 64
@@ -110,9 +113,11 @@ _PLAIN, _ZLIB, _DELTA, _PARTS = b"\x00", b"\x01", b"\x02", b"\x03"
 _PART_BYTES_MIN: Final = 1536
 """A change stores the parts that it touches again. Smaller parts would compress badly."""
 _PLAIN_PART_BYTES: Final = 1024
+"""The size of the slices that are compared if a value is neither compressed nor encrypted."""
 _MARGIN_BYTES: Final = 64
 """Plain shared bytes end this far from new ones, so that a new blob id is never split."""
 _WITH_BASE_BYTES_MAX: Final = PAYLOAD_BYTES_MAX * 5 // 4
+"""The limit for a delta together with its chain of bases."""
 _OPENED_MAX: Final = 128
 _ZLIB_LEVEL: Final = 1
 """About three times as fast as the default, for a slightly larger result."""
@@ -126,23 +131,24 @@ def is_sealed(data: bytes) -> bool:
 def plain_size(data: bytes) -> int:
     """The size of a payload once it is opened. It needs no key, and never raises."""
     found = _ENVELOPE.match(data)
-    return len(data) if found is None else int.from_bytes(found[2])
+    return len(data) if found is None else int.from_bytes(found[_PLAIN_SIZE])
 
 
 def is_delta(data: bytes) -> bool:
     """True if this stored payload carries a base."""
-    return _version_at(data)[0] > 0
+    version, _ = _version_at(data)
+    return version > 0
 
 
 def key_id_of(data: bytes) -> str:
     """The id of the key that opens this payload. Empty if it needs none."""
     found = _ENVELOPE.match(data)
-    return "" if found is None else found[1].decode()
+    return "" if found is None else found[_KEY_ID].decode()
 
 
 def key_ids_in(data: bytes) -> set[str]:
     """The key ids of all envelopes anywhere in an encoded row, log entry or export."""
-    return {found[1].decode() for found in _ENVELOPE.finditer(data) if found[1]}
+    return {found[_KEY_ID].decode() for found in _ENVELOPE.finditer(data) if found[_KEY_ID]}
 
 
 def envelopes_in(data: bytes) -> Iterator[tuple[str, bytes, bytes]]:
@@ -150,15 +156,15 @@ def envelopes_in(data: bytes) -> Iterator[tuple[str, bytes, bytes]]:
     encoded row or log entry.
     """
     for found in _ENVELOPE.finditer(data):
-        if found[1]:
+        if found[_KEY_ID]:
             at = found.end()
             envelope = data[found.start() : _end(found)]
-            yield found[1].decode(), data[at : at + FINGERPRINT_BYTES], envelope
+            yield found[_KEY_ID].decode(), data[at : at + FINGERPRINT_BYTES], envelope
 
 
 def _end(found: re.Match[bytes]) -> int:
     """The offset at which the matched envelope ends."""
-    return found.start(4) + int.from_bytes(found[3])
+    return found.start(_FORMAT) + int.from_bytes(found[_BOX_SIZE])
 
 
 def _version_at(data: bytes, at: int = 0) -> tuple[int, int]:
@@ -166,7 +172,7 @@ def _version_at(data: bytes, at: int = 0) -> tuple[int, int]:
     ``(0, at)`` if there is no delta at that offset.
     """
     found = _ENVELOPE.match(data, at)
-    return (int.from_bytes(found[5]), _end(found)) if found and found[5] else (0, at)
+    return (int.from_bytes(found[_VERSION]), _end(found)) if found and found[_VERSION] else (0, at)
 
 
 def missing_key_of(reason: str) -> str:
@@ -232,9 +238,12 @@ class Sealer:
         self.is_on: Final = keys is not None or compress
         self.peer_keys: tuple[str, ...] = ()
         self._token_hex: Final = token_hex
+        # Fresh salts with their ciphers, and the key that they were prepared for.
         self._unused: Final[list[tuple[_Key, bytes, AESGCM]]] = []
+        # The fingerprint of each key that ``open`` has lacked, by its id.
         self._missed: Final[dict[str, bytes]] = {}
-        self._opened: tuple[tuple[KeyRing | None, bytes, bytes], ...] = ()  # the latest deltas
+        # Recent deltas, newest first: the key ring at the time, the stored form, the plain form.
+        self._opened: tuple[tuple[KeyRing | None, bytes, bytes], ...] = ()
         if keys is not None:
             _cryptography()  # now, so that sealing never starts an import
 
@@ -254,7 +263,9 @@ class Sealer:
         return bool(self.peer_keys) and not self.encrypts
 
     def _key_in_use(self, ring: KeyRing) -> str | None:
-        """While encryption is being turned on or off, a node follows the members that encrypt."""
+        """Return the id of the key for new values, or None. While encryption is being turned on or
+        off, a node without an active key uses the key of the members that encrypt.
+        """
         return ring.active or next((each for each in self.peer_keys if each in ring.secrets), None)
 
     @property
@@ -304,14 +315,18 @@ class Sealer:
         """
         ring = self.ring
         key_id = (ring and self._key_in_use(ring)) or ""
-        number = _version_at(similar)[0] + 1
-        at = 0
+        previous_number, _ = _version_at(similar)
+        number = previous_number + 1
+        # The base is not always the previous version. Skipping versions keeps the chains short.
         wanted = base_number(number)
         if wanted is None or not similar or key_id_of(similar) != key_id or is_sealed(data):
             return None
         # Skip the newer deltas at the front of the chain, up to the version that is the base.
-        while (version := _version_at(similar, at))[0] > wanted:
-            at = version[1]
+        at = 0
+        version, next_at = _version_at(similar, at)
+        while version > wanted:
+            at = next_at
+            version, next_at = _version_at(similar, at)
         base = similar[at:]
         room = min(2 * len(data), _WITH_BASE_BYTES_MAX) - len(base)
         try:
@@ -339,28 +354,30 @@ class Sealer:
             return list(_plain_sharing(data, similar))
         try:
             is_usable = similar.startswith(_NO_FIRST) and key_id_of(similar) == key_id
-            known = self._parts(similar) if is_usable and not is_delta(similar) else []
+            old_parts = self._parts(similar) if is_usable and not is_delta(similar) else []
         except UnsealError:
-            known = []
-        if known and b"".join(part for _, part in known) == data:
+            old_parts = []
+        if old_parts and b"".join(part for _, part in old_parts) == data:  # the value is unchanged
             return [range(len(similar))]
         if not in_parts or not (key_id or self.compress):
             return [self.seal(data)]
-        found: list[bytes | range] = []
-        for gap in split_at_parts(data, [x for x in known if len(x[1]) >= _PART_BYTES_MIN]):
-            if isinstance(gap, range):
-                found.append(gap)
+        reusable = [(place, part) for place, part in old_parts if len(part) >= _PART_BYTES_MIN]
+        pieces: list[bytes | range] = []
+        for piece in split_at_parts(data, reusable):
+            if isinstance(piece, range):  # an envelope in ``similar`` that is reused
+                pieces.append(piece)
                 continue
-            count = max(1, len(gap) // _PART_BYTES_MIN)
+            # Cut the new bytes into parts of about equal size.
+            count = max(1, len(piece) // _PART_BYTES_MIN)
             for number in range(count):
-                part = gap[len(gap) * number // count : len(gap) * (number + 1) // count]
-                body = (
-                    min(part, zlib.compress(part, _ZLIB_LEVEL), key=len) if self.compress else part
-                )
+                part = piece[len(piece) * number // count : len(piece) * (number + 1) // count]
+                body = part
+                if self.compress:
+                    body = min(part, zlib.compress(part, _ZLIB_LEVEL), key=len)
                 form = _PLAIN if body is part else _ZLIB
-                found.append(self._envelope(ring, key_id, part, form, body))
-        listed = b"".join(similar[x.start : x.stop] if isinstance(x, range) else x for x in found)
-        return [self._envelope(ring, key_id, data, _PARTS, _digest(data), listed), *found]
+                pieces.append(self._envelope(ring, key_id, part, form, body))
+        joined = b"".join(similar[x.start : x.stop] if isinstance(x, range) else x for x in pieces)
+        return [self._envelope(ring, key_id, data, _PARTS, _digest(data), joined), *pieces]
 
     def _envelope(
         self,
@@ -371,6 +388,9 @@ class Sealer:
         body: bytes,
         base: bytes = b"",
     ) -> bytes:
+        """Put ``body``, which represents ``plain`` in the format ``form``, into an envelope. It is
+        encrypted unless ``key_id`` is empty. For ``base``, see ``_header``.
+        """
         header = partial(_header, _NO_FIRST + cbor2.dumps(key_id), plain, form, base=base)
         if ring is None or not key_id:
             return header(len(body)) + body
@@ -380,17 +400,18 @@ class Sealer:
     def _parts(self, data: bytes) -> list[tuple[range, bytes]]:
         """The place and the plain form of each part. An ordinary envelope is a single part."""
         head = _ENVELOPE.match(data)
-        if head is None or head[4] != _PARTS:
+        if head is None or head[_FORMAT] != _PARTS:
             return [(range(len(data)), self.open(data))]
         parts = list[tuple[range, bytes]]()
         at = _end(head)
-        key_id = head[1].decode()
-        room = min(int.from_bytes(head[2]), OPERATION_BYTES_MAX)
+        key_id = head[_KEY_ID].decode()
+        room = min(int.from_bytes(head[_PLAIN_SIZE]), OPERATION_BYTES_MAX)
         while at < len(data):
             found = _ENVELOPE.match(data, at)
-            if found is None or found[4] not in (_PLAIN, _ZLIB) or found[1] != head[1]:
+            if found is None or found[_FORMAT] not in (_PLAIN, _ZLIB):
                 raise _damaged(key_id)
-            if (room := room - int.from_bytes(found[2])) < 0:
+            room -= int.from_bytes(found[_PLAIN_SIZE])
+            if room < 0 or found[_KEY_ID] != head[_KEY_ID]:
                 raise _damaged(key_id)
             parts.append((range(at, _end(found)), self.open(data[at : _end(found)])))
             at = _end(found)
@@ -402,17 +423,22 @@ class Sealer:
         A value that this node cannot open stays as it is.
         """
         found = _ENVELOPE.match(data)
+        if found is None or found[_FORMAT] in (_PLAIN, _ZLIB):
+            return data
         try:
-            plain = self.open(data) if found and found[4] not in (_PLAIN, _ZLIB) else data
+            plain = self.open(data)
         except UnsealError:
             return data
-        if plain is data or (key := self._key(key_id_of(data))) is None:
-            return data if key_id_of(data) else plain
+        key_id = key_id_of(data)
+        key = self._key(key_id)
+        if key is None:  # the key has just been removed, or the value was never encrypted
+            return data if key_id else plain
         salt = blake2b(data, digest_size=_SALT_BYTES).digest()  # repeats only with the same value
         header = partial(_header, _NO_FIRST + key.encoded_id, plain, _PLAIN)
         return _encrypted(header, plain, key, salt, key.for_salt(salt))
 
     def _compressed_only(self, data: bytes, *, is_start: bool) -> bytes:
+        """Seal without a key. The input of a start stays plain, so that it can be compared."""
         # A user's value that looks like an envelope must be wrapped, or ``open`` would unwrap it.
         must_wrap = data.startswith(_PREFIXES)
         if not must_wrap and (is_start or not self.compress or len(data) < COMPRESS_BYTES_MIN):
@@ -447,15 +473,16 @@ class Sealer:
         found = _ENVELOPE.match(data)
         if found is None:
             raise _damaged("")
-        if found[5]:
-            return self._open_delta(data, found[1].decode())
-        key_id, size, body = self._body(data[: _end(found)] if found[4] == _PARTS else data, found)
-        if found[4] == _PARTS:
+        if found[_VERSION]:
+            return self._open_delta(data, found[_KEY_ID].decode())
+        form = found[_FORMAT]
+        key_id, size, body = self._body(data[: _end(found)] if form == _PARTS else data, found)
+        if form == _PARTS:
             digest = body
             body = b"".join(part for _, part in self._parts(data))
             if digest != _digest(body):
                 raise _damaged(key_id)
-        elif found[4] == _ZLIB:
+        elif form == _ZLIB:
             body = _decompressed(body, size, key_id)
         if len(body) != size:
             raise _damaged(key_id)
@@ -469,8 +496,8 @@ class Sealer:
         """Return the key id, the plain size and the decrypted contents of one envelope."""
         if found is None:
             raise _damaged("")
-        key_id = found[1].decode()
-        size = int.from_bytes(found[2])
+        key_id = found[_KEY_ID].decode()
+        size = int.from_bytes(found[_PLAIN_SIZE])
         at = found.end()
         if _end(found) != len(envelope) or size > OPERATION_BYTES_MAX:
             raise _damaged(key_id)
@@ -481,27 +508,38 @@ class Sealer:
         ring = self.ring
         deltas = list[bytes]()
         at = 0
-        recent = {len(each[1]): each for each in self._opened if each[0] is ring}
+        recent_by_size = {
+            len(stored): (stored, plain)
+            for its_ring, stored, plain in self._opened
+            if its_ring is ring
+        }
+        cached_base: bytes | None = None
         # Collect deltas from the front, until the rest is in the cache or is not a delta.
-        while (known := recent.get(len(data) - at)) is None or not data.endswith(known[1]):
+        while True:
+            if recent := recent_by_size.get(len(data) - at):
+                stored, plain = recent
+                if data.endswith(stored):
+                    cached_base = plain
+                    break
             number, end = _version_at(data, at)
             if not number:
-                known = None
                 break
             deltas.append(data[at:end])
             if len(deltas) > DEPTH_MAX or key_id_of(deltas[-1]) != key_id:
                 raise _damaged(key_id)
             at = end
-        if key_id_of(base := data[at:]) != key_id:
+        base = data[at:]
+        if key_id_of(base) != key_id:
             raise _damaged(key_id)
-        first = value = self.open(base) if known is None else known[2]
+        plain_base = self.open(base) if cached_base is None else cached_base
+        value = plain_base
         for delta in reversed(deltas):
             _, size, body = self._body(delta, _ENVELOPE.match(delta))
             try:
                 value = apply_delta(body, value, size)
             except ValueError:
                 raise _damaged(key_id) from None
-        self._remember(data, value, first)
+        self._remember(data, value, plain_base)
         return value
 
     def _remember(self, stored: bytes, plain: bytes, replaced: bytes) -> None:
@@ -510,14 +548,18 @@ class Sealer:
         """
         kept = [(self.ring, stored, plain)]
         room = OPENED_DELTAS_BYTES_MAX - len(stored) - len(plain)
-        for each in self._opened[:_OPENED_MAX]:
-            if each[2] is not replaced:
-                if (room := room - len(each[1]) - len(each[2])) < 0:
-                    break
-                kept.append(each)
+        for entry in self._opened[:_OPENED_MAX]:
+            _, old_stored, old_plain = entry
+            if old_plain is replaced:
+                continue
+            room -= len(old_stored) + len(old_plain)
+            if room < 0:
+                break
+            kept.append(entry)
         self._opened = tuple(kept)
 
     def _decrypted(self, data: bytes, at: int, key_id: str) -> bytes:
+        """Decrypt an envelope whose fingerprint, salt and ciphertext begin at the offset ``at``."""
         salt_at = at + FINGERPRINT_BYTES
         body_at = salt_at + _SALT_BYTES
         key = self._key(key_id)
@@ -529,7 +571,7 @@ class Sealer:
         try:
             cipher = key.for_salt(data[salt_at:body_at])
             return cipher.decrypt(_NONCE, data[body_at:], data[:body_at])
-        except _cryptography()[1]:
+        except _cryptography()[1]:  # ``InvalidTag``
             raise _damaged(key_id) from None
 
     def _key(self, key_id: str) -> _Key | None:
@@ -575,15 +617,19 @@ def _header(start: bytes, plain: bytes, form: bytes, body_size: int, base: bytes
     are left out, because the bytes after the envelope already list them.
     """
     blobs = b"\x80"
-    if (ids := find_blob_ids(plain)) and (ids := sorted({*ids} - {*find_blob_ids(base)})):
-        blobs = b"\x9f%b\xff" % b"".join(map(cbor2.dumps, ids))
-    sizes = len(plain).to_bytes(4), (body_size + len(form)).to_bytes(4)
-    return b"%b\x1a%b%b\x5a%b%b" % (start, sizes[0], blobs, sizes[1], form)
+    if all_ids := find_blob_ids(plain):
+        new_ids = sorted({*all_ids} - {*find_blob_ids(base)})
+        if new_ids:
+            blobs = b"\x9f%b\xff" % b"".join(map(cbor2.dumps, new_ids))
+    value_size = len(plain).to_bytes(4)
+    box_size = (body_size + len(form)).to_bytes(4)
+    return b"%b\x1a%b%b\x5a%b%b" % (start, value_size, blobs, box_size, form)
 
 
 def _encrypted(
     header: Callable[[int], bytes], body: bytes, key: _Key, salt: bytes, cipher: "AESGCM"
 ) -> bytes:
+    """Return an encrypted envelope. ``header`` takes the size of the bytes that will follow it."""
     start = header(FINGERPRINT_BYTES + _SALT_BYTES + len(body) + _TAG_BYTES)
     start += key.fingerprint + salt
     return start + cipher.encrypt(_NONCE, body, start)

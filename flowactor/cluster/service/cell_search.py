@@ -10,6 +10,10 @@ matches. If one source is short, its runs are looked up in the others. Otherwise
 sources, which are all sorted by start time. Neither plan reads the rows of ``runs``, which would
 take thirty times as long.
 
+``BY_START``, ``BY_END`` and ``BY_ID`` are indexes of ``runs``. ``BY_VALUE`` and ``BY_NAME`` are
+indexes of attributes. Queries for matches select the start time and the run id, which is what
+``ORDER BY 1, 2`` refers to.
+
 To add a criterion, append a field to ``Criteria``, and add a source to ``_sources`` or a condition
 to ``_run_conditions``.
 """
@@ -34,13 +38,16 @@ from flowactor.storage import Select
 
 Cell = tuple[str, str]
 Key = tuple[str, int, str]
-"""The result of ``Criteria.order``. Its last item is the run id."""
+"""A run's sort key, as ``Criteria.order`` returns it: the workflow id (empty unless the search has
+an id prefix), the negated start time, and the run id. Newer runs therefore sort first.
+"""
 
 SHORT_MAX: Final = 1000
 """A source with fewer entries is short. So few runs can be looked up and sorted."""
 
 _IN_CELL: Final = "type = :type AND status = :status"
 _IN_PHASE: Final = "type = :type AND phase = :phase"
+"""The attribute index has a *phase* instead of a status. All open statuses share one phase."""
 _AFTER_EVERY_STRING: Final = "CAST(x'ff' AS TEXT)"
 """This byte never occurs in UTF-8."""
 _PREFIX: Final = f"workflow_id >= :from_id AND workflow_id < :prefix || {_AFTER_EVERY_STRING}"
@@ -72,7 +79,8 @@ class _Source(NamedTuple):
     def lookup(self) -> str:
         """An SQL condition that tests the run ``first`` of an outer query against this source."""
         rows = self.rows("started_ns = first.started_ns", "run_id = first.run_id")
-        return f"{'NOT ' * self.is_excluded}EXISTS (SELECT 1 {rows})"
+        operator = "NOT EXISTS" if self.is_excluded else "EXISTS"
+        return f"{operator} (SELECT 1 {rows})"
 
 
 def _merged(sources: Sequence[_Source], *more: str) -> str:
@@ -86,6 +94,7 @@ def _merged(sources: Sequence[_Source], *more: str) -> str:
 
 
 def _is_called(error_type: str, given: str) -> bool:
+    """True if ``given`` is the name of this error type, with or without its module."""
     return given in (error_type, error_type.rpartition(".")[2])
 
 
@@ -111,38 +120,39 @@ class CellSearch:
     ) -> None:
         self._select: Final = select
         self._criteria: Final = criteria
-        status = RunStatus(cell[1])
+        workflow_type, status_name = cell
+        status = RunStatus(status_name)
+        # The SQL parameters that all queries share. A time of 0 in the criteria means no bound.
         self._values: Final[dict[str, Any]] = {
-            "type": cell[0],
-            "status": cell[1],
+            "type": workflow_type,
+            "status": status_name,
             "phase": phase_of(status),
             "prefix": criteria.id_prefix,
             "from_id": criteria.id_prefix,
             "since_ns": criteria.started_since_ns,
             "before_ns": criteria.started_before_ns or REQUEST_NUMBER_MAX,
-            "closed_since_ns": max(1, criteria.closed_since_ns),
+            "closed_since_ns": max(1, criteria.closed_since_ns),  # open runs have the end time 0
             "closed_before_ns": criteria.closed_before_ns or REQUEST_NUMBER_MAX,
             "given": json.dumps(among),
         }
+        # The conditions on the columns of ``runs``, and the sources in all other tables.
         self._conditions: Final = (*self._run_conditions(), *conditions)
         self._others: Final = [*self._sources(), *self._exclusions(lacking)]
-        # The index of attributes tells a closed run's status. Then ``runs`` may not be needed.
+        # For closed runs, the indexes of attributes and errors already select the cell's status.
         has_attribute = bool(criteria.attributes or criteria.bounds)
-        is_implied = not status.is_open and (has_attribute or bool(criteria.error_type))
+        is_status_implied = not status.is_open and (has_attribute or bool(criteria.error_type))
+        needs_runs = bool(self._conditions) or not is_status_implied
         runs = [_Source(BY_START, _IN_CELL, self._conditions)]
-        self._all: Final = (
-            self._others if is_implied and not self._conditions else runs + self._others
-        )
-        self.is_by_id_alone: Final = bool(criteria.id_prefix) and not (
-            self._others
-            or among is not None
-            or _CLOSED in self._conditions
-            or criteria.started_since_ns
-            or criteria.started_before_ns
-        )
+        # Every source that a match has to satisfy.
+        self._all: Final = runs + self._others if needs_runs else self._others
+        has_other_source = bool(self._others) or among is not None
+        has_start_bound = bool(criteria.started_since_ns or criteria.started_before_ns)
+        has_other_index = has_other_source or has_start_bound or _CLOSED in self._conditions
+        self.is_by_id_alone: Final = bool(criteria.id_prefix) and not has_other_index
         """True if only the index of ids can help. It then counts and pages without a lookup."""
         if criteria.closed_before_ns:
             self._skip_later_starts()
+        # The plan: the source whose runs are looked up in the others, or None to merge them all.
         self._short: Final = self._shortest() if among is None else _Source(_GIVEN, "TRUE")
         if criteria.id_prefix and self._short is None:
             self._skip_to_oldest()
@@ -164,6 +174,7 @@ class CellSearch:
         parameter = self._parameter
         if criteria.parent:
             yield _Source(BY_PARENT, f"parent = {parameter(criteria.parent)} AND type = :type")
+        # With ``failing``, the error type is about the run's steps, which the caller handles.
         if criteria.error_type and not criteria.failing:
             yield self._errors(criteria.error_type)
         for name, value in criteria.attributes:
@@ -174,6 +185,7 @@ class CellSearch:
             yield _Source(BY_NAME, f"name = {parameter(name)} AND {_IN_PHASE}", (test,))
 
     def _exclusions(self, names: Collection[str]) -> Iterator[_Source]:
+        """Yield an excluded source for each of these attributes, unless no run has it anyway."""
         for name in names:
             bounds = f"name = {self._parameter(name)} AND {_IN_PHASE}"
             source = _Source(BY_NAME, bounds, is_excluded=True)
@@ -183,16 +195,19 @@ class CellSearch:
     def _errors(self, given: str) -> _Source:
         """The runs that failed with this type of error, alone or inside an exception group."""
         known = list(self._error_types())
-        own = [name for name in known if _is_called(name, given)]
-        groups = [name for name in known if may_be_group(name) and name not in own]
-        inside = self._in_groups(groups, given) if groups else []
-        names = ", ".join(map(self._parameter, own + groups if inside else own)) or "NULL"
+        matching = [name for name in known if _is_called(name, given)]
+        groups = [name for name in known if may_be_group(name) and name not in matching]
+        runs_with_member = self._in_groups(groups, given) if groups else []
+        searched = matching + groups if runs_with_member else matching
+        names = ", ".join(map(self._parameter, searched)) or "NULL"
         source = _Source(ERRORS_BY_START, f"type = :type AND error IN ({names})")
-        if not inside:
+        if not runs_with_member:
             return source
-        found = f"SELECT value FROM json_each({self._parameter(json.dumps(inside))})"
-        others = ", ".join(map(self._parameter, groups))
-        return source._replace(filters=(f"(error NOT IN ({others}) OR run_id IN ({found}))",))
+        # A run that failed with a group matches only if the group contains the type.
+        run_ids = f"SELECT value FROM json_each({self._parameter(json.dumps(runs_with_member))})"
+        group_names = ", ".join(map(self._parameter, groups))
+        condition = f"(error NOT IN ({group_names}) OR run_id IN ({run_ids}))"
+        return source._replace(filters=(condition,))
 
     def _in_groups(self, groups: list[str], given: str) -> list[str]:
         """The runs whose exception group contains the type. No index lists the members, so this
@@ -216,7 +231,7 @@ class CellSearch:
         rows = f"FROM {ERRORS_BY_START} WHERE type = :type AND error > :last"
         name = ""
         while found := self._query(f"SELECT error {rows} ORDER BY 1 LIMIT 1", last=name):
-            name = found[0][0]
+            ((name,),) = found
             yield name
 
     # -- plans ------------------------------------------------------------------------------------
@@ -232,17 +247,19 @@ class CellSearch:
         """Return the source with the fewest entries, if it is short and there is a choice."""
         if self.is_by_id_alone:
             return next(self._narrow_indexes())
-        sized = [(each, each.bounds) for each in self._narrow_indexes()]
+        candidates = [(each, each.bounds) for each in self._narrow_indexes()]
         included = (each for each in reversed(self._all) if not each.is_excluded)
-        sized += [(each, f"{each.bounds} AND {_STARTED}") for each in included]
-        best = None
-        most = SHORT_MAX
-        for source, bounds in sized if len(sized) > 1 else ():
-            found = self._count(f"SELECT 1 FROM {source.table} WHERE {bounds}", most)
-            if found < most:
-                best = source
-                most = found
-        return best
+        candidates += [(each, f"{each.bounds} AND {_STARTED}") for each in included]
+        if len(candidates) <= 1:
+            return None
+        shortest = None
+        size_to_beat = SHORT_MAX
+        for source, bounds in candidates:
+            size = self._count(f"SELECT 1 FROM {source.table} WHERE {bounds}", size_to_beat)
+            if size < size_to_beat:
+                shortest = source
+                size_to_beat = size
+        return shortest
 
     def _skip_later_starts(self) -> None:
         """Derive an upper bound for the start time from ``closed_before``, so that a list need not
@@ -267,6 +284,7 @@ class CellSearch:
         others = self._all
         columns = "started_ns, run_id"
         if first.table in (BY_END, BY_ID, BY_START):
+            # An index of ``runs`` tests the conditions itself, which saves a lookup in that table.
             first = first._replace(filters=self._conditions)
             others = self._others
             columns += ", workflow_id"
@@ -287,6 +305,7 @@ class CellSearch:
         if self._short is None and len(self._all) > 1:
             return self._count(f"{self._matches()} ORDER BY 1, 2", most)  # a merge needs an order
         if self._short is None and self._conditions in ((_CLOSED,), (_PREFIX,)):
+            # The only criterion has its own index, so count a range of that index.
             return self._count(self._looked_up(next(self._narrow_indexes())), most)
         return self._count(self._matches(), most)
 
@@ -295,6 +314,7 @@ class CellSearch:
         they are the first ones in list order.
         """
         if self._criteria.id_prefix and self._short is None and self._others:
+            # A merge yields the matches by start time, whereas this list is ordered by id.
             return self._keys(f"{self._matches()} ORDER BY 1, 2", most), False
         return self.page(None, most), True
 
@@ -313,14 +333,22 @@ class CellSearch:
             place = {"at_ns": after.started_ns, "at_run": after.run_id, "before_ns": before_ns}
         matches = self._matches(*more)
         keys = sorted(self._keys(f"{matches} ORDER BY 1 DESC, 2 DESC", limit + 1, **place))
-        if len(keys) > limit and keys[-1][1] == keys[-2][1]:
-            # The index was read backwards, but runs with the same start time are listed forwards.
-            started_ns = -keys[-1][1]
-            place |= {"since_ns": started_ns, "before_ns": started_ns + 1}
-            return list({*keys, *self._keys(f"{matches} ORDER BY 1, 2", limit, **place)})
-        return keys
+        if len(keys) <= limit:
+            return keys
+        (_, previous_start, _), (_, last_start, _) = keys[-2:]
+        if previous_start != last_start:
+            return keys
+        # The page ends among runs with the same start time. They are listed by ascending run id,
+        # but the index was read backwards, so read the runs of that instant again, forwards.
+        started_ns = -last_start
+        place |= {"since_ns": started_ns, "before_ns": started_ns + 1}
+        return list({*keys, *self._keys(f"{matches} ORDER BY 1, 2", limit, **place)})
 
     def _page_by_id(self, after: ListPlace | None, limit: int, last_prefix: str) -> list[Key]:
+        """Return a page in the order of workflow ids, up to the ids that start with
+        ``last_prefix``. The matches of a short source are sorted. Without such a source, the index
+        of ids is read in order, and each run is looked up in the other sources.
+        """
         place: dict[str, Any] = {"prefix": last_prefix}
         is_later = "TRUE"
         if after is not None:

@@ -9,6 +9,10 @@ A handler is a function ``async def name(context, request, body) -> Answer``. Th
 - ``barrier`` makes a following read of this node's state linearizable.
 - ``locate`` finds the run that a request is about.
 - ``relay`` sends the request to a node that has the workflow's code.
+
+A group's *level* is the version of the replicated rules that all its nodes support. Constants such
+as ``CONTEXTS`` are the levels that introduced a feature. To *seal* a value is to compress or
+encrypt it for storage.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -141,6 +145,7 @@ class RequestContext:
         code: runs users' code apart from the engine.
         serve: answers a request about any group.
         refusal_for: returns the answer to a request about a workflow id, if its group is stopped.
+        wake_throttle: slows down requests that wake dormant runs, which are only on disk.
     """
 
     node: NodeId
@@ -165,6 +170,8 @@ class RequestContext:
         Raises:
             WrongGroup: another group serves the id.
         """
+        # Older nodes cannot decode a fingerprint (a hash of the input) or the id of a signal.
+        # ``announced`` waits until a group that has just started has reached the cluster's level.
         if isinstance(body, (StartRun, SignalRun, UpdateRun)) and body.fingerprint:
             await self.leases.announced()
             self.check_level(body)
@@ -194,14 +201,19 @@ class RequestContext:
         if admitted := ADMITTED.get():
             window, key = admitted
             window.leave(key)
+        # A fork contains the start of its run, and so may a signal or an update.
         start = body if isinstance(body, StartRun) else getattr(body, "start", None)
-        if start and (start.place or isinstance(body, ForkRun)) and not isinstance(reply, Rejected):
+        if not start or isinstance(reply, Rejected):
+            return reply
+        if start.place or isinstance(body, ForkRun):  # ``place`` is the run's place in a queue
             return await self._until_known(start.workflow_id) or reply
         return reply
 
     async def _until_known(self, workflow_id: str) -> Rejected | None:
         """Wait until a new run's queue, and the origin of a fork, have heard of it. If they are in
         another group, the caller's next request could otherwise arrive there first.
+
+        Return a refusal if that group is stopped, and otherwise None.
         """
         machine = self.group.machine
         if (run := machine.find(workflow_id, "")) is None:
@@ -210,7 +222,7 @@ class RequestContext:
             queued = machine.records.table(QUEUED_RUNS).get(run.run_id)
         origin = machine.lineage.origin_of(run.run_id)
         for target in (queued.actor if queued else "", origin.workflow_id if origin else ""):
-            lane = Lane(workflow_id, run.run_id, target)
+            lane = Lane(workflow_id, run.run_id, target)  # the run's messages to this target
             seconds = 0.002
             while self.group.machine.outbox.is_waiting(lane):
                 if refusal := self.refusal_for(target):
@@ -223,13 +235,15 @@ class RequestContext:
 
     def stored_fingerprint(self, fingerprint: bytes) -> bytes:
         """Return the fingerprint of a request in the form in which it enters the log."""
-        return fingerprint and stored_form(fingerprint, self.group.sealer.ring)
+        if not fingerprint:
+            return fingerprint
+        return stored_form(fingerprint, self.group.sealer.ring)
 
     def _with_attributes(self, body: Any) -> Any:
         """Give the run that a change starts the searchable keys of its context."""
         if isinstance(body, StartRun):
-            found = context_attributes(self.app.searchable, body.arguments)
-            return evolve(body, filing=with_attributes(body.filing, found))
+            attributes = context_attributes(self.app.searchable, body.arguments)
+            return evolve(body, filing=with_attributes(body.filing, attributes))
         if isinstance(body, ForkRun | SignalRun | UpdateRun) and body.start:
             return evolve(body, start=self._with_attributes(body.start))
         return body
@@ -288,7 +302,7 @@ class RequestContext:
         self.check_here(name_of(request.body))
 
     def reveal(self, request: Request) -> Reveal:
-        """Return what opens stored values for the caller of this request."""
+        """Return the ``Reveal`` that opens the stored values which this caller may see."""
         return reveal_for(self.group.sealer, hides=request.hides_values)
 
     async def revealed(self, request: Request, answer: Answer) -> Answer:
@@ -327,9 +341,11 @@ class RequestContext:
         """
         run = self.group.machine.find(workflow_id, run_id)
         is_signal = isinstance(request.body, SignalRun | requests.SignalJson)
-        if run and (run_id or run.version == ACTOR_VERSION or (is_signal and run.status.is_open)):
-            self.check_here(run.workflow_id)
-            return run
+        if run is not None:
+            is_unambiguous = run_id != "" or run.version == ACTOR_VERSION
+            if is_unambiguous or (is_signal and run.status.is_open):
+                self.check_here(run.workflow_id)
+                return run
         await self.barrier(request)
         return self.find(workflow_id, run_id)
 
@@ -420,8 +436,9 @@ class RequestContext:
 
     def may_relay(self, request: Request, node: NodeId) -> bool:
         """True if ``node`` is another live node, and the request may be relayed once more."""
-        is_other = node not in (0, self.node) and request.hops < HOPS_MAX
-        return is_other and self.peers.connected(node) and self.peers.is_alive(node)
+        if node in (0, self.node) or request.hops >= HOPS_MAX:  # 0 stands for no node
+            return False
+        return self.peers.connected(node) and self.peers.is_alive(node)
 
     async def relay(
         self, request: Request, workflow_type: str, version: int, nodes: Iterable[NodeId] = ()
@@ -541,8 +558,8 @@ async def _apply_backpressure(group: ExecutionGroup, actor_id: str) -> None:
     """
     deadline = trio.current_time() + RESEND_SECONDS
     while trio.current_time() < deadline:
-        found = group.machine.find(actor_id, "")
-        actor = None if found is None else group.machine.runs.get(found.run_id)
+        summary = group.machine.find(actor_id, "")
+        actor = None if summary is None else group.machine.runs.get(summary.run_id)
         if actor is None or len(actor.inbox) <= QUEUE_BACKLOG_MAX:
             return
         await trio.sleep(LOOK_SECONDS)

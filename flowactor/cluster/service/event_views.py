@@ -69,7 +69,7 @@ def event_views(
 
     Their ordinals start at the row's ordinal. An activation is followed by the events it consumed
     and then by its commands (``machine.history.HistoryJournal``). It can have thousands of them, so
-    only those in ``part`` are converted.
+    only the events in ``part`` are converted.
     """
     if not row.data:
         return
@@ -112,6 +112,7 @@ _NO_EVENT: _Entry = ("", "", b"")
 
 
 def _entries(record: history.HistoryRecord) -> Iterator[_Entry]:
+    """Yield the entries of a row other than an activation."""
     match record:
         case history.Opened():
             yield "started", f"{record.workflow_type} {describe_version(record.version)}", b""
@@ -133,11 +134,9 @@ def _entries(record: history.HistoryRecord) -> Iterator[_Entry]:
         case history.Resumed():
             yield "resumed", "", b""
         case history.Held(place=QueuePlace(queue, key, priority)):
-            yield (
-                "queued",
-                queue + f", key {key}" * bool(key) + f", priority {priority}" * bool(priority),
-                b"",
-            )
+            key_text = f", key {key}" if key else ""
+            priority_text = f", priority {priority}" if priority else ""
+            yield "queued", queue + key_text + priority_text, b""
         case history.Released() if record.by_queue:
             yield "admitted", record.by_queue, b""
         case history.Held():
@@ -145,14 +144,12 @@ def _entries(record: history.HistoryRecord) -> Iterator[_Entry]:
         case history.Released():
             yield "delay_ended" if record.of_delay else "unpaused", "", b""
         case history.Closed():
-            # All other endings are commands in the run's last activation.
             yield from (("signal_unread", name, b"") for name in record.unread)
-            by_itself = (RunStatus.COMPLETED, RunStatus.FAILED, RunStatus.CANCELLED)
-            yield (
-                _NO_EVENT
-                if record.status in by_itself and not record.never_began
-                else (record.status.value, record.reason, b"")
-            )
+            ended_by_code = (RunStatus.COMPLETED, RunStatus.FAILED, RunStatus.CANCELLED)
+            if record.status in ended_by_code and not record.never_began:
+                yield _NO_EVENT  # a command of the last activation already shows the ending
+            else:
+                yield record.status.value, record.reason, b""
 
 
 def _arrival(event: events.RunEvent) -> _Entry:
@@ -163,7 +160,7 @@ def _arrival(event: events.RunEvent) -> _Entry:
             return "forked", f"from {event.origin_id}, run {event.origin_run_id}", b""
         case events.CallDecided():
             choice = "reuse" if event.reuses else "rerun"
-            remaining = " and the remaining calls of its step" * event.is_for_remaining
+            remaining = " and the remaining calls of its step" if event.is_for_remaining else ""
             return "call_decided", f"{choice} {event.call}{remaining}", b""
         case events.SignalReceived():
             return "signal_received", event.name, event.arguments
@@ -189,12 +186,18 @@ def _arrival(event: events.RunEvent) -> _Entry:
 
 
 def _in_activation(advance: Advance, offset: int) -> _Entry:
-    if offset > len(advance.consumed):
-        return _command(advance.commands[offset - 1 - len(advance.consumed)])
-    # Offset 0 is the activation itself. An inbox item was already shown when it arrived.
-    if not offset or isinstance(item := advance.consumed[offset - 1], InboxRef):
+    """Return one entry of an activation. Offset 0 is the activation itself, which is not shown. The
+    consumed events follow it, and then the commands.
+    """
+    if offset == 0:
         return _NO_EVENT
-    return _arrival(item)
+    first_command = 1 + len(advance.consumed)
+    if offset >= first_command:
+        return _command(advance.commands[offset - first_command])
+    event = advance.consumed[offset - 1]
+    if isinstance(event, InboxRef):
+        return _NO_EVENT  # it was already shown when it arrived in the inbox
+    return _arrival(event)
 
 
 def _command(command: commands.Command) -> _Entry:
@@ -267,13 +270,16 @@ def _compensation(mark: commands.MarkUndo) -> _Entry:
     """Name the saga's task, and count its branches that are older than the saga's block."""
     parts = [f"in branch {'.'.join(map(str, mark.scope))}"] if mark.scope else []
     if mark.spawned:
-        parts.append(f"beside {mark.spawned} earlier branch{'es' * (mark.spawned > 1)}")
+        noun = "branches" if mark.spawned > 1 else "branch"
+        parts.append(f"beside {mark.spawned} earlier {noun}")
     kind = "compensation_ended" if mark.is_finished else "compensation_started"
     return kind, ", ".join(parts), b""
 
 
 def _is_start(key: StepKey) -> bool:
-    return key[1].startswith("start ")
+    """True if the message with this key starts a child."""
+    _, name, _ = key
+    return name.startswith("start ")
 
 
 def _answer(answer: commands.AnswerUpdate) -> _Entry:

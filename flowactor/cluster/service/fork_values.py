@@ -52,8 +52,9 @@ def refusals_in(record: object) -> dict[bytes, str]:
     """Return the payloads in a record that would run undeclared code or cost too much, each with
     the reason. This function may call code of declared classes.
     """
-    found = {}
-    listed = iter(tuple[bytes]())
+    refusals = {}
+    # A fork stores its large values in a separate list, from which they have to be restored first.
+    listed: Iterator[bytes] = iter(())
     if isinstance(record, ForkRun):
         listed = listed_values(record.plan)
         record = evolve(record, plan=evolve(record.plan, values=()))
@@ -63,8 +64,8 @@ def refusals_in(record: object) -> dict[bytes, str]:
             if _may_name_class(data):
                 with_work_limit(_check, data)
         except (TypeMismatch, InvalidInput) as error:
-            found[data] = str(error)
-    return found
+            refusals[data] = str(error)
+    return refusals
 
 
 def check_imported(record: object, sealer: Sealer) -> None:
@@ -85,11 +86,11 @@ async def check_recorded(
     Raises:
         InvalidInput: the history of the origin lacks one of them.
     """
-    left = dict(refusals)
+    unmatched = dict(refusals)
     after = 0
     offset = 0
     partial_row = b""
-    while left:
+    while unmatched:
         body = ExportHistory(origin.workflow_id, origin.run_id, after, offset, opened=True)
         part = await serve(Request.without_session(body, timeout_ms=timeout_ms))
         if isinstance(part, Rejected):
@@ -97,14 +98,15 @@ async def check_recorded(
         assert isinstance(part, HistoryPart)
         if not part.pieces:
             raise InvalidInput(
-                f"the fork has a value that its origin lacks: {next(iter(left.values()))}"
+                f"the fork has a value that its origin lacks: {next(iter(unmatched.values()))}"
             )
+        # A page may end inside a row. The first piece of the next page then continues that row.
         rows = [partial_row + part.pieces[0], *part.pieces[1:]]
         after = part.next_after
         offset = part.next_offset
         partial_row = rows.pop() if offset else b""
         for data in _payloads_in(tuple(map(records.decode, rows))):
-            left.pop(data, None)
+            unmatched.pop(data, None)
 
 
 def _payloads_in(value: Any) -> Iterator[bytes]:
@@ -139,7 +141,8 @@ def _check(data: bytes) -> None:
             case Mapping() as mapping:
                 waiting += (*mapping.keys(), *mapping.values())
             case bytes() as inner if _may_name_class(inner):  # exceptions in a value are records
-                if (room := room - len(inner)) < 0:
+                room -= len(inner)
+                if room < 0:
                     raise TypeMismatch("an exception in it is nested too deeply")
                 with suppress(MalformedDataError):
                     for each in filter(_may_name_class, _payloads_in(records.decode(inner))):
@@ -157,7 +160,11 @@ def _decoded(data: bytes) -> tuple[Any, ...]:
 
 
 def _parts_of(tag: CBORTag) -> Any:
-    """An annotated object repeats its name in its first form, which is not a separate object."""
+    """Return the contents of a tag, which may contain further objects.
+
+    A tag with three items wraps an inner tag and adds information to it. If both name the same
+    class, they are one object, so the inner tag is skipped and only its content is returned.
+    """
     match tag.value:
         case [name, CBORTag(value=[repeated, content]), rest] if repeated == name:
             return content, rest
@@ -166,6 +173,9 @@ def _parts_of(tag: CBORTag) -> Any:
 
 
 def _check_object(tag: CBORTag) -> None:
+    """Try to decode an object of an undeclared class. Inside ``from_caller``, the decoder raises
+    an error instead of running code of that class.
+    """
     match tag.value:
         case [str() as name, *_]:
             cls = find_imported(name)

@@ -168,14 +168,14 @@ async def read_answers(context: RequestContext, request: Request, body: ReadAnsw
     context.check_level(body)
     await context.barrier(request)
     run = await context.locate(request, body.workflow_id, body.run_id)
-    found: list[AnswerUpdate] = []
+    page: list[AnswerUpdate] = []
     size = 0
     for answer in context.group.machine.updates.answers(run.run_id, body.first, PAGE_ITEMS_MAX + 1):
         size += len(records.encode(answer)) + plain_bytes(answer, only_sealed=True)
-        if found and (size > PAGE_BYTES_MAX or len(found) == PAGE_ITEMS_MAX):
-            return AnswersPage(tuple(found), answer.id)
-        found.append(answer)
-    return AnswersPage(tuple(found))
+        if page and (size > PAGE_BYTES_MAX or len(page) == PAGE_ITEMS_MAX):
+            return AnswersPage(tuple(page), answer.id)  # the next page begins with this answer
+        page.append(answer)
+    return AnswersPage(tuple(page))
 
 
 async def submit_update(context: RequestContext, request: Request, update: UpdateRun) -> Answer:
@@ -186,11 +186,13 @@ async def submit_update(context: RequestContext, request: Request, update: Updat
 async def _update_existing(
     context: RequestContext, request: Request, body: UpdateRun | UpdateRunJson
 ) -> Answer:
+    """Take an update for an existing run through the steps in the module's docstring."""
     run = await context.locate(request, body.workflow_id, body.run_id)
     earlier = context.group.machine.reply_to(request.session, request.sequence)
     if isinstance(earlier, Done):  # another run may have taken over the workflow id since
         return await _outcome(context, request, body, earlier)
     if known := _find_update(context.group.machine, run, body.id):
+        # The fingerprint, a hash of the arguments, tells a repeat from another use of the same id.
         stored = context.stored_fingerprint(body.fingerprint)
         reply = same_update(run.run_id, body.id, body.name, stored, known)
         return await _outcome(context, request, body, reply)
@@ -198,16 +200,19 @@ async def _update_existing(
     if not run.status.is_open and start is None:
         raise AlreadyClosed(f"run {run.workflow_id} is {run.status.value} and accepts no updates")
     if isinstance(body, UpdateRun) and body.refusal is not None:
+        # A validator has refused the update. The client has that recorded as the answer, so that
+        # an earlier attempt that is still in transit has no effect.
         await _check_value(context, "refusal", checked_failure, body.refusal)
         return await submit_update(context, request, evolve(body, start=None))
     definition = context.app.find(run.workflow_type, run.version)
-    handler = None if definition is None else definition.updates.get(body.name)
-    if definition is not None and (handler is None or handler.validators):
-        run = await context.wake(request, run)
-    if definition is None or (
-        (handler is None or handler.validators) and context.may_relay(request, run.owner)
-    ):
+    if definition is None:
         return await _relay_to_owner(context, request, run)
+    handler = definition.updates.get(body.name)
+    # Validators need the run's state. An unknown handler may exist in newer code on the owner.
+    if handler is None or handler.validators:
+        run = await context.wake(request, run)
+        if context.may_relay(request, run.owner):
+            return await _relay_to_owner(context, request, run)
     handler = definition.update_named(body.name)
     arguments = await context.payload(body.arguments, handler.signature, is_operator=True)
     run_id = "" if start else run.run_id  # the run may end first
@@ -253,12 +258,15 @@ async def _call_validators(
     """
     check = records.encode(CheckUpdate(update.name, update.arguments))
     ask = partial(context.run_actors.query, run.run_id, PRECHECK, check)
-    is_held = context.group.machine.hold_of(run.run_id)  # its state lags behind its inbox
+    # A held run is paused, delayed or queued, so its state lags behind its inbox.
+    is_held = context.group.machine.hold_of(run.run_id)
     refusal: Failure | None = None
     try:
+        # ``ask`` returns an encoded failure, or empty bytes if the validators accept the update.
         if run.status is RunStatus.RUNNING and not is_held and await ask():
             await context.barrier(request)
-            refusal = records.decode(encoded) if (encoded := await ask()) else None
+            encoded = await ask()
+            refusal = records.decode(encoded) if encoded else None
     except NotFound:
         return None  # the run has ended or moved, which the state machine will report
     except QueryFailed as blocked:
@@ -359,11 +367,12 @@ async def settle_promise(
         run = await context.wake(request, run)
     if is_open() and context.may_relay(request, run.owner):
         return await _relay_to_owner(context, request, run)
-    given = (body.value, "") if isinstance(body, SettlePromise) else (b"", body.arguments)
-    value = given[0]
+    value, json_text = (
+        (body.value, "") if isinstance(body, SettlePromise) else (b"", body.arguments)
+    )
     try:
         if is_open():
-            check = records.encode(CheckPromise(body.key, *given))
+            check = records.encode(CheckPromise(body.key, value, json_text))
             value = await context.run_actors.query(run.run_id, PRECHECK, check)
     except NotFound:
         await context.locate(request, body.workflow_id, body.run_id)  # the run may be moving

@@ -90,6 +90,7 @@ _FAILING: Final = (
 )
 """Only open runs have rows in ``steps``, and only actors with failed messages have a count."""
 _ERROR_OF_STEP: Final = string_at("flagged.failure", 3)
+"""An SQL expression that cuts the error type out of an encoded ``Failure``."""
 _PAUSED: Final = ("FROM holds AS flagged WHERE flagged.name = 'pause'",)
 _LISTED_SLOTS: Final = "SELECT first, last FROM slots WHERE state IN ('served', 'leaving')"
 _VERSIONS: Final = f"""
@@ -137,16 +138,17 @@ def select_runs(
 ) -> SelectedRuns:
     """Answer from one snapshot of the file. The first ``offset`` runs are skipped.
 
-    ``housekeeping`` has the types whose runs only a specific search finds.
+    ``housekeeping`` has the workflow types that flowactor schedules for itself. Their runs are
+    left out, unless the search is specific or they need attention.
     """
     criteria = asked.criteria
-    hidden = () if _is_specific(criteria) else housekeeping
-    cells = _Cells(criteria, select, hidden)
+    omitted_types = () if _is_specific(criteria) else housekeeping
+    cells = _Cells(criteria, select, omitted_types)
     found = _Found(asked, offset)
     for part in _parts(asked.criteria, select):
         for cell, search, size in cells.searches(part):
             found.add(cell, search, size)
-    run_ids = [key[-1] for key in sorted(found.keys)[offset : offset + asked.limit]]
+    run_ids = [run_id for _, _, run_id in sorted(found.keys)[offset : offset + asked.limit]]
     runs = map(_view, select(_VIEWS, {"run_ids": json.dumps(run_ids)})) if run_ids else ()
     return SelectedRuns(
         tuple(sorted(runs, key=asked.criteria.order)),
@@ -180,21 +182,21 @@ def _needs_attention(name: str, status: str) -> bool:
 def _parts(criteria: Criteria, select: Select) -> list[_Part]:
     """Split the criteria into parts that each have an index, and that do not overlap.
 
-    Most runs of a queue are found by their attribute ``queue``, unless they have a ``QUEUE_ROW``.
-    The others are found by that row.
+    Most runs of a queue are found by their attribute ``queue``. If that attribute says something
+    else, the reserved attribute ``QUEUE_ROW`` has the run's real queue, and takes precedence.
     """
-    parts = [_Part(criteria)]
-    if criteria.queue:
-        usual = _with_attribute(criteria, "queue", criteria.queue)
-        actor = {"actor": f"{QUEUE_TYPE}/{criteria.queue}"}
-        parts = [_Part(usual)]
-        if not criteria.or_attribute or list(select(_DECLARED, actor)):
-            renamed = _with_attribute(criteria, QUEUE_ROW, criteria.queue)
-            parts = [_Part(usual, (QUEUE_ROW,)), _Part(renamed)]
-    return parts
+    if not criteria.queue:
+        return [_Part(criteria)]
+    by_attribute = _with_attribute(criteria, "queue", criteria.queue)
+    actor = {"actor": f"{QUEUE_TYPE}/{criteria.queue}"}
+    if criteria.or_attribute and not list(select(_DECLARED, actor)):
+        return [_Part(by_attribute)]  # no such queue is declared, so this is an ordinary attribute
+    by_row = _with_attribute(criteria, QUEUE_ROW, criteria.queue)
+    return [_Part(by_attribute, lacking=(QUEUE_ROW,)), _Part(by_row)]
 
 
 def _with_attribute(criteria: Criteria, name: str, value: str) -> Criteria:
+    """Require one more attribute. The prefix ``s`` marks its value as a string."""
     return evolve(criteria, attributes=(*criteria.attributes, (name, f"s{value}")))
 
 
@@ -203,9 +205,11 @@ def _versions(types: Sequence[str], select: Select) -> Iterator[VersionCount]:
     has. If ``types`` is given, the runs of other types are not read.
     """
     sql = _VERSIONS.format(runs=_OPEN_OF_TYPES if types else _OPEN)
-    own = json.dumps([name for name in types if name not in BUILT_IN_TYPES])
-    rows = select(sql, {"types": own})
-    yield from (VersionCount(*row) for row in rows if row[0] not in BUILT_IN_TYPES)
+    user_types = json.dumps([name for name in types if name not in BUILT_IN_TYPES])
+    for workflow_type, *columns in select(sql, {"types": user_types}):
+        if workflow_type not in BUILT_IN_TYPES:
+            yield VersionCount(workflow_type, *columns)
+    # Dormant runs are only on disk. They have no owner, and their totals are stored separately.
     for data, count, oldest_ns in select(_DORMANT, {}):
         label = records.decode(data)
         if not isinstance(label, OfVersion) or label.workflow_type in BUILT_IN_TYPES:
@@ -229,12 +233,16 @@ class _Cells:
         self._criteria: Final = criteria
         self._housekeeping: Final = housekeeping
         self._select: Final = select
+        # How many runs of each cell are not listed, because their hash slots are moving.
         self._hidden: Final = {(name, status): n for name, status, n in select(_HIDDEN, {})}
+        # The number of runs of each selected cell by version, including the hidden runs.
         self._sizes: Final[dict[Cell, dict[int, int]]] = defaultdict(dict)
         for name, status, version, count in select(_SIZES, {}):
             if self._is_selected(name, status):
                 self._sizes[name, status][version] = count
+        # SQL conditions for the required flags, except for the flag that ``_among`` covers.
         self._flags: Final[list[str]] = []
+        # If few runs have some required flag: their start times and run ids. Otherwise None.
         self._among: dict[Cell, list[tuple[int, str]]] | None = None
         if criteria.failing:
             self._require(_failing_with(criteria.error_type) if criteria.error_type else _FAILING)
@@ -247,14 +255,17 @@ class _Cells:
 
     def _is_selected(self, name: str, status: str) -> bool:
         criteria = self._criteria
+        is_wanted_type = name in criteria.types if criteria.types else name not in BUILT_IN_TYPES
+        if not is_wanted_type:
+            return False
+        if name in self._housekeeping and not _needs_attention(name, status):
+            return False
+        if criteria.statuses and status not in criteria.statuses:
+            return False
         flags = (criteria.failing, criteria.paused, criteria.waiting_in, criteria.running_in)
-        return (
-            (name in criteria.types if criteria.types else name not in BUILT_IN_TYPES)
-            and (name not in self._housekeeping or _needs_attention(name, status))
-            and (not criteria.statuses or status in criteria.statuses)
-            and (not any(flags) or RunStatus(status).is_open)
-            and (not criteria.repaired or _may_be_repaired(status))
-        )
+        if any(flags) and not RunStatus(status).is_open:  # only open runs have flags
+            return False
+        return not criteria.repaired or _may_be_repaired(status)
 
     def _require(self, flag: Sequence[str]) -> None:
         """Select only runs with a row in one of these tables. If they are few, read them now."""
@@ -275,12 +286,14 @@ class _Cells:
     def searches(self, part: _Part) -> Iterator[tuple[Cell, CellSearch, int | None]]:
         """Yield a search for each cell, and the number of its matches if that is known."""
         criteria = part.criteria
+        # Without any further criterion, the stored sizes give the number of matches.
         is_plain = part == _Part(
             Criteria(
                 criteria.types, criteria.statuses, version=criteria.version, actors=criteria.actors
             )
         )
         for cell, sizes in self._sizes.items():
+            # The criteria ``version=0`` and ``actors=None`` match everything.
             versions = [
                 version
                 for version in sizes
@@ -301,27 +314,30 @@ class _Cells:
                 yield cell, search, size if is_plain else None
 
     def _conditions(self, cell: Cell, versions: Sequence[int]) -> tuple[list[str], int | None]:
-        """The conditions for the runs of a cell, and how many listed runs have these versions."""
+        """Return the SQL conditions for the runs of a cell, and how many listed runs have these
+        versions. The number is None if it is unknown, as hidden runs are not counted by version.
+        """
+        workflow_type, status = cell
         conditions = list(self._flags)
         hidden = self._hidden.get(cell, 0)
         size = sum(self._sizes[cell][version] for version in versions) - hidden
-        is_mixed = len(versions) < len(self._sizes[cell])
-        if is_mixed:
+        has_other_versions = len(versions) < len(self._sizes[cell])
+        if has_other_versions:
             conditions.append(f"version IN ({', '.join(map(str, versions))})")
         if hidden:
             conditions.append(LISTED)
-        if self._criteria.paused is False and RunStatus(cell[1]).is_open:
+        if self._criteria.paused is False and RunStatus(status).is_open:
             conditions.append(f"NOT {_has_flag(_PAUSED)}")
-        if self._criteria.repaired is not None and _may_be_repaired(cell[1]):
+        if self._criteria.repaired is not None and _may_be_repaired(status):
             conditions.append(f"{'' if self._criteria.repaired else 'NOT '}{is_repaired('runs')}")
-        # A deleted actor keeps its failed messages.
-        if cell[1] == RunStatus.RUNNING.value and not self._criteria.failing:
+        # Leave out deleted actors. A search for failures includes them for their failed messages.
+        if status == RunStatus.RUNNING.value and not self._criteria.failing:
             sql = f"{_DELETED} AND {LISTED}" if hidden else _DELETED
-            ((deleted,),) = self._select(sql, {"type": cell[0], "status": cell[1]})
+            ((deleted,),) = self._select(sql, {"type": workflow_type, "status": status})
             if deleted and ACTOR_VERSION in versions:
                 conditions.append("closed_ns = 0")
                 size -= deleted
-        return conditions, None if hidden and is_mixed else size
+        return conditions, None if hidden and has_other_versions else size
 
 
 def _may_be_repaired(status: str) -> bool:
@@ -329,10 +345,13 @@ def _may_be_repaired(status: str) -> bool:
 
 
 def is_repaired(table: str) -> str:
-    """An SQL condition for rows of runs that did not complete: a fork with another id has
-    completed, or one in the line of forks that took over the id. See ``views.with_successor``.
+    """Return an SQL condition that tests whether a fork has completed an unsuccessful run's work.
 
-    A ``NotedFork`` ends with its status, and a ``ForkedFrom`` with the run id of the origin.
+    The first half finds a fork with another workflow id. The second half follows the chain of forks
+    that took over the run's id. This must agree with ``views.with_successor``.
+
+    SQL cannot decode the records in ``origins``, so it compares their last bytes: a ``NotedFork``
+    ends with its status, and a ``ForkedFrom`` with the run id of the origin.
     """
 
     def ends_with(text: str) -> str:
@@ -365,7 +384,8 @@ def _failing_with(error_type: str) -> tuple[str]:
     is_called = f"{_ERROR_OF_STEP} = {name}"
     if "." not in error_type:
         is_called = f"substr('.' || {_ERROR_OF_STEP}, -1 - length({name})) = '.' || {name}"
-    return (f"{_FAILING[0]} AND {is_called}",)
+    failing_steps, _ = _FAILING
+    return (f"{failing_steps} AND {is_called}",)
 
 
 def _has_flag(flag: Sequence[str]) -> str:
@@ -382,8 +402,9 @@ class _Found:
 
     def __init__(self, asked: SelectRuns, offset: int) -> None:
         self._asked: Final = asked
-        self._limit: Final = asked.limit and offset + asked.limit
-        self._left = asked.count_max
+        # How many of the first matches are needed. It is 0 if the request only counts.
+        self._limit: Final = offset + asked.limit if asked.limit else 0
+        self._left = asked.count_max  # the remaining budget for counting
         self.keys: Final[list[Key]] = []
         self.counts: Final = Counter[Cell]()
         self.is_exact = True
@@ -392,23 +413,37 @@ class _Found:
         """Add a cell. If it has few matches, one query gives both the count and the page."""
         after = self._asked.after
         if size is not None or not self.is_exact:
-            self.counts[cell] += size or 0
+            self.counts[cell] += size or 0  # the size is known, or the budget is used up
         elif not self._limit or search.is_by_id_alone:
             self._count(cell, search.count(self._left + 1))
         else:
-            most = max(min(self._left, SHORT_MAX) + 1, 0 if after else self._limit)
-            keys, are_first = search.some(most)
-            is_all = len(keys) < most
-            is_enough = is_all or len(keys) > self._left
-            self._count(cell, len(keys) if is_enough else search.count(self._left + 1))
-            if is_all or (are_first and after is None):
-                place = None if after is None else self._asked.criteria.order(after)
-                self.keys.extend(key for key in keys if place is None or key > place)
+            has_page = self._count_by_fetching(cell, search)
+            if has_page:
                 return
         if self._limit:
             self.keys.sort()
-            last_id = self.keys[self._limit - 1][0] if len(self.keys) >= self._limit else ""
+            last_id = ""
+            if len(self.keys) >= self._limit:  # the page is full, so later ids cannot be on it
+                last_id, _, _ = self.keys[self._limit - 1]
             self.keys.extend(search.page(after, self._limit, last_id))
+
+    def _count_by_fetching(self, cell: Cell, search: CellSearch) -> bool:
+        """Count a cell's matches, if possible by fetching their keys. If these keys include all
+        that the page needs from the cell, add them and return True.
+        """
+        after = self._asked.after
+        needed_for_count = min(self._left, SHORT_MAX) + 1
+        needed_for_page = 0 if after else self._limit
+        most = max(needed_for_count, needed_for_page)
+        keys, are_first = search.some(most)
+        are_all = len(keys) < most
+        exceeds_budget = len(keys) > self._left
+        self._count(cell, len(keys) if are_all or exceeds_budget else search.count(self._left + 1))
+        has_page = are_all or (are_first and after is None)
+        if has_page:
+            place = None if after is None else self._asked.criteria.order(after)
+            self.keys.extend(key for key in keys if place is None or key > place)
+        return has_page
 
     def _count(self, cell: Cell, found: int) -> None:
         counted = min(found, self._left)
@@ -418,5 +453,7 @@ class _Found:
 
 
 def _view(row: tuple[Any, ...]) -> RunView:
-    view = run_view(summary_from_values(row[0], row[2:]))
-    return view if row[1] is None else evolve(view, filing=records.decode(row[1]))
+    """Convert a row of ``_VIEWS``. The *filing* holds a run's attributes and retention."""
+    run_id, filing = row[:2]
+    view = run_view(summary_from_values(run_id, row[2:]))
+    return view if filing is None else evolve(view, filing=records.decode(filing))

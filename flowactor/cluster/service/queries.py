@@ -109,10 +109,12 @@ _HISTORY_SQL: Final = f"""
     {_OF_RUN} AND h.number = 1 AND ?2 < 1
     UNION ALL {_OF_RUN} AND h.number > max(?2, {_LAST_OBSOLETE}) ORDER BY 1 LIMIT ?3
 """
+"""Up to ?3 rows of run ?1 after row ?2, oldest first. Row 1 opens the run and is never obsolete."""
 _NEWEST_SQL: Final = f"""
     {_OF_RUN} AND h.number = 1 AND ?2 > 1
     UNION ALL {_OF_RUN} AND h.number > {_LAST_OBSOLETE} AND h.number < ?2 ORDER BY 1 DESC LIMIT ?3
 """
+"""Up to ?3 rows of run ?1 before row ?2, newest first."""
 
 
 class RunQueries:
@@ -135,7 +137,8 @@ class RunQueries:
         self._group: Final = group
         self._run_actors: Final = run_actors
         self._states: Final = states
-        self._one_at_a_time: Final = trio.Semaphore(1)
+        self._one_at_a_time: Final = trio.Semaphore(1)  # held while a background read runs
+        # Remembers the row in which the last page ended; see ``_events_from``.
         self._decode_unfinished: Final = lru_cache(1)(records.decode)
 
     def run(self, summary: RunSummary, reveal: Reveal) -> RunView:
@@ -167,6 +170,7 @@ class RunQueries:
         return actor_view(view, self._group.machine.actors) if is_actor else view
 
     def _with_worker(self, run: RunState, step: StepKey, view: StepView) -> StepView:
+        """Add the label and the worker to the view of a step, unless the step runs on the node."""
         remote = self._remote_attempt_of(run.run_id, step)
         if remote is None:
             return view
@@ -228,7 +232,7 @@ class RunQueries:
         return found
 
     async def backlog(self, shard: RunId, asked: ReadBacklog) -> Backlog:
-        """Count what waits in a shard of a queue."""
+        """Count the work that is waiting in one shard of a queue."""
         return await self._read_in_background(partial(count_backlog, shard, asked))
 
     async def _find(
@@ -249,6 +253,7 @@ class RunQueries:
             return with_hold(self._group.machine, view)
 
     async def _read_in_background(self, job: Callable[[Select], T]) -> T:
+        """Flush the state file, and run ``job`` on it outside the engine's thread."""
         await self._flushed()
         promise = Promise[T | BaseException]()
         # A request that gives up while it waits for its turn leaves no work behind.
@@ -268,10 +273,14 @@ class RunQueries:
         return found
 
     def _with_reasons(self, runs: tuple[RunView, ...], reveal: Reveal) -> tuple[RunView, ...]:
-        """The query has made its views from the stored errors, which may be encrypted."""
+        """Replace the reasons that come from encrypted errors with what the caller may see. The SQL
+        query does not decrypt, so such a reason only names the encryption key.
+        """
 
         def shown(view: RunView) -> RunView:
-            run = names_a_key(view.reason) and self._group.machine.find("", view.run_id)
+            if not names_a_key(view.reason):
+                return view
+            run = self._group.machine.find("", view.run_id)
             return evolve(view, reason=reason_of(run, reveal.failure)) if run else view
 
         return runs if self._group.sealer.keys is None else tuple(map(shown, runs))
@@ -303,9 +312,7 @@ class RunQueries:
                 await self._group.next_flush()
 
     async def _after(self, run_id: RunId, number: int, offset: int, page: "_Page") -> EventPage:
-        """Return the events after the first ``offset`` ones of the row that follows row
-        ``number``.
-        """
+        """Fill the page with the events after the cursor ``(number, offset)``."""
         while rows := self._rows(_HISTORY_SQL, run_id, number):
             for row in rows:
                 for event in self._events_from(row, offset, page.reveal):
@@ -318,7 +325,11 @@ class RunQueries:
         return page.ending_at(number, offset)
 
     def _events_from(self, row: HistoryRow, offset: int, reveal: Reveal) -> Iterator[EventView]:
-        """If a page ends inside the row, the next page does not have to decode the row again."""
+        """Yield a row's events, except for the first ``offset``.
+
+        If a page ends inside the row, the caller abandons this generator before it clears the
+        cache. The next page then does not have to decode the row again.
+        """
         part = slice(max(0, offset), None)
         yield from event_views(row, self._group.group, reveal, part, self._decode_unfinished)
         self._decode_unfinished.cache_clear()
@@ -328,8 +339,9 @@ class RunQueries:
         group = self._group.group
         while rows := self._rows(_NEWEST_SQL, run_id, number):
             for row in rows:
-                if not all(map(page.add, event_views(row, group, page.reveal, _BACKWARDS))):
-                    return page.reversed()
+                for event in event_views(row, group, page.reveal, _BACKWARDS):
+                    if not page.add(event):
+                        return page.reversed()
                 number = row.number
             await trio.lowlevel.checkpoint()
         return page.reversed()
@@ -337,7 +349,11 @@ class RunQueries:
     async def export(
         self, summary: RunSummary, asked: ExportHistory, code: UserCode
     ) -> HistoryPart:
-        """Return a page of a run's history, as the bytes of its stored rows."""
+        """Return a page of a run's history, as the bytes of its stored rows.
+
+        The cursor's offset counts bytes here, so a row may be split across pages. Its time and node
+        are sent in ``stamps`` with its last piece.
+        """
         if summary.version == ACTOR_VERSION:
             raise InvalidInput(f"{summary.workflow_id!r} is an actor: it has no history to replay")
         await self._flushed()
@@ -359,9 +375,10 @@ class RunQueries:
                 pieces.append(piece)
                 room -= len(piece)
                 offset += len(piece)
-                if offset < len(data) or len(pieces) == PAGE_ITEMS_MAX:
+                is_row_complete = offset >= len(data)
+                if not is_row_complete or len(pieces) == PAGE_ITEMS_MAX:
                     room = 0
-                if offset >= len(data):
+                if is_row_complete:
                     stamps.append((row.stamp_ns, NodeId(row.node)))
                     number = row.number
                     offset = 0
@@ -376,7 +393,11 @@ class RunQueries:
         return part if details is None else evolve(part, stamps=tuple(stamps), details=details)
 
     async def _exported(self, row: bytes, code: UserCode, *, is_opened: bool) -> bytes:
-        """An export has no deltas, so older clients can read it."""
+        """Return a row for an export, with its values in plain form if ``is_opened``.
+
+        A *delta*, which is a value stored as its difference from an earlier value, is always
+        replaced by the whole value, so that older clients can read the export.
+        """
         # ``HEAD`` begins every value that is compressed, encrypted or stored as a delta.
         if HEAD not in row:
             return row
@@ -423,7 +444,8 @@ class RunQueries:
         while not is_last:
             rows = self._rows(_FOLLOW_SQL, *place)
             for row in rows:
-                seen = place[1] + 1 - row.ordinal if row.log_index == place[0] else 0
+                log_index, ordinal = place
+                seen = ordinal + 1 - row.ordinal if row.log_index == log_index else 0
                 for event in self._events_from(row, seen, page.reveal):
                     if not page.add(event):
                         return place

@@ -68,26 +68,33 @@ async def fork_run(context: RequestContext, request: Request, body: ForkRun) -> 
         return await context.relay(request, body.start.workflow_type, body.start.version)
     validation.check_startable(definition, None)
     validation.check_copied_filing(body.start.filing)
-    again = dict(body.plan.again)
-    for send in body.plan.commands:  # a replay does not compare the options of a child
-        if isinstance(send, Send) and send.key in again and isinstance(send.message, StartChild):
-            Call.from_bytes(records.encode(send.message))
+    _check_restarted_children(body)
     refusals = await context.code.call(refusals_in, body)
     await check_recorded(refusals, body.plan.origin, context.serve, request.timeout_ms)
     values = plain_values(body.plan)
     whole = values.kept()
     kept = (Activated(one.now_ns, one.events, one.commands, one.last_turn) for one in whole)
+    # If the client times out and asks again, this key lets it wait for the same replay.
     key = (body.start.run_id, body.plan.origin.run_id, len(body.plan.kept))
     check = partial(_replay, definition, body, values, context.group.clock.now_ns())
     await context.code.replay(key, check, kept)
     start = evolve(body.start, origin=NodeId(0), policy=StartPolicy(place=body.start.place))
     start = await with_digest(context.group, context.code, evolve(start, fingerprint=b"", key=""))
     if context.group.machine.level >= COPIED_DELTAS:
+        # Store large values as their differences from earlier ones, to keep the log entry small.
         size = plain_bytes(body.plan) + sum(plain_size(each.own) for each in body.plan.values)
         pack = partial(packed, body.plan, context.group.sealer)
         body = evolve(body, plan=await by_size(context.code, size, pack))
     refusal = await _claim_elsewhere(context, request, body)
     return refusal or await context.change(request, evolve(body, start=start))
+
+
+def _check_restarted_children(fork: ForkRun) -> None:
+    """Validate the options of the children that the fork starts again. A replay ignores them."""
+    again = dict(fork.plan.again)
+    for send in fork.plan.commands:
+        if isinstance(send, Send) and send.key in again and isinstance(send.message, StartChild):
+            Call.from_bytes(records.encode(send.message))  # raises if the call is invalid
 
 
 async def _claim_elsewhere(
@@ -107,7 +114,8 @@ async def _claim_elsewhere(
     conflict = fork.conflict(current)
     if conflict and current and machine.lineage.origin_of(current.run_id):
         return conflict  # that fork may hold the claim
-    # If another run has taken the id of an interrupted retry, its claim could never be used.
+    # If another run has taken the id of an interrupted retry, that retry's claim could never be
+    # used, so it is released instead.
     claim = evolve(claim, releases=conflict is not None)
     session = SessionId(f"{BULK_SESSION}claim {claim.releases} {fork.run_id}")
     opened_ns = context.group.clock.now_ns()
@@ -123,6 +131,7 @@ def _replay(
     now_ns: int,
     kept: Iterable[Activated],
 ) -> None:
+    """Replay the history that a fork keeps, and raise an error if the fork could not continue."""
     origin = fork.plan.origin
     info = RunInfo(origin.workflow_id, origin.run_id, definition.name, definition.version, 0)
     try:
@@ -146,7 +155,8 @@ def _check_progress(
     failed = failed_calls(fork.plan.kept)
     if not (failed or fork.is_strict):
         return
-    now_ns = max([now_ns, *(one.now_ns for one in fork.plan.kept[-1:])])
+    if fork.plan.kept:  # a run's time must not go backwards
+        now_ns = max(now_ns, fork.plan.kept[-1].now_ns)
     try:
         first = interpreter.activate(now_ns, list(values.inbox()))
     except DeterminismViolation:

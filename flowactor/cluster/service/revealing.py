@@ -67,6 +67,7 @@ class Reveal:
 
     def _ended(self, ended: Ended) -> Ended:
         """Anybody may wait for a run and learn its status, even without getting its result."""
+        # Find a key that encrypts the result, the error or one of its causes. Empty means none.
         key_id = key_id_of(ended.result)
         failure = ended.failure
         while failure is not None and not key_id:
@@ -76,7 +77,8 @@ class Reveal:
             "reading the result of a run needs the role operator, because this cluster encrypts"
             " values"
         )
-        if not (self._hides and key_id):
+        is_forbidden = self._hides and key_id != ""
+        if not is_forbidden:
             try:
                 return opened(ended, self._sealer)
             except UnsealError as unreadable:

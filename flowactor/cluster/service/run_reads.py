@@ -45,10 +45,11 @@ async def describe(context: RequestContext, request: Request, body: DescribeRun)
         return view
     await context.barrier(request)
     run = context.find(body.workflow_id, body.run_id)
-    if is_long or not _may_use_workers(context, run):
+    if is_long or not _may_use_workers(context, run):  # for a long run, the owner was asked above
         return context.queries.run(run, context.reveal(request))
     if view := await _ask_owner(context, request, run):
         return view
+    # The run may have changed while this node waited for the owner, so look it up again.
     return context.queries.run(context.find(body.workflow_id, body.run_id), context.reveal(request))
 
 
@@ -67,7 +68,7 @@ def _may_use_workers(context: RequestContext, run: RunSummary) -> bool:
 
 
 async def _ask_owner(context: RequestContext, request: Request, run: RunSummary) -> RunView | None:
-    """Let the owner describe an open run."""
+    """Let the owner describe an open run. Return None if this node has to describe it instead."""
     if run.status.is_open and context.may_relay(request, run.owner):
         with trio.move_on_after(_OWNER_SECONDS), suppress(Unavailable):
             view = await context.relay(request, run.workflow_type, run.version, (run.owner,))

@@ -87,7 +87,8 @@ async def start(context: RequestContext, request: Request, body: StartRun | Star
     checked = await with_digest(context.group, context.code, checked)
     answer = await context.change(request, checked)
     if isinstance(answer, Rejected) and answer.code == "AlreadyExists":
-        if isinstance(sent := body.arguments, bytes) and sent != checked.arguments:
+        sent = body.arguments
+        if isinstance(sent, bytes) and sent != checked.arguments:
             # Defaults that this node has filled in must not count as a difference.
             again = partial(
                 validation.checked_payload, sent, definition.run, is_operator=True, fills=False
@@ -102,7 +103,7 @@ async def start(context: RequestContext, request: Request, body: StartRun | Star
 
 async def _early_result(context: RequestContext, started: Started, seconds: float) -> Ended | None:
     """Return the result if the run ends soon, which saves ``execute`` its second request. A large
-    start never waits, because it would keep its place in ``Admission``.
+    start never waits, because it would hold up other large requests (see ``Admission``).
     """
     left = trio.current_effective_deadline() - trio.current_time()
     seconds = max(0, min(seconds, START_WAIT_SECONDS_MAX, left / 2))
@@ -114,8 +115,11 @@ async def _early_result(context: RequestContext, started: Started, seconds: floa
 def _checked_start(
     body: StartRun | StartJson, definition: WorkflowDefinition, node: NodeId
 ) -> StartRun:
-    """Plain types have no defaults that conversion could fill in, so only a key needs their
-    fingerprint.
+    """Validate a start, and give it a fingerprint (a hash of the input as sent) if it needs one.
+
+    Validation may fill in defaults of users' classes, such as a random id, so two equal requests
+    can end up with different arguments. Plain types have no such defaults, and need a fingerprint
+    only if the start has an idempotency key.
     """
     checked = validation.checked_start(body, definition, node)
     run = definition.run
@@ -123,7 +127,8 @@ def _checked_start(
         if body.key or (body.fingerprint and not has_plain_types(run)):
             return evolve(checked, fingerprint=body.fingerprint, key=body.key)
     elif not has_plain_types(run):
-        return evolve(checked, fingerprint=fingerprint_of(split_json(body.arguments)[0], run.names))
+        arguments, _ = split_json(body.arguments)
+        return evolve(checked, fingerprint=fingerprint_of(arguments, run.names))
     return checked
 
 
@@ -188,6 +193,9 @@ async def query(context: RequestContext, request: Request, body: Query | QueryJs
 async def _query(
     context: RequestContext, request: Request, body: Query | QueryJson, run: RunSummary
 ) -> Answer:
+    """Answer a query from the run's interpreter or from a replay. Relay it if this node lacks the
+    code, or if its code does not match the run's history.
+    """
     definition = context.app.find(run.workflow_type, run.version)
     mismatch = context.run_actors.diverged(run.run_id)
     if definition is None or mismatch:

@@ -97,14 +97,17 @@ def compute_statistics(
     fitting = (share for share in _SHARES if share * len(sizes) <= _RECENT_RUNS_IN_ALL)
     recent_max = min(RECENT_RUNS_MAX, max(fitting, default=_SHARES[0]))
     parts = [reader.of_type(name, cells, recent_max) for name, cells in sizes.items()]
-    found = joined(parts, asked.buckets)
+    total = joined(parts, asked.buckets)
     if TASK_TYPE in sizes:
         tasks = count_ended_tasks(asked.since_ns, select)
-        found = evolve(found, tasks=tasks, open_tasks=count_open_tasks(select))
-    keeps = [records.decode(keep) for (keep,) in select("SELECT keep FROM retentions", {})]
-    spans = [found.retention_ns, *(ns for k in keeps for ns in (k.completed_ns, k.failed_ns))]
-    retention_ns = min(filter(None, spans), default=0)
-    return evolve(found, retention_ns=retention_ns, slots=stored.slots)
+        total = evolve(total, tasks=tasks, open_tasks=count_open_tasks(select))
+    # Report the shortest retention of the newest runs and of the apps. 0 means no retention.
+    retentions_ns = [total.retention_ns]
+    for (encoded,) in select("SELECT keep FROM retentions", {}):
+        keep = records.decode(encoded)
+        retentions_ns += (keep.completed_ns, keep.failed_ns)
+    retention_ns = min(filter(None, retentions_ns), default=0)
+    return evolve(total, retention_ns=retention_ns, slots=stored.slots)
 
 
 class _Reader:
@@ -119,7 +122,7 @@ class _Reader:
             "since_ns": asked.since_ns,
             "bucket_ns": asked.bucket_ns,
             "last_ns": asked.since_ns + (asked.buckets - 1) * asked.bucket_ns,
-            "end_ns": INTEGER_MAX,
+            "end_ns": INTEGER_MAX,  # the newest bucket starts at ``last_ns``, and has no end
         }
 
     def of_type(self, name: str, sizes: Counter[RunStatus], recent_max: int) -> RunStatistics:
@@ -148,7 +151,7 @@ class _Reader:
 
     def _series(self, cell: str, column: str, name: str, status: RunStatus) -> list[int]:
         """Count the runs of one type and status whose ``column`` lies in each bucket, oldest
-        first.
+        first. ``cell`` is ``_BY_START`` or ``_BY_END``, whichever is sorted by that column.
         """
         count = f"SELECT count(*) {cell} AND {column} >= low AND {column} < high {self._listed}"
         sql = f"{_BUCKETS} SELECT json_group_array(({count})) FROM buckets"
@@ -193,7 +196,7 @@ class _Reader:
             yield error
 
     def _retention(self, name: str, status: RunStatus) -> int:
-        """The retention of the run that ended last. Its start may have set one of its own."""
+        """Return the retention of the run that ended last, or 0. It may differ from the app's."""
         last = f"SELECT run_id {_BY_END} ORDER BY closed_ns DESC LIMIT 1"
         for (row,) in self._rows(
             f"SELECT record FROM filings WHERE run_id = ({last})", name, status

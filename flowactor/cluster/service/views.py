@@ -102,17 +102,18 @@ def run_view(
         reason=reason_of(summary, show),
         variables=shown,
         steps=tuple(_step_views(live, show)) if live else (),
-        timers=tuple(
-            (describe_key(key), due)
-            for key, due in sorted(live.timers.items(), key=lambda t: (t[1], t[0]))
-        )
-        if live
-        else (),
+        timers=_timer_views(live) if live else (),
         inbox=len(live.inbox) if live else 0,
         diverged=diverged,
         large=large,
         error_type=summary.failure.error_type if summary.failure else "",
     )
+
+
+def _timer_views(run: RunState) -> tuple[tuple[str, int], ...]:
+    """Return the name and the due time of each timer, earliest first."""
+    by_due_time = sorted((due_ns, key) for key, due_ns in run.timers.items())
+    return tuple((describe_key(key), due_ns) for due_ns, key in by_due_time)
 
 
 def reason_of(run: RunSummary, show: ShowFailure) -> str:
@@ -150,17 +151,17 @@ def failing_steps(run: RunState | None, show: ShowFailure) -> tuple[StepView, ..
 
 
 def _step_views(run: RunState, show: ShowFailure) -> Iterator[StepView]:
+    """Yield the pending steps. Their failures share one page, and are shortened if too large."""
     room = PAGE_BYTES_MAX
     for _, step in sorted(run.steps.items()):
-        last = step.last_failure and show(step.last_failure)
-        size = 0
-        if last is not None:
-            size = len(records.encode(last))
+        failure = step.last_failure and show(step.last_failure)
+        if failure is not None:
+            size = len(records.encode(failure))
             if size > min(room, _FAILURE_BYTES_MAX):
-                last = _shortened_failure(last)
-                size = 0
-        room -= size
-        view = _step_view(step, last)
+                failure = _shortened_failure(failure)
+            else:
+                room -= size
+        view = _step_view(step, failure)
         place = step.command.place
         is_queued = step.state is StepState.QUEUED
         yield evolve(view, queue=place.queue, queue_key=place.key) if place and is_queued else view
@@ -170,7 +171,8 @@ def _step_view(step: PendingStep, last_failure: Failure | None) -> StepView:
     return StepView(
         key=describe_key(step.command.step),
         name=step.command.name,
-        attempt=step.attempt + (step.state is StepState.QUEUED),
+        # A queued step shows the attempt that it is waiting to start.
+        attempt=step.attempt + 1 if step.state is StepState.QUEUED else step.attempt,
         state=CANCELLING if step.is_cancelled else step.state.value,
         due_ns=step.due_ns if step.state is StepState.BACKING_OFF else 0,
         last_failure=last_failure,
@@ -200,8 +202,11 @@ def family_view(machine: Machine, run: RunSummary) -> FamilyView:
         ChildView(child.workflow_id, child.run_id, child.policy, child in pending)
         for child in sorted([*pending, *relations.past_children(key)], key=attrgetter("number"))
     )
-    # Each row begins with the sender, and ends with the message and the time since it waits.
-    waiting = sorted(row[1:] for row in outbox.undelivered() if row[0].run_id == run.run_id)
+    waiting = sorted(
+        (number, send, since_ns)
+        for lane, number, send, since_ns in outbox.undelivered()
+        if lane.run_id == run.run_id
+    )
     messages = tuple(
         MessageView(send.target, describe_message(send.message), since_ns)
         for _, send, since_ns in waiting[:_MESSAGES_MAX]
@@ -267,11 +272,15 @@ def with_waits(machine: Machine, run: RunState, view: RunView) -> RunView:
     # Each item has the step (empty for the run itself), the queue's shard, and the queue key.
     in_line = [("", queued.actor, queued.place.key)] if queued and view.repair.queued_in else []
     for key, step in sorted(run.steps.items()):
-        place = step.command.place if step.state is StepState.QUEUED else None
-        if place and (joined := machine.queued_steps.of(run, key)) and joined.status == "waiting":
+        place = step.command.place
+        if place is None or step.state is not StepState.QUEUED:
+            continue
+        joined = machine.queued_steps.of(run, key)
+        if joined and joined.status == "waiting":
             in_line.append((describe_key(key), joined.actor, place.key))
-    recovers = run.has_mismatch or level_awaited(run.reason)
-    needs_resume = run.parking in (Parking.BY_OWNER, Parking.KILLS) and not recovers
+    # A run that is parked until a deploy or an upgrade continues without an operator.
+    resumes_itself = run.has_mismatch or level_awaited(run.reason)
+    needs_resume = run.parking in (Parking.BY_OWNER, Parking.KILLS) and not resumes_itself
     recovering = {
         describe_key(key)
         for key, step in run.steps.items()
@@ -296,27 +305,16 @@ def with_successor(machine: Machine, view: RunView) -> RunView:
     """Add what has become of a run that ended without completing. Other runs cost no reads.
 
     A fork can continue the run in two ways. It may take over the workflow id, and be forked in
-    turn, so the loop follows that chain. Or it is known only from a note on this run (``noted``),
-    as for a fork with another id. A completed fork is shown in preference, and otherwise the chain
-    goes first.
+    turn, which gives a chain. Or it is known only from a note on this run (``noted``), as for a
+    fork with another id. The view shows the chain, unless there is none or only the noted fork has
+    completed.
     """
     lineage = machine.lineage
     workflow_id = view.workflow_id
     if view.status.is_open or view.status is RunStatus.COMPLETED:
         return view
-    replaced_by = successor = lineage.successor_of(workflow_id, view.run_id)
-    latest = view.run_id
-    status = ""
-    for _ in range(FORKS_FOLLOWED_MAX if machine.level >= FORK_STATUSES else 0):
-        fork = machine.find(workflow_id, successor) if successor else None
-        origin = fork and lineage.origin_of(fork.run_id)
-        if not (fork and origin and origin.run_id == latest):
-            break
-        latest = fork.run_id
-        status = fork.status.value
-        if fork.status is RunStatus.COMPLETED:
-            break
-        successor = lineage.successor_of(workflow_id, latest)
+    replaced_by = lineage.successor_of(workflow_id, view.run_id)
+    status = _status_of_chain(machine, view, replaced_by) if machine.level >= FORK_STATUSES else ""
     view = evolve(view, repair=evolve(view.repair, replaced_by=replaced_by), fork_status=status)
     noted = lineage.noted_fork(view.run_id)
     if noted is None or status == RunStatus.COMPLETED.value:
@@ -326,6 +324,27 @@ def with_successor(machine: Machine, view: RunView) -> RunView:
     return evolve(
         view, fork_status=noted.status.value, fork_id=noted.workflow_id, fork_run_id=noted.run_id
     )
+
+
+def _status_of_chain(machine: Machine, view: RunView, successor: str) -> str:
+    """Follow the forks that took over a run's workflow id, starting at its ``successor``. Return
+    the status of the first that completed, or else of the last. Return "" if there is no such fork.
+    """
+    latest = view.run_id
+    status = ""
+    for _ in range(FORKS_FOLLOWED_MAX):
+        fork = machine.find(view.workflow_id, successor) if successor else None
+        if fork is None:
+            break
+        origin = machine.lineage.origin_of(fork.run_id)
+        if origin is None or origin.run_id != latest:
+            break  # this run reuses the id, but does not continue the previous run
+        latest = fork.run_id
+        status = fork.status.value
+        if fork.status is RunStatus.COMPLETED:
+            break
+        successor = machine.lineage.successor_of(view.workflow_id, latest)
+    return status
 
 
 def details_of(machine: Machine, run: RunSummary) -> RunDetails | None:
@@ -369,7 +388,7 @@ def listed_view(view: RunView, actors: KeyedActors) -> RunView:
     """Add the details that a list shows for an actor. Views of other runs are unchanged."""
     if view.version != ACTOR_VERSION:
         return view
-    if view.closed_ns:
+    if view.closed_ns:  # actors never end, so this marks a deleted actor
         view = evolve(
             view, closed_ns=0, reason=DELETED if view.reason in ("", IDLE) else view.reason
         )

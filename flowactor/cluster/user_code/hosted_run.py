@@ -156,10 +156,12 @@ class HostedRun:
 
     def __init__(self, source: CodeSource) -> None:
         self._source: Final = source
-        self._interpreter: Interpreter | None = None
+        self._interpreter: Interpreter | None = None  # None before its first use and after closing
+        # The activation in progress. It stays set from a ``Paused`` answer to the next ``Proceed``.
         self._activating: Generator[None, None, Activated] | None = None
-        self._continues = False  # as last reported
-        self._diverged = ""
+        # Whether the engine was last told that the code has more to do without any new event.
+        self._continues = False
+        self._diverged = ""  # why this node cannot follow the history; empty as long as it can
         self.replayed = 0
 
     @property
@@ -175,7 +177,7 @@ class HostedRun:
             self.close()
             self._diverged = str(error)
             return Diverged.unreadable(error)
-        except UndecidedCall as doubt:
+        except UndecidedCall as doubt:  # a retry cannot tell whether a call repeats finished work
             self.close()
             self._diverged = str(doubt)
             return Diverged(str(doubt), doubt.without_values)
@@ -222,6 +224,7 @@ class HostedRun:
         return self._interpreter
 
     def _code(self) -> Interpreter | ActorInterpreter:
+        """Return the interpreter that knows the step calls. Keyed actors override this."""
         return self._opened()
 
     def replay(self, rows: Iterable[bytes]) -> None:
@@ -255,7 +258,9 @@ class HostedRun:
         return CaughtUp(self._continues)
 
     def _try_input(self, rows: Iterable[bytes]) -> None:
-        """Run the first activation and discard it. Raises ``UnreadableValue`` if that does."""
+        """Test whether the code can read the run's input, by running the first activation and
+        discarding it. Raises ``UnreadableValue`` if it cannot.
+        """
         events = unread_events(opened_rows(rows, self._source.sealer))
         self._opened().activate(self._source.info.started_ns, events)
         self.close()
@@ -275,6 +280,7 @@ class HostedRun:
         return Diverged(self._diverged, without_values(mismatch) + advice)
 
     def _follow(self, request: Follow) -> Answer | None:
+        """Repeat the owner's activation. Answer only for a mismatch or a new ``_continues``."""
         advance = request.advance
         interpreter = self._opened()
         events, commands = opened((request.events, advance.commands), self._source.sealer)
@@ -289,6 +295,7 @@ class HostedRun:
         return CaughtUp(activation.more) if activation.more != before else None
 
     def _activate(self, ticket: Ticket, request: Activate) -> Generator[None, None, Activated]:
+        """Run a new activation. The generator yields whenever the activation pauses."""
         interpreter = self._opened()
         interpreter.live = True
         activation = yield from interpreter.activate_in_slices(
@@ -318,7 +325,7 @@ class HostedRun:
 
     def _events(self, request: Activate) -> tuple[RunEvent, ...]:
         """Open the events from the inbox. Step results are not recorded yet, so they are plain."""
-        if request.events is request.consumed:
+        if request.events is request.consumed:  # none of them comes from the inbox
             return request.events
         sealer = self._source.sealer
         pairs = zip(request.consumed, request.events, strict=True)
@@ -335,7 +342,10 @@ class HostedRun:
         return evolve(advance, commands=tuple(commands))
 
     def recorded(self, advance: Advance) -> tuple[Advance, bytes]:
-        """Return an activation and its encoded form, as ``Activated`` has them."""
+        """Prepare an activation for the log: complete its untyped calls (see ``untyped_calls``),
+        seal its values, and encode it. If it has large values, the last two steps happen later,
+        and the returned bytes are empty.
+        """
         source = self._source
         for command in advance.commands:
             if type(command) is Send and command.given:

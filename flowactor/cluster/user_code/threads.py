@@ -85,24 +85,28 @@ class _Worker(Watched):
 
     def __init__(self, serve: "Callable[[_Worker], None]") -> None:
         super().__init__()
-        self.inbox: Final[TimedQueue[bool]] = TimedQueue()  # False ends the thread
+        # True means that work is ready, and False ends the thread.
+        self.inbox: Final[TimedQueue[bool]] = TimedQueue()
         name = f"flowactor workflows {next(_NUMBERS)}"
         self.thread = threading.Thread(target=serve, args=(self,), name=name, daemon=True)
         self.thread.start()
 
 
 class CodeThreads(trio.abc.Instrument):
-    """A ``UserCode``. Create it in the event loop of the engine, which also runs ``watch``."""
+    """Implements ``UserCode`` with threads. Create it in the engine's event loop, and run ``watch``
+    there too.
+    """
 
     def __init__(self, clock: Clock, limits: CodeLimits, observer: Observer) -> None:
         self._clock: Final = clock
-        self._collected: Final[list[_Work]] = []
-        self._ready: Final[deque[_Work]] = deque()
+        self._collected: Final[list[_Work]] = []  # not handed over yet; only the engine uses it
+        self._ready: Final[deque[_Work]] = deque()  # the engine appends, and the active thread pops
+        # Replays whose outcome no caller has received yet, oldest first.
         self._replays: Final[dict[Hashable, _Call]] = {}
-        self.back: Final = Crossing()
+        self.back: Final = Crossing()  # carries calls from the threads back to the engine
         self.back.open(waker())
         self._is_closed = False
-        self._failure: Final[Promise[None]] = Promise()
+        self._failure: Final[Promise[None]] = Promise()  # fails if a thread crashes
         self._active = _Worker(self._serve)
         self._watch: Final = CodeWatch(clock, limits, observer, self._displace)
         self._watch.add(self._active)
@@ -118,7 +122,7 @@ class CodeThreads(trio.abc.Instrument):
         return _ThreadRun(self, source, on_answer)
 
     def in_engine(self, function: Callable[[*Ts], T], /) -> Callable[[*Ts], T]:
-        """See ``UserCode``."""
+        """Wrap a function so that a workflow thread can run it in the engine and wait for it."""
 
         def call(*args: *Ts) -> T:
             outcome: TimedQueue[T | Exception] = TimedQueue()
@@ -135,7 +139,7 @@ class CodeThreads(trio.abc.Instrument):
         return call
 
     async def call(self, function: Callable[[*Ts], T], /, *args: *Ts) -> T:
-        """See ``UserCode``."""
+        """Call a function in the workflow thread, and return its result."""
         call = _Call(self.back, lambda: function(*args))
         self.submit(call)
         try:
@@ -147,7 +151,9 @@ class CodeThreads(trio.abc.Instrument):
     async def replay(
         self, key: Hashable, function: Callable[[Iterable[R]], T], rows: Iterable[R]
     ) -> T:
-        """See ``UserCode``."""
+        """Call ``function(rows)`` in the workflow thread. The replay continues if its caller is
+        cancelled, and a later caller with the same ``key`` gets its outcome.
+        """
         if key in self._replays:
             call = self._replays[key]
         else:
@@ -163,7 +169,7 @@ class CodeThreads(trio.abc.Instrument):
                 del self._replays[key]
 
     async def watch(self) -> None:
-        """Look after blocked code. Runs as long as the node."""
+        """Run the watchdog for as long as the node runs."""
         await self._watch.run()
 
     async def raise_failure(self) -> None:
@@ -184,7 +190,7 @@ class CodeThreads(trio.abc.Instrument):
         self._watch.stir()
 
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002
-        """See ``trio.abc.Instrument``."""
+        """Hand the collected work to the active thread. Trio calls this before it polls for I/O."""
         if self._collected:
             self._ready.extend(self._collected)
             self._collected.clear()
@@ -194,7 +200,9 @@ class CodeThreads(trio.abc.Instrument):
     # -- threads ----------------------------------------------------------------------------------
 
     def _displace(self, worker: _Worker) -> bool:
-        """Have a new thread take over what this one has not begun. This one ends after its work."""
+        """Start a new active thread, and let ``worker`` end after its current work. Return False if
+        it was already displaced, or if no thread can be started.
+        """
         if worker is not self._active:
             return False
         try:
@@ -227,7 +235,8 @@ class CodeThreads(trio.abc.Instrument):
         with Enrolled(lambda: worker.work):
             while is_needed:
                 try:
-                    if is_needed := worker.inbox.get():
+                    is_needed = worker.inbox.get()
+                    if is_needed:
                         self._drain(worker)
                 except Interrupted:  # its code had just ended, or was cleaning up
                     worker.end()
@@ -282,8 +291,8 @@ class _ThreadRun:
         self._on_answer: Final = on_answer
         self._run: Final = hosted(source)
         self._requests: Final[deque[tuple[Ticket, Request] | None]] = deque()
-        self._lock: Final = threading.Lock()
-        self._is_given_up = False
+        self._lock: Final = threading.Lock()  # held by the thread that is handling the requests
+        self._is_given_up = False  # once set, no request is handled and no answer is delivered
         self.run_id: str = source.info.run_id
         self.is_closed = False
 
@@ -306,8 +315,11 @@ class _ThreadRun:
         self._side.submit(self)
 
     def answers_request(self, item: tuple[Ticket, Request] | None) -> bool:
-        """See ``WatchedTask``."""
-        return item is not None and isinstance(item[1], Query)
+        """True for a query, because a client is waiting for it."""
+        if item is None:
+            return False
+        _, request = item
+        return isinstance(request, Query)
 
     def give_up(self, item: tuple[Ticket, Request] | None, reason: str) -> None:
         """See ``WatchedTask``. Also answers all queries that wait."""
@@ -328,14 +340,17 @@ class _ThreadRun:
             self.give_up(item, reason)
             return None
         self._is_given_up = True
-        return partial(self._lose_code, item[0], reason, counts=False)
+        ticket, _ = item
+        return partial(self._lose_code, ticket, reason, counts=False)
 
     def _lose_code(self, ticket: Ticket, reason: str, *, counts: bool) -> None:
-        """Fail the waiting queries, and tell the run's actor that this interpreter is unusable."""
-        for waiting in list(self._requests):
-            if waiting is not None and isinstance(waiting[1], Query):
+        """Fail the waiting queries, and tell the run's actor that this interpreter is unusable.
+        ``counts`` says whether the incident counts toward parking the run.
+        """
+        for waiting_ticket, request in filter(None, list(self._requests)):
+            if isinstance(request, Query):
                 lost = Unavailable(f"the code of the run was busy: {reason}")
-                self._on_answer(waiting[0], QueryAnswered(waiting[1].number, lost))
+                self._on_answer(waiting_ticket, QueryAnswered(request.number, lost))
         self._on_answer(ticket, Blocked(reason, counts))
 
     def _deliver(self, ticket: Ticket, answer: Answer) -> None:
@@ -348,7 +363,8 @@ class _ThreadRun:
         """Handle all requests, unless another worker does."""
         requests = self._requests
         lock = self._lock
-        # Whoever appends a request afterwards finds the lock free, or is seen by its holder.
+        # A request may arrive just before the release, when no other thread can get the lock. The
+        # outer loop checks again after the release, so that this request is not left behind.
         while requests and lock.acquire(blocking=False):
             try:
                 while requests and not self._is_given_up:

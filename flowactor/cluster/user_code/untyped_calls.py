@@ -66,10 +66,12 @@ class Receivers:
         with suppress(FlowactorError):
             if isinstance(message, StartChild):
                 return self._app.get(message.workflow_type, message.version).run
-            actor = self._app.find(actor_of(send.target)[0], ACTOR_VERSION)
-            if (code := actor or self._code_of(send.target)) is None:
+            actor_type, _ = actor_of(send.target)
+            actor = self._app.find(actor_type, ACTOR_VERSION)
+            code = actor or self._code_of(send.target)
+            if code is None:
                 return None
-            if isinstance(message, Postpone):
+            if isinstance(message, Postpone):  # a debounce, which carries the run's arguments
                 return code.run
             named = code.signal_named if isinstance(message, SendSignal) else code.update_named
             return named(message.name).signature
@@ -79,6 +81,9 @@ class Receivers:
 def completed(commands: Iterable[Command], receivers: Receivers | None) -> tuple[Command, ...]:
     """Return the commands as they will be recorded, with the arguments of untyped calls completed.
     This decodes the arguments, so it runs code of the users' classes.
+
+    Only an untyped call arrives with ``Send.given``, the arguments as the code passed them. That
+    copy is recorded only if defaults were filled in.
     """
     room = FILLED_BYTES_MAX
     result = []
@@ -89,8 +94,9 @@ def completed(commands: Iterable[Command], receivers: Receivers | None) -> tuple
         message: Any = command.message
         signature = receivers and receivers.signature_of(command)
         given = b""
-        if signature and (filled := _filled(command.given, signature)) and len(filled) <= room:
-            room = room - len(filled)
+        filled = _filled(command.given, signature) if signature else None
+        if filled and len(filled) <= room:
+            room -= len(filled)
             given = command.given
             if isinstance(message, StartChild | Postpone):  # a repeated start is still recognized
                 message = evolve(message, digest=input_digest(given, COMPLETED_CALLS))

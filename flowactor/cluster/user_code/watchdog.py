@@ -56,6 +56,7 @@ _RUNNING_SHARE: Final = 0.02
 a busy thread may have to share the GIL with many others.
 """
 _DISPLACED_NS: Final = round(CODE_DISPLACED_SECONDS * NANOSECONDS * 0.9)
+"""A little less than the interval between looks, so that one interval is always enough."""
 _PASSED_NS_MAX: Final = NANOSECONDS
 """More time between two looks does not count: the process may have been suspended."""
 _REQUEST_NS: Final = round(CODE_REQUEST_SECONDS * NANOSECONDS)
@@ -112,10 +113,12 @@ class _Stall:
     Attributes:
         turn, progress: the counters of the thread and of its task.
         cpu_ns: the CPU time of the thread at the last look.
-        seen_ns: how long it has been seen at this work.
-        spent_ns, used_ns: how long there was no progress, and the CPU time of the thread.
-        idle_ns: how long it has not been seen to use a processor.
-        is_running: it uses a processor.
+        seen_ns: how long the thread has been seen at this request.
+        spent_ns: the time since the task last made progress.
+        used_ns: the CPU time since then, or since the code was given up.
+        idle_ns: the time since the thread was last seen to use the CPU.
+        is_running: the thread is computing rather than waiting.
+        is_reported: the stall has been reported, or an earlier stall at the same line was.
     """
 
     turn: int
@@ -141,7 +144,7 @@ class _Stall:
             self.progress = progress
             self.spent_ns = 0
             self.used_ns = 0
-        if not is_announcing():
+        if not is_announcing():  # no thread is compiling the methods of value classes
             self.spent_ns += passed_ns
             self.used_ns += used_ns
 
@@ -151,7 +154,8 @@ class Watched:
 
     Attributes:
         turn: how often it has begun work.
-        work: its task, and the item that it handles.
+        work: its task, and the item that it handles. None while it is idle.
+        stall: the measurements of the last look. They are stale if their ``turn`` differs.
         given_up: the task whose code was given up, and is interrupted until it ends.
         cpu_clock: measures its CPU time; 0 if there is none.
     """
@@ -197,13 +201,14 @@ class CodeWatch:
         self._cpu_ns: Final = round(limits.cpu_seconds * NANOSECONDS)
         self._observer: Final = observer
         self._displace: Final = displace
-        self._threads: Final[dict[Watched, None]] = {}
-        self._places: Final[set[str]] = set()
-        self._stirred: trio.Event | None = None
-        self._has_work = False  # since the last look
+        self._threads: Final[dict[Watched, None]] = {}  # an ordered set, oldest first
+        self._places: Final[set[str]] = set()  # the source lines that were reported as blocking
+        self._stirred: trio.Event | None = None  # wakes ``run`` from its rest
+        self._has_work = False  # work was submitted since the last look
+        # The tasks that were interrupted to make room, each with the function that retries it.
         self._postponed: Final[deque[tuple[WatchedTask, Callable[[], None]]]] = deque()
-        self._looked_ns = 0
-        self._retried_ns = 0
+        self._looked_ns = 0  # the time of the last look
+        self._retried_ns = 0  # when a postponed task was last retried
 
     def __len__(self) -> int:
         """The number of threads."""
@@ -243,10 +248,10 @@ class CodeWatch:
                     await stirred.wait()
                 rest_seconds *= 2
             await trio.sleep(CODE_DISPLACED_SECONDS)
-            soon = _SOON_LOOKS if self._look() else 0
-            while soon:
+            quick_looks_left = _SOON_LOOKS if self._look() else 0
+            while quick_looks_left:
                 await trio.sleep(CODE_DISPLACED_SECONDS / 10)
-                soon = _SOON_LOOKS if self._look() else soon - 1
+                quick_looks_left = _SOON_LOOKS if self._look() else quick_looks_left - 1
             is_busy = self._postponed or any(thread.work for thread in self._threads)
             looks_at_rest = 0 if is_busy else looks_at_rest + 1
             if is_busy or self._has_work:
@@ -258,8 +263,8 @@ class CodeWatch:
         now_ns = self._clock.monotonic_ns()
         passed_ns = min(now_ns - self._looked_ns, _PASSED_NS_MAX)
         self._looked_ns = now_ns
-        running = 0
-        loops = 0
+        running = 0  # stalled threads that use the CPU
+        loops = 0  # running threads that count as blocked, but are allowed to continue
         displaced = False
         for thread in list(self._threads):
             turn = thread.turn
@@ -278,11 +283,13 @@ class CodeWatch:
                 if loops >= CODE_LOOPS_MAX and self._postpone(thread, stall, task, item):
                     displaced = True
                     continue
-                loops += stall.spent_ns >= _BLOCKED_NS
-            running += stall.is_running
-            if running <= CODE_THREADS_RUNNING_MAX and (
-                stall.seen_ns >= _DISPLACED_NS or not stall.is_running
-            ):
+                if stall.spent_ns >= _BLOCKED_NS:
+                    loops += 1
+            if stall.is_running:
+                running += 1
+            # Code that computes gets a moment to finish. Code that waits is displaced at once.
+            delays_others = stall.seen_ns >= _DISPLACED_NS or not stall.is_running
+            if delays_others and running <= CODE_THREADS_RUNNING_MAX:
                 displaced |= self._displace(thread)
             self._judge(thread, stall, task, item)
         if running < CODE_LOOPS_MAX and now_ns - self._retried_ns >= _BLOCKED_NS:
@@ -314,11 +321,13 @@ class CodeWatch:
                 return
 
     def _abandon(self, thread: Watched, stall: _Stall, task: WatchedTask) -> bool:
-        """Prepare to interrupt a thread. Return False if it has just ended this work: it may be at
-        the code of another run.
+        """Prepare to interrupt a thread. Return False if it has just finished this request, because
+        the interruption could then hit the code of another run.
         """
         self._displace(thread)
-        if thread.work is None or thread.turn != stall.turn:  # ``begin`` sets them the other way
+        # ``begin`` writes ``turn`` before ``work``. Reading them in the opposite order ensures that
+        # new work is never seen with the old turn.
+        if thread.work is None or thread.turn != stall.turn:
             return False
         thread.given_up = task
         stall.used_ns = 0

@@ -120,7 +120,9 @@ class _Link:
     """The connection of one worker. It is a ``WorkerLink``.
 
     Attributes:
-        held: the keys in the worker's last beat.
+        attempts: the attempts that were granted to the worker, by their number on this connection.
+        held: the idempotency keys in the worker's last beat.
+        heard_at: when the worker was last heard, by Trio's clock. Its lease counts from then.
         requests: how many requests for checkpoints have no answer yet.
         is_waiting: the node is checking a message, so it cannot hear the worker.
     """
@@ -206,23 +208,23 @@ class WorkerPool:
         self._links: Final[list[_Link]] = []
         # All attempts that wait or run, by the idempotency key of their step.
         self._remote_attempts: Final[dict[str, RemoteAttempt]] = {}
-        self._repeated: Final[
-            dict[str, RemoteAttempt]
-        ] = {}  # they wait, and a worker may hold their bodies
+        # The waiting attempts that a worker may still adopt, by the same key. Each of them is also
+        # in either ``_postponed`` or ``_offers``.
+        self._repeated: Final[dict[str, RemoteAttempt]] = {}
         # Attempts that wait for a beat of their holder, with the time when they began to wait.
         self._postponed: Final[OrderedDict[RemoteAttempt, float]] = OrderedDict()
-        self._retries: Final[OrderedDict[str, int]] = OrderedDict()  # see ``expect_retry``
-        self._unrecorded: Final[OrderedDict[RemoteAttempt, float]] = (
-            OrderedDict()
-        )  # see ``_on_begun``
-        self._begun_at = -math.inf
+        # The number of the next attempt of each step that is retried; see ``expect_retry``.
+        self._retries: Final[OrderedDict[str, int]] = OrderedDict()
+        # Running attempts whose holder is not in the log yet, with the time when they began.
+        self._unrecorded: Final[OrderedDict[RemoteAttempt, float]] = OrderedDict()
+        self._begun_at = -math.inf  # the time of the last call of ``_on_begun``
         # The time by which workers should have reconnected after this node's start.
         self._reconnected_at = math.inf
-        self._timers_needed = trio.Event()
+        self._timers_needed = trio.Event()  # ``run`` ticks while this is set
         self._is_draining = False
 
     async def run(self) -> None:
-        """Keep the timers. Runs as long as the node, from the time when workers can connect."""
+        """Do the pool's periodic work, from when workers can connect until the node stops."""
         self._reconnected_at = trio.current_time() + WORKER_RECONNECT_SECONDS
         while True:
             await self._timers_needed.wait()
@@ -230,19 +232,22 @@ class WorkerPool:
             now = trio.current_time()
             self._end_postponing(now)
             self._record_holders(now - WORKER_OFFER_SECONDS)
-            if not self._offers.widen(now) and not self._postponed and not self._unrecorded:
+            may_widen_again = self._offers.widen(now)
+            if not (may_widen_again or self._postponed or self._unrecorded):
                 self._timers_needed = trio.Event()
 
     def _end_postponing(self, now: float) -> None:
         """Queue the postponed attempts whose holders have had enough time to report them."""
         while self._postponed and now >= self._reconnected_at:
-            if now < next(iter(self._postponed.values())) + _HOLDER_SECONDS:
+            oldest, postponed_at = next(iter(self._postponed.items()))
+            if now < postponed_at + _HOLDER_SECONDS:
                 return
-            self._queue(self._postponed.popitem(last=False)[0])
+            del self._postponed[oldest]
+            self._queue(oldest)
 
     def _on_begun(self, remote: RemoteAttempt) -> None:
-        """Record the holder of a body. On a busy node that waits for a moment, so that short steps
-        need no further entry in the log. Until then, a new owner would start the body again.
+        """Record the holder of a body. A busy node delays this briefly, so that short steps need no
+        further entry in the log. Until it is recorded, a new owner would start the body again.
         """
         now = trio.current_time()
         last = self._begun_at
@@ -254,8 +259,10 @@ class WorkerPool:
             self._timers_needed.set()
 
     def _record_holders(self, begun_until: float = math.inf) -> None:
+        """Record the holders of the bodies that began up to this time; by default, all of them."""
         while self._unrecorded and next(iter(self._unrecorded.values())) <= begun_until:
-            self._unrecorded.popitem(last=False)[0].record_holder()
+            oldest, _ = self._unrecorded.popitem(last=False)
+            oldest.record_holder()
 
     def drain(self) -> None:
         """Assign no more attempts. Running bodies continue, and their next owner adopts them."""
@@ -264,7 +271,7 @@ class WorkerPool:
         for link in self._links:
             self._stop_offering(link)
 
-    # -- for people -------------------------------------------------------------------------------
+    # -- views for operators ----------------------------------------------------------------------
 
     def workers(self, nodes: tuple[NodeId, ...] = ()) -> list[WorkerView]:
         """The connected workers, in the order in which they joined. Each view gets ``nodes``."""
@@ -308,6 +315,7 @@ class WorkerPool:
         count = len(queue.waiting)
         if not count:
             return LabelView(kind.label)
+        # A draining node marks all its workers as draining, although they still serve other nodes.
         is_served = self._is_draining or not all(taker.is_draining for taker in queue.takers)
         return LabelView(
             kind.label,
@@ -426,7 +434,8 @@ class WorkerPool:
             raise DeadlineExceeded(
                 f"a worker must send Join within {CONNECT_TIMEOUT_SECONDS:g} s after the hello"
             )
-        if not messages or not isinstance(join := messages[0], Join):
+        join = messages[0] if messages else None
+        if not isinstance(join, Join):
             raise MalformedDataError("a worker must send Join right after the hello")
         _check_join(join)
         link = _Link(connection, join, account)
@@ -465,6 +474,7 @@ class WorkerPool:
         messages: list[FromWorker],
         tasks: trio.Nursery,
     ) -> None:
+        """Handle ``messages``, which arrived together with ``Join``, and then all later frames."""
         while True:
             checked_bytes = 0
             for message in messages:
@@ -536,6 +546,7 @@ class WorkerPool:
         self._timers_needed.set()
 
     def _on_beat(self, link: _Link, beat: Beat) -> None:
+        """Let the worker adopt the attempts whose bodies it holds, and answer its beat."""
         if abs(beat.count) > 2 * REQUEST_NUMBER_MAX:
             raise MalformedDataError("the count of a beat must fit into 64 bits")
         link.held = set(beat.keys)

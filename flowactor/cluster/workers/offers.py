@@ -74,6 +74,10 @@ class Taker(Generic[A]):
         number: the highest number that an offer or attempt on its connection has had.
         level: the highest level that its version supports.
         identity: a digest of its account's name and its own, which is the same on every node.
+        is_draining: it gets no more offers, because it or this node is stopping.
+        queues: the queues whose attempts it can execute.
+        offers: the queue of each open offer, by the offer's number.
+        offered: how many open offers it has for each queue.
     """
 
     def __init__(self, join: Join, account: Account, send: Callable[[object], None]) -> None:
@@ -113,7 +117,7 @@ class Offers(Generic[A]):
         self._takers: Final[list[Taker[A]]] = []
 
     def join(self, taker: Taker[A], now: float) -> None:
-        """Add a worker, and offer it what is waiting."""
+        """Add a worker, and send it offers for the waiting attempts."""
         self._takers.append(taker)
         for queue in self.queues.values():
             if taker.suits(queue.kind):
@@ -138,14 +142,14 @@ class Offers(Generic[A]):
         queue = self.queues.get(kind) or self._new_queue(kind)
         queue.waiting[attempt] = now
         best = None
-        least = 0.0
+        best_share = 0.0
         for taker in queue.takers:
             share = _share(taker)
-            if (best is None or share < least) and taker.has_room_for(queue):
+            if (best is None or share < best_share) and taker.has_room_for(queue):
                 best = taker
-                least = share
-                if not share:
-                    break
+                best_share = share
+                if share == 0:
+                    break  # no worker can be less loaded
         if best is not None:
             self._offer(best, queue)
             queue.takers.remove(best)
@@ -181,15 +185,21 @@ class Offers(Generic[A]):
         return attempt
 
     def refill(self, taker: Taker[A], now: float) -> None:
-        """Send offers to a worker that is likely to have room."""
-        while wanting := [
-            queue
-            for queue in taker.queues
-            if queue.waiting
-            and taker.has_room_for(queue)
-            and (queue.offers < len(queue.waiting) or _is_late(queue, now))
-        ]:
-            self._offer(taker, min(wanting, key=_since))
+        """Send offers to a worker that is likely to have room, for the oldest attempts first.
+
+        A queue gets more offers than it has attempts only once it has waited too long.
+        """
+        while True:
+            needing_offers = [
+                queue
+                for queue in taker.queues
+                if queue.waiting
+                and taker.has_room_for(queue)
+                and (queue.offers < len(queue.waiting) or _is_late(queue, now))
+            ]
+            if not needing_offers:
+                return
+            self._offer(taker, min(needing_offers, key=_since))
 
     def widen(self, now: float) -> bool:
         """Ask more workers for the attempts that have waited for a while. Return False if calling
@@ -225,6 +235,7 @@ class Offers(Generic[A]):
         taker.send(Nothing(number))
 
     def _close(self, taker: Taker[A], number: int) -> None:
+        """Undo the bookkeeping of ``_offer``, without telling the worker."""
         queue = taker.offers.pop(number)
         taker.offered[queue] -= 1
         taker.load -= taker.slots_for(queue.kind)

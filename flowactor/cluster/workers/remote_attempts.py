@@ -120,13 +120,14 @@ class RemoteAttempt:
     Attributes:
         granted: set when a worker has room for the body, or holds it already.
         worker: the name of that worker.
-        trace: see ``Begin``.
+        trace: the tracing context that is sent to the worker, or empty.
         is_adoption: that worker holds the body.
         info: describes the attempt once it has begun.
         may_adopt: False for an at-most-once step, which can neither be adopted nor begin again.
         holder: the identity of the only worker that may adopt the step. It is empty if the log
             names none, and None in a run whose level does not record holders.
-        cleanup_ns, body_end: see ``ScheduleStep`` and ``AttemptReports``.
+        cleanup_ns: how long the run waits for a cancelled body to clean up; 0 if it does not wait.
+        body_end: if given, it is set once the worker has finished with the body or is lost.
     """
 
     def __init__(
@@ -150,10 +151,16 @@ class RemoteAttempt:
         self.cleanup_ns = 0
         self.body_end: trio.Event | None = None
         self._code: Final = code
+        self.is_adoption = False
+        # None before ``grant`` and after ``_detach``. With a link but no ``info``, the attempt has
+        # a worker, but ``Begin`` has not been sent yet.
         self._link: WorkerLink | None = None
-        self._number = self._checkpoint_bytes = 0
-        self.is_adoption = self._is_preparing = False
+        self._number = 0  # this attempt's key in ``_link.attempts``
+        self._checkpoint_bytes = 0  # the total size that the worker has asked to save
+        self._is_preparing = False  # the worker is starting a process for the body
+        # A payload, JSON text, a failure, or None if the worker reports a timeout.
         self._answer: Final[Promise[bytes | str | Failure | None]] = Promise()
+        # The scope that enforces the time limit, and its length. None and infinity without a limit.
         self._limit: trio.CancelScope | None = None
         self._seconds = math.inf
 
@@ -185,14 +192,15 @@ class RemoteAttempt:
         if cancels and self.info is not None and self._link is not None:
             if self._cleanup_ms(self._link.taker):
                 self._link.taker.send(Stop(self._number, cancels))
-                return  # ``Ended`` follows
-            self.body_end = None  # this worker never says, so the run waits for its whole timeout
+                return  # stay attached until the worker sends ``Ended`` after the cleanup
+            # No end of the cleanup will be reported, so a run that waits for it must time out.
+            self.body_end = None
         link = self._detach()
         if link is None:
             return
         if self.info is not None:
             link.taker.send(Stop(self._number, cancels))
-        elif not self.is_adoption:
+        elif not self.is_adoption:  # the worker has only reserved slots
             link.taker.send(Nothing(self._number))
 
     def _cleanup_ms(self, taker: "Taker[RemoteAttempt]") -> int:
@@ -269,7 +277,8 @@ class RemoteAttempt:
             taker = self._link.taker
             taker.send(self._begin_message(taker, call, info, seconds, (arguments, details)))
             info.reporter.begin()
-            if self.may_adopt and self.holder not in (None, taker.identity):
+            is_new_holder = self.holder not in (None, taker.identity)
+            if self.may_adopt and is_new_holder:
                 self._on_begun(self)
         if seconds is None:
             return await self._answer.wait()
@@ -290,6 +299,7 @@ class RemoteAttempt:
         seconds: float | None,
         values: tuple[bytes | str, bytes | str | None],
     ) -> Begin:
+        """Build ``Begin``. Older workers and JSON workers do not get its newer fields."""
         (scope, _, occurrence) = info.step
         (arguments, details) = values
         is_undecided = self.trace.endswith("-") and taker.join.values == JSON
@@ -354,7 +364,7 @@ class RemoteAttempt:
         self._answer.set(encode_failure(error))
 
     def on_report(self, report: Report, info: StepInfo) -> None:
-        """Pass on the heartbeat and the stream values of a report that is ``checked``."""
+        """Pass on a report's heartbeat and stream values, once ``checked`` has validated them."""
         reports = info.reporter
         assert isinstance(reports, AttemptReports), "the runner collects reports"
         if report.is_preparing != self._is_preparing:
@@ -435,7 +445,9 @@ class RemoteAttempt:
         self._answer.fail(NotHeld())
 
     def on_lost(self, reason: str) -> None:
-        """The connection has ended."""
+        """Fail the attempt because its connection has ended. If it had not begun, it can wait for
+        another worker instead, unless the step is at-most-once.
+        """
         self._detach()
         if self.info is None and self.may_adopt:
             self._answer.fail(NotHeld())

@@ -71,6 +71,7 @@ def checked_result(call: StepCall, result: bytes | str, worker: str) -> Outcome:
         if isinstance(result, bytes):
             _check_size(result, PAYLOAD_BYTES_MAX, where)
             payloads.check_description(result, where)
+            # A payload may end with a description of the types with which it was written.
             untyped, tail = split_description(result)
             if hint is Any and tail and stored_types(tail).root is not None:
                 result = untyped  # only the worker's copy of the step has a hint
@@ -121,7 +122,7 @@ def as_json(payload: bytes, where: str, *hints: Any) -> str:
 
 
 def value_bytes(message: Report | SaveCheckpoint) -> int:
-    """A measure of the work that ``checked_values`` has with a message."""
+    """Estimate the cost of ``checked_values`` for a message, in bytes to decode."""
     if isinstance(message, SaveCheckpoint):
         return len(message.value)
     values = sum(len(value) + _VALUE_BYTES for _, value in message.values)
@@ -149,6 +150,7 @@ def checked_values(message: Report | SaveCheckpoint, where: str) -> Report | Sav
 
 
 def _reported_payload(value: bytes | str, size_max: int, where: str) -> bytes:
+    """Return a value as a payload, after checking its size and that it can be shown as JSON."""
     if isinstance(value, str):
         _check_size(value, _JSON_PER_BYTE * size_max, f"{where} as JSON")
         parsed = with_plain_floats(payloads.parse_json(value, where))
@@ -195,7 +197,9 @@ def _read_members(plain: tuple[Any, ...]) -> None:
     waiting: list[Failure] = [records.from_plain(plain)]
     while waiting:
         failure = waiting.pop()
-        waiting += (*members_of(failure), *filter(None, [failure.cause]))
+        waiting += members_of(failure)
+        if failure.cause is not None:
+            waiting.append(failure.cause)
 
 
 def _checked_chain(failure: Failure, level: int, depth: int) -> Failure:

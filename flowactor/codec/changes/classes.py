@@ -131,19 +131,19 @@ def check_declaration(cls: Any, current: Collection[str]) -> None:
 
 def _declared(cls: Any) -> dict[str, str | None]:
     """Map each old name to its new name, or to None if it was removed. Includes base classes."""
-    found: dict[str, str | None] = {}
+    new_names: dict[str, str | None] = {}
     for base in getattr(cls, "__orig_bases__", ()):  # a TypedDict has no real bases
         if isinstance(base, type):
-            found |= _declared(base)
+            new_names |= _declared(base)
     for base in reversed(getattr(cls, "__mro__", [cls])):
-        found |= vars(base).get(_DECLARED, {})
-    return found
+        new_names |= vars(base).get(_DECLARED, {})
+    return new_names
 
 
 def _latest(name: str, declared: Mapping[str, str | None]) -> str | None:
     """Follow a chain of renames. None if it ends with a removal."""
     latest: str | None = name
-    for _ in declared:
+    for _ in declared:  # no chain is longer than this, and a cycle must not loop forever
         latest = declared.get(latest, latest) if latest is not None else None
     return latest
 
@@ -177,6 +177,7 @@ def first_names(cls: Any) -> dict[str, str]:
 
 
 def _aliases(info: Any) -> set[str]:
+    """Return the aliases of a Pydantic field, except for paths into nested data."""
     given = (info.alias, *getattr(info.validation_alias, "choices", [info.validation_alias]))
     paths = (getattr(alias, "path", [alias]) for alias in given)
     return {path[0] for path in paths if len(path) == 1 and isinstance(path[0], str)}
@@ -225,7 +226,8 @@ class Match:
 
 
 def _listed(noun: str, names: tuple[str, ...]) -> str:
-    return f"{noun}{'s' * (len(names) > 1)} {', '.join(map(repr, names))}"
+    plural = "s" if len(names) > 1 else ""
+    return f"{noun}{plural} {', '.join(map(repr, names))}"
 
 
 def match_names(stored: Names, now: Names) -> Match:
@@ -259,8 +261,10 @@ def with_current_names(value: Any, hint: Any) -> Any:
         return value
     hint = bare(hint)
     if is_union(hint):
-        members = [x for x in members_of(hint)[0] if x not in BUILTIN]
-        return with_current_names(value, members[0]) if len(members) == 1 else value
+        members, _ = members_of(hint)
+        candidates = [member for member in members if member not in BUILTIN]
+        # With several candidates, it is not known yet which class's renames apply.
+        return with_current_names(value, candidates[0]) if len(candidates) == 1 else value
     if type(value) is list:
         return [with_current_names(item, argument(hint, 0)) for item in value]
     if type(value) is not dict:

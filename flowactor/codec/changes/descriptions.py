@@ -114,6 +114,8 @@ CONVERTER: Final = "converter"
 PATH: Final = "Path"
 _CALL: Final = "call"
 _CALL_NAME: Final = "()"
+_NAME: Final = 1
+"""The index of a class's name in its entry."""
 
 _COMPRESSED_FROM_BYTES: Final = 512
 _BYTES_MAX: Final = 1 << 20
@@ -125,6 +127,7 @@ _PARAMETERS_MAX: Final = 1000
 """Comparing two lists of parameters takes quadratic time."""
 _CACHE_MAX: Final = 4096
 _ARRAY_OF_THREE: Final = b"\x83"
+"""The first byte of an uncompressed description. No zlib stream begins with it."""
 
 
 @frozen
@@ -157,6 +160,7 @@ def description_of(
 
 @functools.lru_cache(_CACHE_MAX)
 def _cached(hint: Any, named: frozenset[Any], names_all: bool) -> Description:
+    """Build a description. For ``members`` and ``names_all``, see ``_Describer``."""
     members = {each for each in named if type(each) is tuple}
     describer = _Describer(members, names_all=names_all)
     root = describer.items(hint) if type(hint) is tuple else describer.type(hint)
@@ -167,7 +171,7 @@ def _cached(hint: Any, named: frozenset[Any], names_all: bool) -> Description:
     if root is None and not classes:
         return Description(b"", risks)
     if names_all and any(kind not in (ENUM, CONVERTER) for kind, *_ in classes):
-        names.append(NAMED_VALUES)
+        names.append(NAMED_VALUES)  # a reader sees this as ``StoredTypes.is_protected``
     return Description(_tail(root, classes, names), risks, tuple(describer.large_enums))
 
 
@@ -200,33 +204,49 @@ def tail_with_fields(
         TypeMismatch: the class already has other added fields, or other types for them.
     """
     root, classes, named = _loaded(tail)
-    own = stored_types(tail).by_name
-    entries = _loaded(types.types_tail)[1]
-    unhinted = [x for x in types.named if x not in own and x in types.by_name]
-    roots = [index for index, entry in enumerate(entries) if entry[1] in unhinted]
-    fields, copied = _extracted({x: old.fields.get(x) for x in added}, entries, roots)
-    targets = [entry for entry in classes if entry[1] == name]
+    current = stored_types(tail).by_name
+    _, old_entries, _ = _loaded(types.types_tail)
+    # A field without a hint may hold any class that the old value has named, so copy those too.
+    unhinted = [x for x in types.named if x not in current and x in types.by_name]
+    roots = [index for index, entry in enumerate(old_entries) if entry[_NAME] in unhinted]
+    fields, copied = _extracted({x: old.fields.get(x) for x in added}, old_entries, roots)
+    targets = [entry for entry in classes if entry[_NAME] == name]
     kind, _, present, *declarations = targets[-1]
     # Another object in the same value may already have added these fields. The two must agree.
-    if known := {x: found for x, found in present.items() if x in fields}:
+    shared = {field: stored for field, stored in present.items() if field in fields}
+    if shared:
         is_in_order = kind != NAMED_TUPLE or [*present][-len(fields) :] == [*fields]
-        if not is_in_order or _extracted(known, classes, []) != _extracted(
-            {x: fields[x] for x in known}, copied, []
-        ):
+        wanted = {field: fields[field] for field in shared}
+        if not is_in_order or _extracted(shared, classes, []) != _extracted(wanted, copied, []):
             raise TypeMismatch("its fields have different types")
-        if len(known) == len(fields):
+        if len(shared) == len(fields):
             return tail
-    elif kind == NAMED_TUPLE and declarations and own[name].fields.keys() & declarations[1]:
-        raise TypeMismatch("its fields have different positions")
+    elif kind == NAMED_TUPLE and declarations:
+        # A field that is also listed as removed was added for another object. It already has the
+        # position after the declared fields.
+        _, listed_as_removed = declarations
+        if current[name].fields.keys() & listed_as_removed:
+            raise TypeMismatch("its fields have different positions")
+
     # The copies come first, because a reader finds the last class with a name.
-    root = _renumbered(root, shifted := lambda index: index + len(copied))
+    def shifted(index: int) -> int:
+        return index + len(copied)
+
+    root = _renumbered(root, shifted)
     classes = [_renumbered_class(entry, shifted) for entry in classes]
-    for entry in (entry for entry in classes if entry[1] == name):
-        declared: list[Any] = entry[3:] or [{}, []]
-        other, removed = declared
-        other = {**{x: old.names.other[x] for x in fields if x in old.names.other}, **other}
-        entry[2:] = [{**entry[2], **fields}, other, [*removed, *fields]]
+    for entry in classes:
+        if entry[_NAME] == name:
+            _add_as_removed(entry, fields, old)
     return _tail(root, [*copied, *classes], [*unhinted, *named])
+
+
+def _add_as_removed(entry: list[Any], added: Mapping[str, Any], old: "StoredClass") -> None:
+    """Add fields to a class's entry, with their other names in ``old``, and mark them removed."""
+    kind, name, fields, *declarations = entry
+    declared: list[Any] = declarations or [{}, []]
+    other_names, removed = declared
+    inherited = {field: old.names.other[field] for field in added if field in old.names.other}
+    entry[:] = [kind, name, {**fields, **added}, {**inherited, **other_names}, [*removed, *added]]
 
 
 def _extracted(
@@ -242,13 +262,14 @@ def _extracted(
             needed.append(index)
         return needed.index(index)
 
-    found = {name: _renumbered(stored, number) for name, stored in fields.items()}
-    _renumbered(roots, number)
+    new_fields = {name: _renumbered(stored, number) for name, stored in fields.items()}
+    _renumbered(roots, number)  # only to add them to ``needed``
     # ``number`` appends to ``needed`` during this loop, which therefore reaches nested classes.
-    return found, [_renumbered_class(entries[index], number) for index in needed]
+    return new_fields, [_renumbered_class(entries[index], number) for index in needed]
 
 
 def _renumbered(stored: Any, number: Callable[[int], int]) -> Any:
+    """Return a type with ``number`` applied to each class index in it."""
     if type(stored) is list:
         return [_renumbered(part, number) for part in stored]
     return number(stored) if type(stored) is int else stored
@@ -278,7 +299,7 @@ class _Describer:
     def __init__(self, members: set[tuple[type, str]], *, names_all: bool) -> None:
         self._members: Final = members
         self._names_all: Final = names_all
-        self._converted: Final[set[type]] = set()
+        self._converted: Final[set[type]] = set()  # the classes whose converters were visited
         self.large_enums: Final[list[Any]] = []
         self.hints: Final[list[Any]] = []
         self.classes: Final[list[Any]] = []
@@ -297,6 +318,7 @@ class _Describer:
         return self.type(cls) is not None
 
     def items(self, hints: Iterable[Any]) -> Any:
+        """Return the type of a fixed tuple or of arguments, without any trailing None."""
         types = list(map(self.type, hints))
         while types and types[-1] is None:
             types.pop()
@@ -324,8 +346,10 @@ class _Describer:
             return None
         if hint is pathlib.Path:
             return PATH
-        if text := next((TEXTS[base][0] for base in origin.__mro__ if base in TEXTS), None):
-            return text
+        for base in origin.__mro__:
+            if base in TEXTS:
+                text_name, _, _ = TEXTS[base]
+                return text_name
         return self._collection(hint)
 
     def _collection(self, hint: Any) -> Any:
@@ -354,21 +378,22 @@ class _Describer:
             return types[0]
         if all(each is None for each in types) and not any(look_alikes(members)):
             return None
-        return [
-            "union",
-            *(
-                [tag_of(member) or describe(member), each, is_alike and not tag_of(member)]
-                for member, each, is_alike in zip(members, types, look_alikes(members), strict=True)
-            ),
-        ]
+        union: list[Any] = ["union"]
+        for member, stored, is_alike in zip(members, types, look_alikes(members), strict=True):
+            tag = tag_of(member)
+            # Members such as ``list[int]`` and ``list[Decimal]`` have no tag to tell them apart.
+            is_annotated = is_alike and not tag
+            union.append([tag or describe(member), stored, is_annotated])
+        return union
 
     def _converter(self, converter: Converter) -> None:
+        """Add an entry for a class with a converter, if the converter's output needs one."""
         if not self._names_all or converter.cls in self._converted:
             return
         self._converted.add(converter.cls)
-        count = len(self.risks)
+        risks_before = len(self.risks)
         stored = self.type(converter.stored_type)
-        del self.risks[count:]  # ``decode`` decides what comes back
+        del self.risks[risks_before:]  # ``decode`` decides what comes back
         if stored is not None:
             self.hints.append(converter.cls)
             self.classes.append([CONVERTER, converter.name, {VALUE_KEY: stored}])
@@ -404,12 +429,13 @@ class _Describer:
             fields = self._tokens(cls)
             names = names_of(cls, cls.__members__)
         else:
-            count = len(self.risks)
+            risks_before = len(self.risks)
             hints = hints_by_field(hint)
             fields = {name: self.type(x) for name, x in hints.items()}
             names = names_of(cls, hints)
             if is_model(cls):
-                del self.risks[count:]  # a value that does not match its hint is written without it
+                # A model's field is no risk: if its hint fails, it is written without the hint.
+                del self.risks[risks_before:]
         if is_fielded(cls) and (descriptors := descriptor_fields(cls)):
             self.risks.insert(
                 0,
@@ -479,7 +505,7 @@ class StoredTypes:
     Attributes:
         named: the names of the classes that no hint named.
         is_protected: its fields must not be erased; see ``kept_fields``.
-        parameters: those of the function, if it describes arguments that keep their names.
+        parameters: the function's parameters, if it describes arguments that keep their names.
         types_tail: the same description without the parameters.
     """
 
@@ -504,7 +530,9 @@ def stored_types(tail: bytes) -> StoredTypes:
 
 def excess_in_description(tail: bytes) -> str:
     """The reason why a caller's description is too expensive to parse, or ""."""
-    return (_excess_cached if len(tail) <= _SMALL_BYTES else _excess_cached.__wrapped__)(tail)
+    if len(tail) > _SMALL_BYTES:  # the cache would keep a large tail in memory
+        return _excess_cached.__wrapped__(tail)
+    return _excess_cached(tail)
 
 
 @functools.lru_cache(256)
@@ -542,7 +570,9 @@ def _parsed(tail: bytes) -> StoredTypes:
         root, entries, named = _loaded(tail)
         parameters = None
         if entries and entries[-1][0] == _CALL:
-            parameters, tail = _parameters(*entries.pop()[2:]), _tail(root, entries, named)
+            _, _, *call_names = entries.pop()
+            parameters = _parameters(*call_names)
+            tail = _tail(root, entries, named)
         classes = tuple(
             StoredClass(kind, name, fields, Names(fields.keys(), *declared))
             for kind, name, fields, *declared in entries
@@ -573,7 +603,12 @@ def description_of_keys(hint: Any, level: int = LEVEL) -> bytes:
 
 
 def is_unchanged(tail: bytes, hint: Any) -> bool:
-    """True if a value with this tail was written with types that equal the current ones."""
+    """True if a value with this tail was written with types that equal the current ones.
+
+    A tail also depends on the value and on the level. So if the hint alone gives another tail, this
+    describes the hint again with the classes that the value has named: first as level 7 did, and
+    then with the stored members of large enums.
+    """
     if tail == description_of(hint).tail:
         return True
     types = stored_types(tail)

@@ -60,7 +60,7 @@ def noting_differences() -> Iterator[Differences]:
 
 
 def note_filled(cls: type, names: Iterable[str]) -> None:
-    """An object was stored without these fields."""
+    """Report that an object was stored without these fields."""
     if (found := CALL.differences) is not None:
         found.filled.update(dict.fromkeys((cls, name) for name in names))
 
@@ -73,19 +73,20 @@ def default_factory_of(cls: Any, name: str) -> Callable[[], Any] | None:
     elif attrs.has(cls):
         factory = getattr(attrs.fields_dict(cls)[name].default, "factory", None)
     elif dataclasses.is_dataclass(cls):
-        own = next(each for each in dataclasses.fields(cls) if each.name == name)
-        factory = getattr(own.default, "default_factory", own.default_factory)  # or Pydantic's
+        declared = next(each for each in dataclasses.fields(cls) if each.name == name)
+        # In a Pydantic dataclass, the default may be a ``Field(...)`` that holds the factory.
+        factory = getattr(declared.default, "default_factory", declared.default_factory)
     return factory if callable(factory) else None
 
 
 def note_unnamed(where: str, names: Sequence[str]) -> None:
-    """Arguments that were stored without their names are passed to these parameters."""
+    """Report that these parameters get arguments which were stored without their names."""
     if (found := CALL.differences) is not None:
         found.unnamed[where] = names
 
 
 def note_dropped() -> None:
-    """An object was stored with a field that its class lacks."""
+    """Report that an object was stored with a field that its class lacks."""
     if (found := CALL.differences) is not None:
         found.has_dropped = True
 

@@ -19,9 +19,9 @@ from flowactor.codec.cbor import load_one
 from flowactor.codec.payloads.context_envelope import context_of, with_context, without_context
 
 NAME: Final = "fa.types"
-HEAD: Final = b"\xd8\x1b\x83" + cbor2.dumps(NAME)
-_PAIR: Final = b"\x82"
-_FOUR_BYTES: Final = b"\x44"
+HEAD: Final = b"\xd8\x1b\x83" + cbor2.dumps(NAME)  # tag 27, an array of three, and the name
+_PAIR: Final = b"\x82"  # begins an array of two
+_FOUR_BYTES: Final = b"\x44"  # begins a byte string of length four
 _SIZE_BYTES: Final = 4
 _NESTING_MAX: Final = 4
 """A schedule is a payload that contains a record that contains a payload."""
@@ -73,6 +73,7 @@ def without_descriptions(data: bytes, nesting: int = 0) -> bytes:
 
 
 def _stripped(plain: Any, nesting: int) -> Any:
+    """Remove the descriptions from decoded CBOR, and from the payloads in its byte strings."""
     if type(plain) is bytes:
         return without_descriptions(plain, nesting)
     match plain:

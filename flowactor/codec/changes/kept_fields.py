@@ -90,10 +90,11 @@ class KeptFields:
     def __init__(self) -> None:
         self.by_class: Final[dict[str, Kept]] = {}
         self.new: set[str] = set()
+        # Each object that was read and its kept fields, by the object's ``id``.
         self._objects: Final[dict[int, tuple[object, Kept]]] = {}
-        self._written: set[int] = set()
-        self._in_value: list[Kept] = []
-        self._is_open = True
+        self._written: set[int] = set()  # the keys of ``_objects`` that the current write contains
+        self._in_value: list[Kept] = []  # the fields that were added to the value being encoded
+        self._is_open = True  # False inside ``ignoring``
 
     def add(self, value: object, kept: Kept) -> None:
         """Associate an object that was just read with the fields that its class lacks."""
@@ -135,15 +136,18 @@ class KeptFields:
         Raises:
             FieldWouldBeLost: these objects come from different versions of their class.
         """
-        if not self.concerns(data := encode()):
+        data = encode()
+        if not self.concerns(data):
             return data
         # Encode again. With ``CALL.kept`` set, the encoder calls ``of`` for each object.
         CALL.kept = self
         self._in_value = []
         try:
-            value, tail = split_description(data := encode())
+            data = encode()
+            value, tail = split_description(data)
         finally:
             CALL.kept = None
+        # The description must list the added fields too, once for each stored version of a class.
         versions = {(id(x.old), x.cls, *x.fields): x for x in self._in_value}
         for kept in versions.values():
             try:
@@ -162,7 +166,8 @@ class KeptFields:
             self.new.add(type_name(cls))
             return None
         self._written.add(id(value))
-        if (kept := self._objects[id(value)][1]).fields:
+        _, kept = self._objects[id(value)]
+        if kept.fields:
             self._in_value.append(kept)
         return kept
 

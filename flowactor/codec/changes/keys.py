@@ -40,14 +40,18 @@ def changed_keys(tail: bytes, hint: Any) -> str:
         return ""
     literals = [type(each) for each in typing.get_args(hint)]
     for old in stored_types(tail).classes:
-        is_same_kind = {ENUM: is_enum, NAMED_TUPLE: is_named_tuple}.get(old.kind, lambda _: False)
+        if old.kind not in (ENUM, NAMED_TUPLE):
+            continue
+        is_same_kind = is_enum if old.kind == ENUM else is_named_tuple
+        find_problem = _of_enum if old.kind == ENUM else _of_named_tuple
         classes = [
             cls for cls in dict.fromkeys((*classes_in(hint), *literals)) if is_same_kind(cls)
         ]
         named = [cls for cls in classes if same_name(old.name, type_name(cls))]
         # If no name matches but there is only one candidate, assume that the class was renamed.
-        for cls in named or classes[: len(classes) == 1]:
-            if problem := (_of_enum if old.kind == ENUM else _of_named_tuple)(old, cls):
+        candidates = classes if len(classes) == 1 else named
+        for cls in candidates:
+            if problem := find_problem(old, cls):
                 return problem
     return ""
 
@@ -72,6 +76,9 @@ def changed_classes(classes: Mapping[str, bytes]) -> str:
 
 
 def _of_enum(old: StoredClass, cls: Any) -> str:
+    """Describe the first member whose stored keys have changed their meaning, or return "".
+    A *token* is a member's value, or a digest of the value (see ``members``).
+    """
     tokens = tokens_of(cls)
     for name, token in old.fields.items():
         if tokens.get(name) == token:
@@ -90,6 +97,7 @@ def _of_enum(old: StoredClass, cls: Any) -> str:
 
 
 def _of_named_tuple(old: StoredClass, cls: Any) -> str:
+    """Return an error message if the stored fields are no longer in their positions, or ""."""
     renamed = match_names(old.names, names_of(cls, cls._fields)).renamed
     stored = [renamed.get(name, name) for name in old.fields]
     if all(first == second for first, second in zip(stored, cls._fields, strict=False)):

@@ -84,13 +84,14 @@ def member_for(cls: Any, token: Token, members: Mapping[str, Token], stored: Nam
         return _successor(cls, token, members, match) if is_member else cls(token)
     # Single bits come first, because a name for a combination such as ALL may stand for more now.
     result = cls(0)
-    left = token
+    remaining_bits = token
     numbers = {each for each in members.values() if isinstance(each, int)}
     for number in sorted(numbers, key=lambda each: (each.bit_count(), each)):
-        if number & left and number & token == number:
+        is_contained = number & token == number
+        if is_contained and number & remaining_bits:
             result = result | _successor(cls, number, members, match)
-            left = left & ~number
-    return result | cls(left) if left else result
+            remaining_bits &= ~number
+    return result | cls(remaining_bits) if remaining_bits else result
 
 
 def is_left_to_enum(cls: Any, token: Token) -> bool:
@@ -108,15 +109,16 @@ def _successor(cls: Any, token: Token, members: Mapping[str, Token], match: Matc
     """
     names = [name for name, each in members.items() if each == token]
     current = [match.renamed.get(name, name) for name in names]
-    found = [cls[name] for name in current if name in cls.__members__]
+    by_name = [cls[name] for name in current if name in cls.__members__]
     tokens = tokens_of(cls)
-    if len(set(found)) == 1:
-        return found[0]
-    if found:  # names that were aliases of one member are separate members now
-        if kept := [name for name in current if tokens.get(name) == token]:
-            if len({cls[name] for name in kept}) > 1:  # such as ``Decimal("1.5")`` and ``"1.5"``
-                raise ValueError(token)
-            return cls[kept[0]]
+    if len(set(by_name)) == 1:
+        return by_name[0]
+    if by_name:  # names that were aliases of one member are separate members now
+        unchanged = [name for name in current if tokens.get(name) == token]
+        if len({cls[name] for name in unchanged}) > 1:  # such as ``Decimal("1.5")`` and ``"1.5"``
+            raise ValueError(token)
+        if unchanged:
+            return cls[unchanged[0]]
         raise TypeMismatch(
             f"{cls.__qualname__} was stored as {' or '.join(names)}, which were one member and are"
             " different ones now. Give the one that was meant"
@@ -147,30 +149,43 @@ def _has_explicit_value(cls: Any, name: str) -> bool | None:
     member to the next one. Python forgets that, so only the source code can tell. None if the
     answer depends on source code that is missing.
     """
+    if values := _assigned_values(cls, name):
+        return not any("auto()" in ast.unparse(each) for each in values)
+    if not _has_source(cls.__module__) and cls[name].value in _automatic_values(cls, name):
+        return None
+    # A call such as ``Enum("Name", "A B")`` has no assignments, and numbers its members in order.
+    numbers = [member.value for member in cls]
+    if issubclass(cls, enum.Flag):
+        return numbers != [2**index for index in range(len(numbers))]
+    return numbers != [numbers[0] + index for index in range(len(numbers))]
+
+
+def _assigned_values(cls: Any, name: str) -> list[ast.expr]:
+    """The expressions that the source of a class assigns to ``name``. Empty without a source."""
     try:
         tree = ast.parse(textwrap.dedent(inspect.getsource(cls)))
     except (OSError, TypeError, SyntaxError):
-        tree = ast.Module([], [])
-    values = [
-        node.value
-        for node in ast.walk(tree)
-        if isinstance(node, ast.Assign | ast.AnnAssign)
-        and node.value is not None
-        and name
-        in map(ast.unparse, node.targets if isinstance(node, ast.Assign) else [node.target])
-    ]
-    if values:
-        return not any("auto()" in ast.unparse(each) for each in values)
-    # No assignment was found, so check whether the numbers look like those of ``auto()``.
-    is_flag = issubclass(cls, enum.Flag)
-    if not _has_source(cls.__module__):
-        before = [x.value for x in cls.__members__.values()][: [*cls.__members__].index(name)]
-        numbers = [each for each in before if type(each) is int] or [0]
-        automatic = {1 << x.bit_length() if is_flag else x + 1 for x in (max(numbers), numbers[-1])}
-        if cls[name].value in automatic:
-            return None
-    numbers = [member.value for member in cls]  # it may come from ``Enum("Name", "A B")``
-    return numbers != [2**i if is_flag else numbers[0] + i for i in range(len(numbers))]
+        return []
+    values = []
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Assign | ast.AnnAssign) and node.value is not None:
+            targets = node.targets if isinstance(node, ast.Assign) else [node.target]
+            if name in map(ast.unparse, targets):
+                values.append(node.value)
+    return values
+
+
+def _automatic_values(cls: Any, name: str) -> set[int]:
+    """The numbers that ``auto()`` may give this member. Depending on the version of Python, it
+    continues from the highest or from the last of the earlier numbers.
+    """
+    position = [*cls.__members__].index(name)
+    earlier = [member.value for member in cls.__members__.values()][:position]
+    numbers = [each for each in earlier if type(each) is int] or [0]
+    starts = (max(numbers), numbers[-1])
+    if issubclass(cls, enum.Flag):
+        return {1 << start.bit_length() for start in starts}
+    return {start + 1 for start in starts}
 
 
 def _has_source(module: str) -> bool:

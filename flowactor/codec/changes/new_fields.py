@@ -15,7 +15,7 @@ from flowactor.codec.changes.envelope import HEAD, split_description, without_de
 from flowactor.codec.payloads.forms import ARRAYS, DEPTH_MAX, NO_FIRST_FORM, annotated, is_annotated
 
 _MODEL_PARTS: Final = 4
-"""See ``payloads.models.model_parts``."""
+"""A stored model has its fields, the names of the set fields, extras and private attributes."""
 
 
 def with_new_fields_unset(data: bytes, other: bytes) -> bytes:
@@ -36,7 +36,8 @@ def _unset(plain: Any, other: Any) -> Any:
     """Walk through two wire forms in parallel, and return the adjusted copy of ``plain``."""
     if _is_model(plain) and _is_model(other):
         name, first, (fields, given, *rest) = _unset(plain.value, other.value)
-        new = fields.keys() - other.value[2][0].keys()
+        _, _, (other_fields, *_) = other.value
+        new = fields.keys() - other_fields.keys()
         return annotated(name, first, (fields, tuple(x for x in given if x not in new), *rest))
     if isinstance(plain, cbor2.CBORTag) and isinstance(other, cbor2.CBORTag):
         return cbor2.CBORTag(plain.tag, _unset(plain.value, other.value))

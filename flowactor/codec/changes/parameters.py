@@ -33,7 +33,8 @@ class Parameters:
     Attributes:
         optional: the parameters that have a default.
         is_input: they are the input of a run, which is parked if it cannot read them.
-        tail_with: a cached ``new_tail_with``, for tails that no caller has chosen.
+        tail_with: a cached ``new_tail_with``. A *tail* is the encoded description that follows a
+            value. Do not pass a client's tail, which could fill the cache with large entries.
     """
 
     def __init__(
@@ -83,19 +84,23 @@ class Parameters:
 
     def _replaced(self, stored: Names, match: Match) -> dict[str, str]:
         """Pair the parameters that are gone with the new ones in their place. If there are more new
-        ones, those without a default must be the renamed ones.
+        ones, the parameters without a default must be the renamed ones.
+
+        A parameter's place is the nearest unchanged parameter before it. From ``(order, address)``
+        to ``(order, destination, note="")``, the other three all follow ``order``. As ``note`` has
+        a default, the result is ``{"address": "destination"}``.
         """
         old = [match.renamed.get(name, name) for name in stored.current]
-        kept = set(old).intersection(self._current)
-        places = _by_predecessor(self._current, kept, match.new)
-        found = dict[str, str]()
-        for predecessor, gone in _by_predecessor(old, kept, match.gone).items():
+        unchanged = set(old).intersection(self._current)
+        places = _by_predecessor(self._current, unchanged, match.new)
+        new_names = dict[str, str]()
+        for predecessor, gone in _by_predecessor(old, unchanged, match.gone).items():
             new = places.get(predecessor, [])
             if len(new) > len(gone):
                 new = [name for name in new if name not in self.optional]
             if len(new) == len(gone):
-                found.update(zip(gone, new, strict=True))
-        return found
+                new_names.update(zip(gone, new, strict=True))
+        return new_names
 
     def fits_by_position(self, theirs: Names, where: str) -> bool:
         """True if the arguments of a caller with other names can be taken as they are. That caller
@@ -107,6 +112,7 @@ class Parameters:
         try:
             return self.current_names(theirs, theirs.current) == in_order
         except TypeMismatch:
+            # Some names cannot be paired. Positions are still usable if no known name has moved.
             match = match_names(theirs, self.names)
             others = [name for name in theirs.current if name not in match.gone]
             if any(in_order.get(name) != match.renamed.get(name, name) for name in others):

@@ -17,6 +17,17 @@ never guesses, and refuses the value with ``Reading.refuse``.
 A wire form may be wrapped in a *tag*, ``27([class name, body])``, or in an *annotation*,
 ``27([class name, body, rest])``. ``payloads.forms`` explains both.
 
+A stored type, called ``old`` here, is one of these:
+
+- None, if the wire form says everything;
+- a name such as ``"Decimal"``, for a type that is stored as a string;
+- a list: ``[kind, item]``, ``["items", type, ...]``, ``["dict", key, item, class name]`` or
+  ``["union", member, ...]``;
+- the index of a class in the description, which ``_Part`` replaces with its ``StoredClass``.
+
+``Stored.keeps_type`` is true if the hint comes from the same declaration that wrote the
+value. The value then keeps its class, even if the hint has become wider, such as ``Any``.
+
 A value from before level 7 has no description. Its fields can still follow a rename, because their
 names are in the value.
 
@@ -117,7 +128,9 @@ _ARRAY_CLASSES: Final[dict[str, type]] = {
     "deque": collections.deque,
 }
 _MODEL_PARTS: Final = 4
+"""The length of ``rest`` that identifies a Pydantic model; see ``_Part._model``."""
 _PART_UNITS: Final = 10
+"""The work that each part of a caller's value is charged (see ``payloads.input_work``)."""
 _PATH_CLASS: Final = type(pathlib.Path())
 
 
@@ -174,7 +187,7 @@ def read_undescribed(plain: Any, hint: Any) -> Any:
 
 
 def argument_types(types: StoredTypes) -> list[Any]:
-    """The types of described arguments. Later arguments need none."""
+    """The stored types of arguments. The list omits trailing arguments that need no description."""
     return types.root[1:] if type(types.root) is list and types.root[:1] == ["items"] else []
 
 
@@ -218,6 +231,7 @@ class _ChangedReader(Reader):
         return self.read(value, Any) if type(value) is Stored else super().any(value)
 
     def lazy_hints(self, hint: Any) -> dict[str, Any]:
+        """Send all fields through ``hook``, because any of them may be a ``Stored``."""
         return hints_by_field(hint)
 
     def read(self, stored: Stored, hint: Any) -> Any:
@@ -225,7 +239,8 @@ class _ChangedReader(Reader):
         part = _Part(stored)
         if is_union(hint) and not is_any(hint) and stored.plain is not None:
             members, _ = members_of(hint)
-            if len(members) > 1:  # among several lists, the one with the stored items comes first
+            if len(members) > 1:
+                # Try the exact stored type first, such as ``list[Decimal]`` before ``list[str]``.
                 members = sorted(part.members_for(members), key=part.differs_from)
             if members:
                 return self.first_fit(stored, members, hint)
@@ -239,6 +254,7 @@ class _ChangedReader(Reader):
         return value
 
     def _decoded(self, plain: Any, target: Any) -> Any:
+        """Decode a rewritten wire form. For an enum, it may already be the finished member."""
         return plain if is_enum(type(plain)) else super().hook(target)(plain, target)
 
     def _as_model(self, part: "_Part", cls: Any) -> Any:
@@ -283,15 +299,18 @@ def _conversion(exact: Any, validated: Any) -> str:
 class _Part:
     """One level of a stored value, taken apart.
 
+    For example, ``27(["shop.Wallet", {"cents": 5}])`` has the ``name`` "shop.Wallet", the ``body``
+    ``{"cents": 5}`` and no ``rest``. Its ``old`` is the description's entry for that class.
+
     Attributes:
-        plain: its wire form, without the label of a union's member.
-        label: that label, or empty.
-        name: the name of the class in its tag or annotation, or empty.
-        body: what is inside these.
-        rest: the last part of its annotation, if it has one.
-        token: if it is a member of an enum that the description lists, the token of its value.
-        old: the type that it was written with, as in ``descriptions``, or a ``StoredClass``.
-        kept: the fields that its class lacks, after ``rewritten``.
+        plain: the wire form, without the label of a union's member.
+        label: that label, such as ``"list[Decimal]"``, or empty.
+        name: the name of the class in the tag or annotation, or empty.
+        body: the wire form inside the tag and the annotation.
+        rest: the last item of the annotation, or None.
+        token: for an enum member that the description lists, its value or a digest of that value.
+        old: the type that the value was written with; see the module's docstring.
+        kept: the stored fields that the current class lacks. ``rewritten`` and ``as_model`` set it.
     """
 
     def __init__(self, stored: Stored) -> None:
@@ -308,7 +327,7 @@ class _Part:
         self.rest: Any = None
         if is_annotated(self.body):
             self.name, self.body, self.rest = self.body.value
-        self._tag = ""
+        self._tag = ""  # the class name in the tag, which ``_named`` puts back; empty without a tag
         # A tag and an annotation of the same object can be nested. Unwrap both, but stop at a
         # wrapper that belongs to an inner value.
         while type(self.body) is CBORTag and self.body.tag == OBJECT_TAG:
@@ -352,15 +371,16 @@ class _Part:
         return types.classes[old] if types is not None and type(old) is int else old
 
     def _choose_member(self, members: list[Any]) -> None:
-        """Find the member of the stored union that the value was written as."""
+        """Set ``old`` to the member of the stored union that the value was written as."""
         plain = self.plain
         name = plain.value[0] if type(plain) is CBORTag else ""
-        for label, old, is_written in members:
+        for label, old, writes_label in members:
             if label == name:
                 self.old = old
-                if is_written and is_annotated(plain) and self._kind(old) != NAMED_TUPLE:
+                if writes_label and is_annotated(plain) and self._kind(old) != NAMED_TUPLE:
                     self.label, self.plain = name, plain.value[1]
                 return
+        # The value does not name its member, so take the first member that is stored in this shape.
         body = plain.value[1] if is_annotated(plain) else plain
         has_str = any(label == "str" for label, _, _ in members)
         kinds: tuple[str, ...] = (PATH, ENUM) if type(body) is str and not has_str else ()
@@ -390,13 +410,18 @@ class _Part:
             return "" if self.name == "dict" else self.name
         if type(old) is StoredClass:
             is_input = old.kind in (MODEL, OPEN_MODEL)  # a caller has sent a dict for the model
-            return "" if old.kind == TYPED_DICT or is_input or self.body is None else old.name
+            if old.kind == TYPED_DICT or is_input or self.body is None:
+                return ""
+            return old.name
         if type(old) is str and type(self.body) is str:
             return type_name(_PATH_CLASS) if old == PATH else old
-        if type(old) is list and old[0] == "dict" and isinstance(self.body, Mapping):
-            return "" if old[3] == "dict" else str(old[3])
-        if type(old) is list and old[0] != "list" and isinstance(self.body, ARRAYS):
-            return type_name(_ARRAY_CLASSES[old[0]])
+        if type(old) is list:
+            kind = old[0]
+            if kind == "dict" and isinstance(self.body, Mapping):
+                mapping_name = old[3]
+                return "" if mapping_name == "dict" else str(mapping_name)
+            if kind != "list" and isinstance(self.body, ARRAYS):
+                return type_name(_ARRAY_CLASSES[kind])
         return ""
 
     def _class(self, hint: Any) -> Any:
@@ -407,16 +432,20 @@ class _Part:
         return None
 
     def members_for(self, members: list[Any]) -> list[Any]:
-        """The members of a union that keep the type of the value."""
+        """Return the members of the current union with which the value keeps its type. If there are
+        none, the ordinary decoder chooses a member.
+        """
         if labeled := [x for x in members if self.label and describes(self.label, x)]:
             return labeled
         if name := self._class_name():
             names = [type_name(origin_of(x)) for x in members]
             cls = self._class(Any)
+            # In order of preference: the class itself, a base class, a ``Literal`` with its
+            # members, a class of that name in another module, and ``Any``.
             return (
                 [x for x, own in zip(members, names, strict=True) if own == name]
                 or [x for x in members if cls and isinstance(origin_of(x), type) and fits(cls, x)]
-                or [x for x in members if cls in map(type, typing.get_args(x))]  # a ``Literal``
+                or [x for x in members if cls in map(type, typing.get_args(x))]
                 or [x for x, own in zip(members, names, strict=True) if same_name(name, own)]
                 or [x for x in members if is_any(x) and self._reading.types]
             )
@@ -427,8 +456,8 @@ class _Part:
         elif self.old is None and (self.name or self.label):
             return []
         if isinstance(self.body, Mapping):
-            own = getattr(self.old, "name", "")
-            typed = [x for x in members if is_typed_dict(x) and same_name(own, type_name(x))]
+            old_name = getattr(self.old, "name", "")
+            typed = [x for x in members if is_typed_dict(x) and same_name(old_name, type_name(x))]
             return typed or [x for x in members if is_mapping(x) or is_typed_dict(x)]
         is_array = isinstance(self.body, ARRAYS)
         return [x for x in members if is_array and isinstance(origin_of(x), type) and fits(list, x)]
@@ -441,9 +470,12 @@ class _Part:
         return bool(outline(self.old, types) != outline_of(hint))
 
     def target(self, hint: Any) -> Any:
-        """The type to decode the value as. It is ``hint``, unless that is wider than the class."""
+        """Return the type to decode the value as. That is ``hint``, or the value's own class if the
+        hint is wider, such as a base class or ``Any``.
+        """
         name = self._class_name()
-        if not name or not (self.name or self._stored.keeps_type) or has_converter(hint):
+        may_keep_class = self.name or self._stored.keeps_type
+        if not name or not may_keep_class or has_converter(hint):
             return hint
         cls = self._class(hint)
         if cls is None and is_any(hint) and not self.name:
@@ -466,6 +498,7 @@ class _Part:
         body = self.body
         rest = self.rest
         if self.token is None and is_annotated(self.plain) and is_converted(self.plain):
+            # A user's converter wrote the value. Only the converter's output needs adapting.
             old = self.old.fields.get(VALUE_KEY) if self._kind(self.old) == CONVERTER else None
             output = self._part(rest[VALUE_KEY], old, keeps_type=True)
             return annotated(self.name, NO_FIRST_FORM, {VALUE_KEY: output})
@@ -480,11 +513,13 @@ class _Part:
         if self._kind(self.old) == ENUM or is_enum(hint):
             return self._member(hint)
         match rest:
+            # A model or an object that has all its fields in the annotation.
             case [Mapping(), *_] if body is NO_FIRST_FORM:
                 was_model = len(rest) == _MODEL_PARTS
                 return self._model(hint, self.name, rest) if was_model else self._object(hint)
         if isinstance(body, Mapping) and (is_fielded(hint) or isinstance(rest, ARRAYS)):
             return self._object(hint)
+        # Any other value is a builtin or its subclass. Its annotation may have nested values too.
         if isinstance(rest, Mapping):
             if "order" in rest:
                 body = reordered(body, rest["order"])
@@ -508,6 +543,8 @@ class _Part:
             return body if self.name == "dict" and not rest else annotated(self.name, body, rest)
         if self.name or not self._stored.keeps_type or type(self.old) is StoredClass:
             return body
+        # The old hint implied the class, as ``Decimal`` does for "9.50". Under a wider hint such as
+        # ``Any``, the value has to name its class, or it would come back as a plain string.
         cls = self._class(hint)
         name = self._class_name()
         if cls is None or cls is origin_of(hint) or is_union(hint) or not fits(cls, hint):
@@ -534,6 +571,8 @@ class _Part:
             return annotated(self.name, value, match.renamed.get(self.rest, self.rest))
         token = value if type(value) is int else self.token
         if token is None and type(value) is str and is_enum(hint) and value not in _values(hint):
+            # The description does not list this string, and no member has it as its value now.
+            # It may be the earlier name of a member that was declared as renamed.
             other = old.names.other if self._kind(old) == ENUM else {}
             names = [value, value.upper()]  # ``auto()`` derives the value from the name
             now = names_of(hint, hint.__members__)
@@ -542,7 +581,8 @@ class _Part:
         if self._kind(old) != ENUM or token is None or not old.fields:
             return self.plain
         literals = typing.get_args(hint) if origin_of(hint) is typing.Literal else ()
-        cls = next((x for x in (hint, *map(type, literals), self._class(Any)) if is_enum(x)), None)
+        candidates = (hint, *map(type, literals), self._class(Any))
+        cls = next((candidate for candidate in candidates if is_enum(candidate)), None)
         if cls is None or (self.name and not same_name(self.name, type_name(cls))):
             return self.plain
         is_number = type(token) is int
@@ -575,12 +615,13 @@ class _Part:
                 f"{origin_of(hint).__qualname__} was stored with {len(items)} fields but without"
                 " their names, so fields must be added or removed only at its end"
             )
-        olds: Any = ()
+        item_types: Any = ()
         if self._kind(old) == NAMED_TUPLE:
-            olds = old.fields.values()
+            item_types = old.fields.values()
         elif type(old) is list and old[0] in _ARRAY_CLASSES:
-            olds = old[1:] if old[0] == "items" else repeat(old[1])
-        return list(map(self._part, items, chain(olds, repeat(None))))
+            kind, *arguments = old
+            item_types = arguments if kind == "items" else repeat(arguments[0])
+        return list(map(self._part, items, chain(item_types, repeat(None))))
 
     def _mapping(self, items: Mapping[Any, Any], hint: Any) -> dict[Any, Any]:
         """Rewrite a map. If it is read as a class with fields, its keys follow their renames."""
@@ -588,6 +629,7 @@ class _Part:
         if is_typed_dict(hint) or (type(old) is StoredClass and is_model(hint)):
             return self._fields(items, hint, keeps_types=is_typed_dict(hint))
         if type(old) is StoredClass:
+            # An object or a typed dict is read as an ordinary mapping, so its keys stay the same.
             keeps = self._stored.keeps_type and old.kind == TYPED_DICT
             return {key: self._part(x, old.fields.get(key), keeps) for key, x in items.items()}
         key_type, item_type = old[1:3] if self._kind(old) == "dict" else (None, None)
@@ -607,14 +649,15 @@ class _Part:
         """Compare the stored fields with the fields of the class."""
         cls = origin_of(hint)
         old = self.old
-        is_usual = type(old) is StoredClass and given.keys() <= old.fields.keys()
-        if is_usual and (id(old), cls) in self._reading.matches:
+        # If the value has only described fields, the result depends on the two classes alone.
+        is_cacheable = type(old) is StoredClass and given.keys() <= old.fields.keys()
+        if is_cacheable and (id(old), cls) in self._reading.matches:
             return self._reading.matches[id(old), cls]
         stored = Names([name for name in given if type(name) is str])
         if type(old) is StoredClass:
             stored = evolve(old.names, current={**old.fields, **dict.fromkeys(stored.current)})
         match = match_names(stored, names_of(cls, hints_by_field(hint)))
-        if is_usual:
+        if is_cacheable:
             self._reading.matches[id(old), cls] = match
         return match
 
@@ -627,18 +670,29 @@ class _Part:
         match: Match | None = None,
         keeps_gone: bool = False,
     ) -> dict[str, Any]:
-        """The stored fields under their current names. ``keeps_gone`` says that the object will
-        keep those that its class lacks.
+        """Return the stored fields under their current names, and refuse an ambiguous change.
+
+        Args:
+            given: the wire forms of the fields, by their stored names.
+            hint: the current class.
+            keeps_types: the values keep their classes, even if the fields' hints are wider now.
+            match: the comparison of the two classes, if the caller already has it.
+            keeps_gone: the caller turns fields that the class lacks into a model's extra fields.
+                Otherwise they are reported as dropped, and saved in ``self.kept`` if the
+                description protects them.
         """
         cls = origin_of(hint)
         old = self.old
         match = match or self._match(given, hint)
         lacks_fields = bool(match.gone) and not keeps_gone
         is_view = self._is_view(cls)
-        match = match.only(given.__contains__, bool)  # an optional key of a TypedDict may be absent
+        # An optional key of a TypedDict may be absent. ``bool`` lets every new name through.
+        match = match.only(is_gone=given.__contains__, is_new=bool)
         stored = old if type(old) is StoredClass else None
         # A field that the writer has only kept was removed earlier, so it was not renamed.
-        unknown = match.only(lambda name: not stored or name not in stored.names.removed, bool)
+        unknown = match.only(
+            is_gone=lambda name: not stored or name not in stored.names.removed, is_new=bool
+        )
         if unknown.is_ambiguous and not is_view:
             self._reading.refuse(unknown.question(cls.__qualname__))
         if match.gone and not keeps_gone:
@@ -647,6 +701,7 @@ class _Part:
         if lacks_fields and described is not None and described.is_protected and not is_view:
             self.kept = Kept(cls, {x: given[x] for x in match.gone}, (), stored, described)
         note_filled(cls, match.new)
+        # If the value was stored as a dict, all its fields have the type of that dict's items.
         types = old.fields if type(old) is StoredClass else {}
         item_type = old[2] if self._kind(old) == "dict" else None
         removed = match.removed
@@ -658,6 +713,7 @@ class _Part:
         }
 
     def _field(self, plain: Any, old: Any, keeps_type: bool) -> Any:
+        """Like ``_part``, but preserve the mark on a model's field that does not match its hint."""
         if not (is_annotated(plain) and plain.value[0] == UNDECLARED):
             return self._part(plain, old, keeps_type)
         # It may hold the plain values of enums, in a model with ``use_enum_values``.
@@ -692,7 +748,10 @@ class _Part:
         if isinstance(self.rest, Mapping) and "order" in self.rest:  # it was a dict
             return self.plain
         parts: Any = self.rest or ({},)
+        # ``more`` says whether to run the constructor, and may end with further attributes.
         others, *more = parts
+        # A ``cattrs.override`` may store a field under another key. Compare the real names, and
+        # then restore the keys that cattrs expects.
         marks = cattrs_overrides(cls) if self.rest is None else {}
         names = {mark.rename: name for name, mark in marks.items() if mark.rename}
         given = {names.get(key, key): item for key, item in {**first, **others}.items()}
@@ -714,9 +773,10 @@ class _Part:
             return self.plain
         stored, given, extra, private = rest
         had_extras = extra is not None
+        had_private = private is not None
         extra = _as_dict(extra)
         private = _as_dict(private)
-        stored = {**stored, **private}
+        stored = {**stored, **private}  # private attributes can be renamed just like fields
         match = self._match(stored, hint)
         # An extra field that has become a declared one keeps its value.
         promoted = match_names(Names(extra), names_of(cls, match.new))
@@ -725,6 +785,7 @@ class _Part:
             stored = {**stored, name: extra.pop(name)}
         match = Match(renamed, match.gone, promoted.new, match.removed)
         allows_extras = is_model(cls) and cls.model_config.get("extra") == "allow"
+        # In a model that has begun to allow extra fields, removed fields become extras.
         keeps_gone = allows_extras and not had_extras
         fields = self._fields(stored, hint, match=match, keeps_gone=keeps_gone)
         self.kept = self.kept and evolve(self.kept, given=given)
@@ -739,7 +800,7 @@ class _Part:
             fields,
             [renamed.get(name, name) for name in given],
             extra if extra or allows_extras else None,
-            private if private or rest[-1] is not None else None,
+            private if private or had_private else None,
         ]
         return annotated(class_name, NO_FIRST_FORM, parts)
 
@@ -752,7 +813,9 @@ def _overridden(name: str, item: Any, mark: Any) -> tuple[str, Any]:
     """The key and the value of a field in the form that its ``cattrs.override`` expects."""
     if mark is None:
         return name, item
-    return mark.rename or name, item.plain if mark.struct_hook and type(item) is Stored else item
+    if mark.struct_hook and type(item) is Stored:
+        item = item.plain  # the user's hook expects a wire form
+    return mark.rename or name, item
 
 
 def _as_dict(plain: Any) -> dict[Any, Any]:

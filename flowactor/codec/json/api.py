@@ -75,6 +75,7 @@ _TEXT_NAMES: Final = frozenset(name for name, _, _ in TEXTS.values())
 _URLS: Final = "pydantic.networks."
 _DEQUE: Final = type_name(deque)
 _EXACT_FLOATS: Final = 2**53
+"""From this number on, a float may be the rounded form of another integer."""
 
 
 # -- output ---------------------------------------------------------------------------------------
@@ -109,7 +110,7 @@ def result_to_api_json(data: bytes, hint: Any) -> Any:
     """Like ``to_api_json``, for a result whose classes may have changed since it was recorded. The
     JSON has today's field names and enum values, as the OpenAPI document does.
     """
-    tail = split_description(data)[1]
+    tail = split_description(data)[1]  # describes the types that the result was written with
     if tail and not is_any(bare(hint)) and not is_unchanged(tail, hint):
         try:
             value = payloads.decode_payload(data, hint, "result", keeps_type=True)
@@ -144,12 +145,13 @@ def _simplified(plain: Any, models: Sequence[Any]) -> Any:
         return plain
     name, first, *rest = plain.value
     if is_annotated(plain):
+        # ``first`` is the simple form of the value, if it has one, and ``rest`` has what it lacks.
         if name in _TEXT_NAMES:
-            return _simplified(first, models)
+            return _simplified(first, models)  # a time, without the name of its zone
         if name == "int" or (first is NO_FIRST_FORM and name.startswith(_URLS)):
-            return rest[0]
+            return rest[0]  # a large integer where a float is declared, or the string of a URL
         match rest:
-            case [[Mapping(), [*_], _, _]] if first is NO_FIRST_FORM:
+            case [[Mapping(), [*_], _, _]] if first is NO_FIRST_FORM:  # the four parts of a model
                 return _model_as_json(plain, models)
     return CBORTag(plain.tag, _simplified(plain.value, models))
 
@@ -168,6 +170,7 @@ def _models_in(hints: Iterable[Any]) -> list[Any]:
                 continue
             waiting += field_hints(hint).values()
         seen.append(hint)
+    # ``BaseModel`` itself is left out, because it does not say which model a value is.
     return [hint for hint in seen if is_model(hint) and hint.__module__ != "pydantic.main"]
 
 
@@ -267,7 +270,9 @@ def _reader(_converters: object) -> "_ApiReader":
 
 
 class _ApiReader(Reader):
-    """Reads everything that ``to_api_json`` writes."""
+    """Reads everything that ``to_api_json`` writes. Most methods return the decoding function for
+    one family of type hints, and extend the function of ``Reader`` by the API's forms.
+    """
 
     def any(self, value: Any, _: Any = None) -> Any:
         match value:
@@ -316,18 +321,22 @@ class _ApiReader(Reader):
         return decode
 
     def fielded(self, hint: Any) -> Decode:
+        """For a dataclass or attrs class. A ``null`` counts as absent for a field whose default is
+        None, because a hint such as ``count: int = None`` would refuse it.
+        """
         read = super().fielded(hint)
         optional = {field.name for field in layout_of(origin_of(hint)).fields if field.allows_none}
 
         def decode(value: Any, target: Any) -> Any:
             fields = value.value[1] if isinstance(value, CBORTag) else value
-            for name in optional if isinstance(fields, dict) else ():
-                if fields.get(name) is None:  # ``count: int = None``
-                    fields = {key: item for key, item in fields.items() if key != name}
-            is_named = isinstance(value, CBORTag)
-            return read(
-                CBORTag(value.tag, (value.value[0], fields)) if is_named else fields, target
-            )
+            if isinstance(fields, dict):
+                for name in optional:
+                    if fields.get(name) is None:
+                        fields = {key: item for key, item in fields.items() if key != name}
+            if isinstance(value, CBORTag):
+                class_name = value.value[0]
+                return read(CBORTag(value.tag, (class_name, fields)), target)
+            return read(fields, target)
 
         return decode
 
@@ -336,11 +345,8 @@ class _ApiReader(Reader):
         the object fits no member of the union, name the wrong field of each class.
         """
         classes = [member for member in members if is_model(member) or is_fielded(member)]
-        if (
-            not isinstance(value, dict)
-            or len(classes) < len(members)
-            or CONVERTERS.keys() & classes
-        ):
+        has_only_classes = len(classes) == len(members)
+        if not isinstance(value, dict) or not has_only_classes or CONVERTERS.keys() & classes:
             return super().first_fit(value, members, hint)
         complaints = []
         models = []
@@ -371,9 +377,13 @@ class _ApiReader(Reader):
             plain = from_json_form(with_plain_floats(payloads.parse_json(key, "a key")))
         except InvalidInput:
             raise mismatch from None
-        return super().key(plain, hint) if hint not in BUILTIN else super().key(key, hint)
+        # For a builtin type, the unparsed key raises the first error again.
+        return super().key(key if hint in BUILTIN else plain, hint)
 
     def model(self, cls: Any) -> Decode:
+        """For a Pydantic model. ``"$type"`` may select a subclass. The content of a root model is
+        wrapped as the field ``root``, so that it is prepared like any other field.
+        """
         announce(cls)
 
         def decode(value: Any, _: Any) -> Any:
@@ -401,9 +411,9 @@ class _ApiReader(Reader):
         for name, field in fields.items():
             names = (name, field.alias, field.validation_alias)
             for key in sorted({key for key in names if isinstance(key, str) and key in plain}):
-                is_unset = plain[key] is None and field.default is None
-                if is_unset and not _accepts_none(field.annotation, self.decoder_of):
-                    del result[key]  # ``count: int = None``
+                is_default_none = plain[key] is None and field.default is None
+                if is_default_none and not _accepts_none(field.annotation, self.decoder_of):
+                    del result[key]  # ``count: int = None`` refuses None, but may be left out
                     continue
                 if _is_json_value(field.annotation):  # its "$type" is a key like any other
                     result[key] = to_json_form(plain[key])
@@ -451,7 +461,7 @@ def _accepts_none(hint: Any, decoder_of: Callable[[Any], Callable[[Any], Any]]) 
 
 
 def _has_type(plain: Any, is_chosen: Callable[[Any], bool] = lambda _: True) -> bool:
-    """True if any part of it was given with a ``"$type"``."""
+    """True if any part of a value was given with a ``"$type"`` whose name ``is_chosen`` accepts."""
     if isinstance(plain, CBORTag):
         return is_chosen(plain.value[0]) or _has_type(plain.value[1], is_chosen)
     if not isinstance(plain, dict) and type(plain) is not list:
@@ -467,16 +477,19 @@ def _is_class_name(name: Any) -> bool:
 
 @functools.cache
 def _special_fields(cls: Any, _converters: int) -> frozenset[str]:
-    """The fields whose JSON Pydantic does not read as flowactor writes it."""
-    return frozenset(
-        name
-        for name, field in declared_fields(cls).items()
-        if _is_only_ours(cls, name)
-        or (
-            (_is_strict(cls) or any(map(_is_special, classes_in(field.annotation))))
-            and not model_json.has_bytes(field.annotation)  # they have an encoding of their own
-        )
-    )
+    """The fields whose JSON Pydantic does not read as flowactor writes it. ``_converters`` is only
+    part of the cache key, because a new converter changes the result.
+    """
+    names = set()
+    for name, field in declared_fields(cls).items():
+        if _is_only_ours(cls, name):
+            names.add(name)
+            continue
+        is_read_differently = _is_strict(cls) or any(map(_is_special, classes_in(field.annotation)))
+        # Any remaining field with bytes has chosen an encoding that only Pydantic knows.
+        if is_read_differently and not model_json.has_bytes(field.annotation):
+            names.add(name)
+    return frozenset(names)
 
 
 def _is_only_ours(cls: Any, name: str) -> bool:
@@ -494,6 +507,7 @@ def _is_json_value(hint: Any) -> bool:
 
 
 def _is_special(cls: type) -> bool:
+    """True if flowactor should try to decode a field with this class before Pydantic sees it."""
     is_subclass = cls not in BUILTIN and issubclass(cls, str) and not hasattr(cls, "__members__")
     if is_model(cls):
         return _is_strict(cls)

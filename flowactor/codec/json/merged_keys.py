@@ -27,9 +27,10 @@ def merged_keys(given: Any, value: Any, decode: Decode, path: str = "") -> Itera
         value = value.root
     if isinstance(given, dict) and isinstance(value, Mapping) and 0 < len(value) < len(given):
         # A validator may also have removed entries, so the keys are converted once more.
-        texts: dict[Any, str] = {}
+        key_class = type(next(iter(value)))
+        first_spellings: dict[Any, str] = {}
         for text in given:
-            earlier = texts.setdefault(_key(text, type(next(iter(value))), decode), text)
+            earlier = first_spellings.setdefault(_key(text, key_class, decode), text)
             if earlier != text:
                 message = f"this is the same key as {earlier!r:.80}"
                 yield TypeMismatch(message, f"{path}[{text!r}].[key]")
@@ -51,13 +52,15 @@ def _parts(given: Any, value: Any) -> Iterator[tuple[str, Any, Any]]:
     """The path, the JSON and the converted value of each item or field."""
     if isinstance(given, list):
         if isinstance(value, list | tuple | deque) and len(value) == len(given):
-            nested = (x for x in enumerate(value) if type(given[x[0]]) in (dict, list))
-            yield from ((f"[{at}]", given[at], item) for at, item in nested)
+            for index, item in enumerate(value):
+                if type(given[index]) in (dict, list):
+                    yield f"[{index}]", given[index], item
     elif not isinstance(given, dict):
         return
     elif isinstance(value, Mapping):
         if len(value) == len(given):
             for (key, part), item in zip(given.items(), value.values(), strict=True):
+                # If the key was converted, only its position identifies the item.
                 yield f"[{key!r}]", part, value.get(key, item)
         else:  # a ``TypedDict`` with defaults, for example
             yield from ((f"[{key!r}]", given[key], value[key]) for key in given if key in value)

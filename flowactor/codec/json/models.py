@@ -61,18 +61,21 @@ def _fields_in_own_form(cls: Any, _converters: int) -> frozenset[str]:
     if decorators.model_serializers or "*" in serialized:
         return frozenset()
     has_encoding = cls.model_config.get("ser_json_bytes", "utf8") != "utf8"
-    return frozenset(
-        name
-        for name, field in fields.items()
-        if name not in serialized
-        and not any(type(mark).__name__ in _SERIALIZERS for mark in _marks_of(field))
-        and (
+    names = set()
+    for name, field in fields.items():
+        has_serializer = name in serialized or any(
+            type(mark).__name__ in _SERIALIZERS for mark in _marks_of(field)
+        )
+        if has_serializer:
+            continue
+        if (
             (has_bytes(field.annotation) and not has_encoding)
             or is_unknown_to_pydantic(field.annotation)
             or _has_complex_keys(field.annotation)
             or any(map(_is_unreadable, classes_in(field.annotation)))
-        )
-    )
+        ):
+            names.add(name)
+    return frozenset(names)
 
 
 def _marks_of(field: Any) -> Iterator[Any]:
@@ -80,11 +83,13 @@ def _marks_of(field: Any) -> Iterator[Any]:
     yield from field.metadata
     waiting = [field.annotation]
     while waiting:
-        yield (item := waiting.pop())
+        item = waiting.pop()
+        yield item
         waiting += typing.get_args(item)
 
 
 def _has_complex_keys(hint: Any) -> bool:
+    """True if the hint contains a mapping whose keys may be tuples or frozen sets."""
     origin = typing.get_origin(hint)
     arguments = typing.get_args(hint)
     is_mapping = isinstance(origin, type) and issubclass(origin, abc.Mapping) and bool(arguments)
@@ -125,8 +130,9 @@ def dump(model: Any, cls: Any, in_own_form: Callable[[Any, Any], Any]) -> Any:
     for name in sorted(own):
         field = fields[name]
         value = getattr(model, name)
-        is_excluded = getattr(field, "exclude_if", None)  # since Pydantic 2.12
-        if not (field.exclude or (is_excluded and is_excluded(value))):
+        exclude_if = getattr(field, "exclude_if", None)  # since Pydantic 2.12
+        is_excluded = field.exclude or (exclude_if and exclude_if(value))
+        if not is_excluded:
             hint = Any if value is None else field.annotation  # ``data: bytes = None``
             shown[field.serialization_alias or name] = in_own_form(value, hint)
     return shown
@@ -161,12 +167,14 @@ def schema_of(
         return type(node) is str and node.startswith(_REFERENCE) and node.split(":", 1)[1] in parts
 
     def reference(text: str) -> dict[str, Any]:
-        part = parts[name := text.removeprefix(_REFERENCE)]
+        name = text.removeprefix(_REFERENCE)
+        part = parts[name]
         if _CLASS in part:
             return of_class(classes[part[_CLASS]])
         return of_part(name, lambda: linked(part))
 
     def linked(node: Any) -> Any:
+        """Copy a part of the schema, with the caller's references in place of Pydantic's."""
         if isinstance(node, list):
             return [*map(linked, node)]
         if not isinstance(node, dict):  # the mapping of a discriminator has references, too
@@ -226,9 +234,9 @@ def _generated(cls: Any, *, is_output: bool) -> tuple[dict[str, Any], list[Any]]
             return found
 
         def float_schema(self, schema: Any) -> dict[str, Any]:
-            return super().float_schema(schema) | (
-                {"type": ["number", "null"]} if is_output else {}
-            )
+            """In output, infinity and NaN become ``null``."""
+            nullable = {"type": ["number", "null"]} if is_output else {}
+            return super().float_schema(schema) | nullable
 
         def handle_invalid_for_json_schema(self, *_: Any, **_named: Any) -> dict[str, Any]:
             return {}

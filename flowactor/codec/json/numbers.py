@@ -82,13 +82,13 @@ def with_plain_floats(value: Any) -> Any:
         return CBORTag(value.tag, with_plain_floats(value.value))
     if isinstance(value, dict | list | deque):
         items: Any = value.items() if isinstance(value, dict) else enumerate(value)
-        for key, item in [each for each in items if type(each[1]) not in BUILTIN]:
+        for key, item in [(key, item) for key, item in items if type(item) not in BUILTIN]:
             if (plain := with_plain_floats(item)) is not item:
                 value[key] = plain
     elif isinstance(value, tuple | set | frozenset):
         items = list(map(with_plain_floats, value))
         if any(new is not old for new, old in zip(items, value, strict=True)):
-            return getattr(kind, "_make", kind)(items)
+            return getattr(kind, "_make", kind)(items)  # a named tuple needs ``_make``
     elif is_model(kind):
         for name in ("__dict__", "__pydantic_extra__", "__pydantic_private__"):
             if part := getattr(value, name, None):
@@ -106,19 +106,19 @@ def exact_json(value: Any, *, indent: str = "") -> str:
     is for people: it has several lines, and is not limited to ASCII.
     """
     if isinstance(value, dict) and value:
-        ends = "{}"
+        opening, closing = "{", "}"
         items = [
             f"{json.dumps(key if type(key) is str else json.dumps(key), ensure_ascii=not indent)}:"
             f" {exact_json(item, indent=indent)}"
             for key, item in value.items()
         ]
     elif isinstance(value, list | tuple) and value:
-        ends = "[]"
+        opening, closing = "[", "]"
         items = [exact_json(item, indent=indent) for item in value]
     else:
         is_exact = type(value) is JsonNumber
         return repr(value) if is_exact else json.dumps(value, ensure_ascii=not indent)
     if not indent:
-        return f"{ends[0]}{', '.join(items)}{ends[1]}"
+        return f"{opening}{', '.join(items)}{closing}"
     lines = "\n" + ",\n".join(items)
-    return ends[0] + lines.replace("\n", "\n" + indent) + "\n" + ends[1]
+    return opening + lines.replace("\n", "\n" + indent) + "\n" + closing

@@ -144,6 +144,8 @@ class Schemas:
         self.definitions: Final[dict[str, Schema]] = {}
         self.classes: Final[dict[str, type]] = {}
         self._prefix: Final = prefix
+        # The name of each definition. The key has the class, the hint's repr (or Pydantic's name
+        # for a part of a model), and whether it is a separate definition for output.
         self._names: Final[dict[tuple[Any, str, bool], str]] = {}
 
     def of_input(self, hint: Any) -> Schema:
@@ -167,15 +169,20 @@ class Schemas:
         """Refer to the definition of a class. ``define`` is called the first time."""
         differs = is_output and any(map(_has_two_schemas, classes_in(hint)))
         key = (origin_of(hint), repr(hint), differs)  # its arguments need not be hashable
-        found = self.named(key, _name_of(hint) + "-Output" * differs, define)
+        suffix = "-Output" if differs else ""
+        reference = self.named(key, _name_of(hint) + suffix, define)
         self.classes[self._names[key]] = origin_of(hint)
-        return found
+        return reference
 
     def named(self, key: tuple[Any, str, bool], first: str, define: Callable[[], Schema]) -> Schema:
         """Refer to the definition with this key. Its name is ``first``, unless that is taken."""
         if key not in self._names:
-            names = (f"{first}-{n}" if n > 1 else first for n in range(1, len(self._names) + 2))
-            name = self._names[key] = next(x for x in names if x not in self.definitions)
+            name = first
+            number = 1
+            while name in self.definitions:
+                number += 1
+                name = f"{first}-{number}"
+            self._names[key] = name
             self.definitions[name] = {}  # a recursive class refers to itself in the meantime
             self.definitions[name] = define()
         return {"$ref": self._prefix + self._names[key]}
@@ -237,7 +244,8 @@ class _Walk:
             return _string("uri")
         if cls.__module__.startswith("pydantic.") and cls.__name__ in _OF_PYDANTIC:
             return self._single(_OF_PYDANTIC[cls.__name__])
-        return self._single(base) if (base := base_of(cls)) in (str, int, float, bytes) else None
+        base = base_of(cls)
+        return self._single(base) if base in (str, int, float, bytes) else None
 
     def _collection(self, hint: Any) -> Schema:
         cls = origin_of(hint)
@@ -263,14 +271,18 @@ class _Walk:
         return _fixed(*items, required=len(cls._fields) - len(cls._field_defaults))
 
     def _union(self, hint: Any) -> Schema:
+        """A member such as ``Decimal`` may also appear wrapped with its ``$type``, so it gets two
+        choices. If one member allows any value, so does the union.
+        """
         members, _ = members_of(hint)
         choices = []
         for member in typing.get_args(hint):
-            choices.append(found := self.schema(member))
+            plain = self.schema(member)
+            choices.append(plain)
             tag = tag_of(member)
             cls = origin_of(bare(member))
             if len(members) > 1 and tag and not (is_fielded(cls) or is_model(cls)):
-                choices.append(_typed(tag, found))
+                choices.append(_typed(tag, plain))
         return {} if {} in choices else {"anyOf": choices}
 
     def definition(self, hint: Any) -> Schema:
@@ -292,10 +304,11 @@ class _Walk:
         for name, default in _constant_defaults(cls).items():
             properties[name] = properties[name] | _default(default, hints.get(name, Any))
         required = [field.name for field in fields if field.is_parameter and not field.default]
-        for name, field in getattr(cls, "__pydantic_fields__", {}).items():  # its own dataclasses
+        for name, field in getattr(cls, "__pydantic_fields__", {}).items():  # Pydantic dataclasses
             if name in properties:
                 properties[name] = _constrained(properties[name], field.metadata)
-                required += [name] * (field.is_required() and name not in required)
+                if field.is_required() and name not in required:
+                    required.append(name)
         return about | _instance(cls, properties, required)
 
     def _model(self, cls: Any) -> Schema:
@@ -307,7 +320,8 @@ class _Walk:
             return self.schema(fields["root"].annotation)
 
         def of_part(name: str, define: Callable[[], Schema]) -> Schema:
-            first = f"{_name_of(cls)}-{name}" + "-Output" * is_output
+            suffix = "-Output" if is_output else ""
+            first = f"{_name_of(cls)}-{name}{suffix}"
             return self.schemas.named((cls, name, is_output), first, define)
 
         schema = model_json.schema_of(cls, self.schema, of_part, is_output=is_output)
@@ -401,7 +415,8 @@ def _constrained(schema: Schema, marks: Collection[Any]) -> Schema:
     schema = dict(schema)
     for mark in marks:
         schema = _constrained(schema, getattr(mark, "metadata", ()))
-        for name, keyword in _CONSTRAINTS.get(kind if type(kind) is str else kind[0], {}).items():
+        json_type = kind if type(kind) is str else kind[0]  # as in ``["number", "null"]``
+        for name, keyword in _CONSTRAINTS.get(json_type, {}).items():
             if type(value := getattr(mark, name, None)) in (int, float, str):
                 schema[keyword] = value
     return schema

@@ -83,7 +83,7 @@ def _annotated_to_json(name: str, first: Any, rest: Any) -> Any:
     cannot express, such as a time zone's name or additional fields. The two are merged where JSON
     allows.
     """
-    if name == UNDECLARED:
+    if name == UNDECLARED:  # a field of a model whose value does not match its hint
         return to_json_form(rest)
     if first is NO_FIRST_FORM:
         if name in numpy_values.NAMES and not isinstance(rest, Mapping):  # not from a converter
@@ -91,16 +91,17 @@ def _annotated_to_json(name: str, first: Any, rest: Any) -> Any:
         match rest:
             case [Mapping() as fields, [*_], extra, _]:  # a Pydantic model
                 return _typed_json(name, {**to_json_form(fields), **to_json_form(extra or {})})
-            case [Mapping() as fields, bool(), *_]:
+            case [Mapping() as fields, bool(), *_]:  # a dataclass or attrs object
                 return _typed_json(name, to_json_form(fields))
         return _typed_json(name, to_json_form(rest))
     shown = to_json_form(first)
     match rest:
-        case [str() as zone, int()] if isinstance(shown, str):
+        case [str() as zone, int()] if isinstance(shown, str):  # a time, with its zone and fold
             return f"{shown}[{zone}]"
         case [Mapping() as others, bool(), *_] if isinstance(shown, dict):
+            # An object with fields that are not parameters of its constructor.
             return {**shown, **to_json_form(others)}
-        case {"order": order} if isinstance(shown, dict):
+        case {"order": order} if isinstance(shown, dict):  # a dict whose keys were sorted
             return reordered(shown, order)
     return shown
 

@@ -16,6 +16,11 @@ Several parameters recur. ``where`` names the value in error messages. ``level``
 the format to write. ``source`` and ``strict`` mark untrusted input from a caller, which gets the
 checks of ``payloads.guard``.
 
+``CALL`` holds the state of the codec call in progress. The encoders add the classes that no hint
+names to ``CALL.named``, for the description. Calls can nest, so whoever changes a field of ``CALL``
+restores it afterwards. ``recent_values`` keeps copies of large values, so that a reader in the same
+process need not decode them.
+
 Equal values of one type have equal bytes on every node, whatever its hash seed (rule
 *canonical_bytes*), because standby nodes compare the bytes that they compute with the recorded
 ones.
@@ -107,7 +112,9 @@ Ts = TypeVarTuple("Ts")
 LEFT_OUT: Final = object()
 """An argument that was left out, although a later one is given."""
 _TAG: Final = b"\xd8"
+"""The first byte of a tagged value, and thus of any payload with a context or a description."""
 _MAJOR_TYPE: Final = 0xE0
+"""The bits of a CBOR item's first byte that give its type."""
 _NO_ARGUMENTS: Final = cbor2.dumps([])
 _LEFT_OUT_BYTES: Final = cbor2.dumps(annotated(LEFT_OUT_NAME, NO_FIRST_FORM))
 _TOO_DEEP: Final = f"it is nested more than {DEPTH_MAX} levels deep, which cannot be stored"
@@ -150,10 +157,11 @@ def encode_payload(
     outer = CALL.named
     CALL.named = _NO_CLASSES
     try:
-        data = _write_quickly(b"", ((value, hint),), level, compact, where, copies) or _write(
-            _encode_value(value, hint, "$", where, level), where, level
-        )
-        if (level := level_in_effect(level)) < DESCRIBED_VALUES:
+        data = _write_quickly(b"", ((value, hint),), level, compact, where, copies)
+        if not data:
+            data = _write(_encode_value(value, hint, "$", where, level), where, level)
+        level = level_in_effect(level)
+        if level < DESCRIBED_VALUES:
             return _noted(data, copies, where) if compact else data
         description = description_of(hint, CALL.named, level)
     finally:
@@ -259,7 +267,7 @@ def decode_payload(
         check_collections(data, where)
     elif len(data) >= recent_values.BYTES_MIN:
         for _, value in _copies_in(data, (hint,), in_array=False):
-            return value
+            return value  # this process has just written the payload, and has kept a copy
     data, tail = split_description(data)
     plain = _read(data, where)
     kind = type(plain)
@@ -283,11 +291,13 @@ def replacement_of(
     stored: bytes, encode: Callable[[], bytes], hint: Any, where: str, kept: KeptFields
 ) -> bytes:
     """Return the payload to write in place of ``stored``, which may be empty. It has the ``kept``
-    fields of its objects. An unchanged copy of the stored value leaves that value as it is.
+    fields of its objects, which are stored fields that their current classes lack. If the new value
+    is an unchanged copy of the stored one, the result is ``stored``, so those fields are not lost.
 
     Raises:
         FieldWouldBeLost: see ``KeptFields.encoded``.
     """
+    # Collect this value's new objects separately. They do not count if ``stored`` stays.
     before = kept.new
     kept.new = set()
     try:
@@ -364,6 +374,7 @@ def decode_fields(data: bytes, where: str) -> dict[str, Any]:
         stored = Stored(plain, None, reading, keeps_type=False)
         fields: dict[str, Any] = read_changed(stored, dict[str, Any], strict=False)
         return fields
+    # Some field is unreadable, so read the fields one by one.
     plain = plain.value[1] if is_annotated(plain) else plain
     if not isinstance(plain, Mapping):
         raise InvalidInput(f"{where}: expected a map, got {shown(plain)}")
@@ -427,6 +438,7 @@ def _arguments_bytes(
     compact: bool,
     copies: list[recent_values.Copy],
 ) -> bytes:
+    """Encode arguments without their description, by generated code if possible."""
     if not _FLAT.issuperset(map(type, values)):
         before = head(ARRAY, min(len(values), len(hints)))
         pairs = zip(values, hints.values(), strict=False)
@@ -465,6 +477,7 @@ def decode_arguments(
         check_collections(data, where)
     if len(data) < recent_values.BYTES_MIN:
         return _decode_arguments(data, hints, required, where, strict, parameters)
+    # The payload is large, so try to reuse values that this process has just written or checked.
     if parameters is None and not strict and (copies := _copies_in(data, [*hints.values()])):
         return _with_copies(data, copies, hints, required, where)
     may_reuse = parameters is not None and not strict and CALL.differences is None
@@ -473,8 +486,9 @@ def decode_arguments(
     values = _decode_arguments(data, hints, required, where, strict, parameters)
     # Checked values are kept for the run, unless the check may have left out their classes.
     if strict and parameters is not None and not any(map(is_json_like, hints.values())):
-        is_wire = split_description(without_context(data))[1] == parameters.tail_with(b"")
-        is_wire = is_wire and all(map(_is_wire_form, values, hints.values()))
+        tail = split_description(without_context(data))[1]
+        has_only_names = tail == parameters.tail_with(b"")
+        is_wire = has_only_names and all(map(_is_wire_form, values, hints.values()))
         recent_values.checked(data, [*values], parameters, where, is_wire=is_wire)
     return values
 
@@ -500,6 +514,9 @@ def _decode_arguments(
     strict: bool,
     parameters: Parameters | None,
 ) -> tuple[Any, ...]:
+    """Remove the context and the description, and decode the arguments. They are matched by name if
+    the function's parameters have changed since, and otherwise by position.
+    """
     tail = b""
     if data[:1] == _TAG:
         if not data.startswith(HEAD):
@@ -521,6 +538,8 @@ def _decode_arguments(
         return _by_name(data, tail, stored, parameters, hints, required, where, strict)
     except InvalidInput as error:
         is_input = parameters is not None and parameters.is_input
+        # Park the run until a deploy fixes it, if the arguments have described types, are the run's
+        # input, or need a declaration. Errors that ask for ``@fa.changed`` contain ``ADVICE``.
         if tail or is_input or ADVICE in str(error):
             raise _unreadable(error, "cbor" if strict else "") from error.__cause__
         raise  # a message with plain values that no longer fit is refused, as if it were new
@@ -529,8 +548,12 @@ def _decode_arguments(
 def _note_if_unnamed(data: bytes, tail: bytes, hints: Mapping[str, Any], where: str) -> None:
     """Report arguments that were stored without their names to ``changes.differences``."""
     with suppress(InvalidInput):  # decoding reports it
-        is_named = tail and _split_parameters(tail, where)[1] is not None
-        if not is_named and type(plain := _read(data, where)) is list and plain:
+        if tail:
+            _, stored_names = _split_parameters(tail, where)
+            if stored_names is not None:
+                return
+        plain = _read(data, where)
+        if type(plain) is list and plain:
             note_unnamed(where, [*hints][: len(plain)])
 
 
@@ -604,7 +627,7 @@ def _copies_in(
     return [
         (each, value)
         for each, value in recent_values.take(data)
-        if bool(each.start) == in_array
+        if bool(each.start) == in_array  # an argument follows the array's head, so it is not at 0
         and each.argument < len(hints)
         and each.encoded.write is writer_of(hints[each.argument] or Any, True)
     ]
@@ -644,41 +667,43 @@ def adopted_arguments(
 ) -> tuple[bytes, bytes]:
     """Prepare a caller's arguments. Returns the payload to check, and the payload to store.
 
-    Arguments without types or names get those of this node. So do the arguments of a caller that
-    has its own copy of the function: its parameters have other names in the same positions, or one
-    has a type although it is plain here. The node may lack the classes of such a caller.
+    Arguments without types or names get this node's types and names. So do the arguments of a
+    caller that has its own copy of the function: its parameters have other names in the same
+    positions, or one has a type although it is plain here. The node may lack that caller's classes.
     """
-    own = description_of((*hints.values(),)).tail
-    usual = own if parameters is None else parameters.tail_with(own)
+    node_types = description_of((*hints.values(),)).tail
+    node_tail = node_types if parameters is None else parameters.tail_with(node_types)
     value, tail = split_description(data if data.startswith(HEAD) else without_context(data))
     is_array = bool(value) and value[0] & _MAJOR_TYPE == ARRAY  # decoding refuses anything else
-    if not hints or tail == usual or not is_array:
+    if not hints or tail == node_tail or not is_array:
         return data, data
     if tail:
         check_description(data, where)
-        tail, theirs = _split_parameters(tail, where)
-        if parameters and theirs and not parameters.fits_by_position(theirs, where):
-            return data, data
-    if tail and tail != own:
+        tail, caller_names = _split_parameters(tail, where)
+        if parameters and caller_names and not parameters.fits_by_position(caller_names, where):
+            return data, data  # the arguments have to be matched by the caller's names
+    if tail and tail != node_types:
         written = zip(argument_types(stored_types(tail)), hints.values(), strict=False)
         if any(old is not None and not description_of(hint).tail for old, hint in written):
-            tail = b""
+            tail = b""  # a parameter is plain here, so ignore the caller's types
     context = context_of(data)
-    whole = tail or own
+    stored_tail = tail or node_types
     checked = with_context(_with_tail(value, tail), context)
     if parameters is not None and value != _NO_ARGUMENTS:
-        whole = usual if whole == own else parameters.new_tail_with(whole)
+        has_node_types = stored_tail == node_types
+        stored_tail = node_tail if has_node_types else parameters.new_tail_with(stored_tail)
     try:
-        return checked, with_context(_with_tail(value, whole), context)
+        return checked, with_context(_with_tail(value, stored_tail), context)
     except InvalidInput:  # it would no longer fit
         return checked, checked
 
 
 def with_parameters(data: bytes, parameters: Parameters) -> bytes:
-    """Add the names of the parameters to arguments that have none, and that they can take."""
+    """Add the parameters' names to unnamed arguments, unless there are too many arguments."""
     value, tail = split_description(without_context(data))
     with suppress(InvalidInput):  # the receiver reports what is wrong
-        count = len(plain) if type(plain := _read(value, "")) is list else 0
+        plain = _read(value, "")
+        count = len(plain) if type(plain) is list else 0
         is_named = tail and _split_parameters(tail, "")[1] is not None
         if 0 < count <= len(parameters.names.current) and not is_named:
             named = _with_tail(value, parameters.new_tail_with(tail))
@@ -823,7 +848,7 @@ def _arguments(
         raise InvalidInput(f"{where}: it takes no arguments, {len(plain)} given")
     if not required <= len(plain) <= len(hints):
         listed = ", ".join(hints)
-        given = f"{len(plain)} argument{'s' * (len(plain) != 1)} given"
+        given = "1 argument given" if len(plain) == 1 else f"{len(plain)} arguments given"
         raise InvalidInput(f"{where}: {given}{worded(', but the parameters are')}: {listed}")
     source = ""
     if from_json:
@@ -853,9 +878,10 @@ def _write_quickly(
     copies: list[recent_values.Copy],
 ) -> bytes | None:
     """Encode values with their hints by generated code. None if the reference has to do it.
-    Copies of large values are added to ``copies``.
+    ``before`` is the head of the array of arguments, or empty for a single value. Copies of large
+    values are added to ``copies``.
     """
-    if level < EXACT_VALUES or CALL.kept:
+    if level < EXACT_VALUES or CALL.kept:  # only the reference writes old forms and kept fields
         return None
     out = bytearray(before)
     depth = 1 if before else 0
@@ -894,6 +920,7 @@ def _lowest(level: int) -> int:
 def _encode_value(value: Any, hint: Any, root: str, where: str, level: int) -> Any:
     """Convert a value with the reference encoder. ``root`` begins the path in an error message."""
     if level < DESCRIBED_VALUES:
+        # The encoders take the level from ``CALL``. Passing ``LEVEL`` just skips this branch.
         before = CALL.level
         CALL.level = level
         try:
@@ -928,7 +955,8 @@ def _decode_value(
     undescribed: bool = False,
 ) -> Any:
     """Decode a wire form. ``source`` is as in ``from_caller``, or empty for a recorded value.
-    ``short`` is true if it may contain short models, and ``undescribed`` if it had no description.
+    ``short`` is true if it may contain models in the compact form, and ``undescribed`` if it had no
+    description. The first ``try`` uses generated code, and the second the reference decoder.
     """
     if source:
         declare(hint)
@@ -947,12 +975,13 @@ def _decode_value(
                 return from_caller(source, read_changed, plain, hint, strict)
             return read_changed(plain, hint, strict)
         if not source:
-            return (read_undescribed if undescribed else from_wire)(
-                expanded(plain) if short else plain, hint
-            )
+            read = read_undescribed if undescribed else from_wire
+            return read(expanded(plain) if short else plain, hint)
         return from_caller(source, from_wire, plain, hint, source == "json", strict)
     except TypeMismatch as error:
         if is_json_like(hint):
+            # This hint is marked as lenient. Try again without the names of unknown classes, and
+            # without the mark, so that there is only one retry.
             plain = without_missing_classes(plain, may_import=not source)
             return _decode_value(plain, bare(hint), root, where, source, strict, short, undescribed)
         raise InvalidInput(f"{where}: {root}{error.path}: {error.text}") from error.__cause__

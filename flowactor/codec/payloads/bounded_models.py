@@ -28,6 +28,7 @@ _COLLECTIONS: Final = _SETS | _MAPS | {"list", "tuple", "deque"}
 _NOT_SCHEMAS: Final = frozenset(
     {"serialization", "metadata", "config", "default", "function", "expected", "members"}
 )
+"""The keys of a schema whose values are not validation schemas, and so are copied as they are."""
 
 
 def validate(cls: Any, value: Any, work: InputWork | None) -> Any:
@@ -41,6 +42,7 @@ def validate(cls: Any, value: Any, work: InputWork | None) -> Any:
     work.spend(size)
     if traits.has_own_code:
         if size >= _HUGE_ITEMS:
+            # This is only a check. The result must come from the model's own code, below.
             _by_any_name(_bounded_validator(cls).validate_python, value)
     elif size >= _LARGE_ITEMS or traits.has_recursive_union:
         return _by_any_name(_bounded_validator(cls).validate_python, value)
@@ -145,7 +147,9 @@ def _counted(node: dict[str, Any], kind: str) -> dict[str, Any]:
         units = FAILED_ATTEMPT * len(node["choices"]) // 10  # Pydantic is that much faster
         return _calling("before", lambda work, _: work.spend(units), node)
     if kind in ("model-fields", "dataclass-args", "typed-dict"):
-        fields = len(node["fields"]) + MODEL_FIELDS * (kind == "model-fields")
+        fields = len(node["fields"])
+        if kind == "model-fields":
+            fields += MODEL_FIELDS
         return _calling("after", lambda work, _: work.count_fields(fields), node)
     return node
 

@@ -67,8 +67,10 @@ def expanded(plain: Any) -> Any:
     items = {key: expanded(item) for key, item in plain.items()}
     if MODEL_KEY in items and (label := _label(items[MODEL_KEY])):
         del items[MODEL_KEY]
-        given = sorted(name for name in items.keys() - label[1:] if type(name) is str)
-        return annotated(label[0], NO_FIRST_FORM, (items, given, None, None))
+        class_name, *unset = label
+        given = sorted(name for name in items.keys() - unset if type(name) is str)
+        extra = private = None  # a short model has neither
+        return annotated(class_name, NO_FIRST_FORM, (items, given, extra, private))
     return items
 
 
@@ -108,7 +110,7 @@ def comparable(data: bytes) -> bytes:
         plain = expanded(load_one(data, depth_max=DEPTH_MAX))
         try:
             return cbor2.dumps(first_form_of(plain), canonical=True)
-        except LookupError:
+        except LookupError:  # a part, such as a model, exists only in its annotation
             return cbor2.dumps(_without_order(plain), canonical=True)
     except Exception:  # noqa: BLE001  # cbor2 raises errors of many types on malformed input
         return data

@@ -28,10 +28,10 @@ Context = Mapping[str, str]
 
 NO_CONTEXT: Final[Context] = MappingProxyType({})
 
-_HEAD: Final = b"\xd8\x1b\x83" + cbor2.dumps("fa.context")
-_PAIR: Final = b"\x82"
-_TWO_BYTES: Final = b"\x42"
-_TAIL_BYTES: Final = 3
+_HEAD: Final = b"\xd8\x1b\x83" + cbor2.dumps("fa.context")  # tag 27, an array of three, the name
+_PAIR: Final = b"\x82"  # begins an array of two
+_TWO_BYTES: Final = b"\x42"  # begins a byte string of length two
+_TAIL_BYTES: Final = 3  # ``_TWO_BYTES`` and the size
 _JSON_PER_BYTE: Final = 6
 """JSON may escape each byte of a string."""
 _SEPARATOR: Final = "\x1e"
@@ -136,9 +136,11 @@ def split_json(text: str) -> tuple[str, Context]:
 
 
 def _context_start(data: bytes) -> int | None:
-    start = len(data) - _TAIL_BYTES - int.from_bytes(data[-2:])
-    fits = start - 1 > len(_HEAD) and data[start - 1 : start] == _PAIR
-    return start if fits and data[-_TAIL_BYTES:-2] == _TWO_BYTES else None
+    """Return the offset of the context in an envelope, or None if the envelope is malformed."""
+    context_size = int.from_bytes(data[-2:])
+    start = len(data) - _TAIL_BYTES - context_size
+    has_pair = start - 1 > len(_HEAD) and data[start - 1 : start] == _PAIR
+    return start if has_pair and data[-_TAIL_BYTES:-2] == _TWO_BYTES else None
 
 
 def _check_size(size: int) -> None:

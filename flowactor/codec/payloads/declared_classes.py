@@ -34,6 +34,7 @@ _FUNCTIONS: Final[WeakSet[Callable[..., Any]]] = WeakSet()
 _HINTS: Final[set[Any]] = set()
 """Hints whose classes are in ``_DECLARED``."""
 _SENT: Final[WeakSet[type]] = WeakSet()
+"""The classes that clients in this process have sent; see ``note_sent``."""
 
 
 def declare(hint: Any) -> None:
@@ -113,9 +114,10 @@ def _related_to(cls: Any) -> Iterator[Any]:
 def _includes_subclasses(cls: type) -> bool:
     """False for bases such as ``object``, ``dict`` and ``BaseModel``, which declare nothing."""
     package = cls.__module__.partition(".")[0]
-    return package == "__main__" or not (
-        package in sys.stdlib_module_names or package in ("pydantic", "typing_extensions")
-    )
+    if package == "__main__":
+        return True
+    is_library = package in sys.stdlib_module_names or package in ("pydantic", "typing_extensions")
+    return not is_library
 
 
 def _hints_of(function: Callable[..., Any]) -> list[Any]:

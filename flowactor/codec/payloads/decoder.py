@@ -187,7 +187,7 @@ def _tagged_collection(value: Any, hint: Any) -> Any:
 
 
 def _plain_dict(value: CBORTag) -> dict[Any, Any] | None:
-    """The wire form of a ``dict`` that only lacks its order."""
+    """If an annotation holds only the order of a plain dict, return the dict in that order."""
     name, first, rest = value.value
     if name != "dict" or not rest or list(rest) != ["order"]:
         return None
@@ -203,7 +203,9 @@ def _check_lookup(cls: Any, raw: Any) -> None:
 
 
 def _is_unconverted() -> bool:
-    """False for a run that started before ``UNCONVERTED_VALUES``."""
+    """True if stored values must come back without conversions, such as from ``True`` to an enum
+    member. False for a run that started before the level ``UNCONVERTED_VALUES``.
+    """
     return level_in_effect(LEVEL) >= UNCONVERTED_VALUES
 
 
@@ -221,6 +223,7 @@ class Reader:
         self.strict = strict
         converter = cattrs.Converter(forbid_extra_keys=strict, detailed_validation=True)
         self.converter = converter
+        # If several tests match a hint, cattrs uses the one that was registered last.
         register = converter.register_structure_hook_factory
         register(is_foreign, self.foreign)
         register(numpy_values.numpy_class, self.numpy)
@@ -449,17 +452,18 @@ class Reader:
         """
         cls = origin_of(hint)
         if hint is cls and (variables := getattr(cls, "__parameters__", ())):
+            # Read a generic ``Box`` without arguments as ``Box[Any]``.
             hint = cls[tuple(Any for _ in variables)]
         # The JSON of an object also includes the fields that are not parameters.
         others = {field.name for field in layout_of(cls).fields if not field.is_parameter}
         is_plain = layout_of(cls).is_plain
         hints = {} if is_plain else field_hints(hint) | unannotated_fields(cls)
         marks = cattrs_overrides(cls)
-        lazy: Any = {
-            name: attrs.evolve(mark, struct_hook=mark.struct_hook or self.lazily(x))
-            for name, x in self.lazy_hints(hint).items()
-            for mark in [marks.get(name, override())]
-        }
+        lazy: Any = {}
+        for field_name, field_hint in self.lazy_hints(hint).items():
+            mark = marks.get(field_name, override())
+            hook = mark.struct_hook or self.lazily(field_hint)  # the user's own hook comes first
+            lazy[field_name] = attrs.evolve(mark, struct_hook=hook)
         read = make_dict_structure_fn(
             hint,
             self.converter,
@@ -485,9 +489,12 @@ class Reader:
             value = dict(_counted(value))
             if has_code:
                 check_constructor(cls, value.keys() - others)
-            if not is_plain and CALL.is_result and not marks:  # the class was plain at that time
+            # A result without an annotation was written while its class was plain. The constructor
+            # may convert fields now, so ``rebuild`` puts the stored values back afterwards.
+            if not is_plain and CALL.is_result and not marks:
                 return rebuild(cls, self.fields(value, hints), initialize=True)
-            if not (others and (self.json or (not self.strict and _is_unconverted()))):
+            assigns_others = others and (self.json or (not self.strict and _is_unconverted()))
+            if not assigns_others:
                 made = read(value, hint)
                 _count_object(field_count)
                 return made
@@ -552,7 +559,7 @@ class Reader:
         return decode
 
     def fields(self, plain: Mapping[str, Any], hints: Mapping[str, Any]) -> dict[str, Any]:
-        """Decode the fields that their class has."""
+        """Decode the fields that are in ``hints``, and drop the others."""
         found = {}
         for name, value in plain.items():
             if name not in hints:
@@ -591,7 +598,7 @@ class Reader:
         build = origin
         if origin not in _BUILT:  # a list, or an abstract type such as ``Sequence``
             build = set if origin in SETS else list
-        hook: Decode | None = None
+        hook: Decode | None = None  # looked up at the first call, because types may be recursive
 
         def decode(value: Any, _: Any) -> Any:
             nonlocal hook
@@ -703,15 +710,17 @@ class Reader:
                 return self.hook(members[0])(value, members[0])
             if is_annotated(value):
                 return self.exact_member(value, members, hint)
-            fits = range(len(members))
+            indexes = range(len(members))
+            candidates = members
             if isinstance(value, CBORTag):
                 name, plain = object_in(value)
-                fits = [i for i in fits if tags[i] is not None and same_name(name, tags[i])]  # type: ignore[assignment,arg-type]
-                value = plain if fits else value
-                fits = fits or range(len(members))
-            elif not self.json:
-                fits = [i for i in fits if tags[i] is None]  # type: ignore[assignment]
-            choose = functools.partial(self.first_fit, value, [members[i] for i in fits], hint)
+                named = [members[i] for i in indexes if (tag := tags[i]) and same_name(name, tag)]
+                if named:  # otherwise it may name a subclass, so every member gets the tagged value
+                    candidates = named
+                    value = plain
+            elif not self.json:  # only JSON may leave out the name of a member that has a tag
+                candidates = [members[i] for i in indexes if tags[i] is None]
+            choose = functools.partial(self.first_fit, value, candidates, hint)
             return with_decimals_last(choose) if self.json else choose()
 
         return decode
@@ -741,9 +750,10 @@ class Reader:
     def exact_member(self, value: CBORTag, members: list[Any], hint: Any) -> Any:
         """Decode an annotated value of a union. It names a member or a subclass."""
         name = value.value[0]
-        named = [member for member in members if describes(name, member)] or [
-            member for member in members if type_name(origin_of(member)) == name
-        ]
+        named = [member for member in members if describes(name, member)]
+        if not named:  # compare without the type arguments
+            named = [member for member in members if type_name(origin_of(member)) == name]
+        # For a subclass, try all members. ``Any`` comes last, because it accepts everything.
         return self.first_fit(value, named or sorted(members, key=is_any), hint)
 
     def exact(self, value: CBORTag, hint: Any) -> Any:
@@ -762,7 +772,7 @@ class Reader:
         if not fits(cls, hint):
             raise TypeMismatch(f"expected {describe(hint)}, got an object {name!r}")
         announce(cls)
-        target = hint if origin_of(hint) is cls else cls
+        target = hint if origin_of(hint) is cls else cls  # the hint may have type arguments
         if is_model(cls):
             if first is NO_FIRST_FORM and len(rest) == _MODEL_PARTS:
                 return model_from_parts(cls, rest, self.decoder_of)
@@ -774,7 +784,7 @@ class Reader:
             return found if is_any(hint) or hint is cls else check_expansion(found)
         if is_url(cls):
             return cls(rest)
-        if cls is int:
+        if cls is int:  # declared as a float, but no float equals it
             if type(rest) is not int:
                 raise expected("int", rest)
             return rest
@@ -793,7 +803,13 @@ class Reader:
 
     def exact_object(self, hint: Any, name: str, first: Any, rest: Any) -> Any:
         """Rebuild an annotated dataclass or attrs object. ``first`` has the constructor's
-        parameters, and ``payloads.encoder._all_fields`` describes ``rest``.
+        parameters, and ``rest`` is one of these (see ``payloads.encoder._all_fields``):
+
+        - None: there is nothing more.
+        - ``[others, initialize]``: the other fields, and whether to run the constructor.
+        - ``[others, True, attributes]``: set these attributes instead of running the constructor.
+        - ``[others, True, None, None, attributes]``: run the constructor, and then set them.
+        - Four items: the class was a Pydantic model, and the first item has its fields.
         """
         others: Any = {}
         initialize = False
@@ -809,6 +825,7 @@ class Reader:
         values = self.fields({**plain, **others}, hints)
         attributes = rest[-1] if initialize and len(rest) >= _WITH_ATTRIBUTES else None
         if attributes is not None and len(rest) == _WITH_ATTRIBUTES:
+            # If the class has gained fields since, run the constructor after all, if possible.
             layout = layout_of(cls)
             initialize = len(values) < len(layout.fields) and not layout.has_other_parameters
         if initialize:
@@ -832,7 +849,11 @@ class Reader:
         return made
 
     def exact_builtin(self, target: Any, first: Any, rest: Mapping[str, Any], hint: Any) -> Any:
-        """Decode a builtin whose type, order or attributes are in ``rest``."""
+        """Decode a builtin, or a subclass of one, whose order or attributes are in ``rest``.
+
+        ``target`` is the class to build. Its content is in ``first``, and is decoded as the plain
+        builtin type ``inner``, with the item types of the declared ``hint``.
+        """
         cls: Any = origin_of(target)
         base = base_of(cls)
         inner: Any = base
@@ -886,6 +907,7 @@ def _check_content(base: type, content: Any) -> None:
 
 
 _MODEL_PARTS: Final = 4
+"""The length of ``rest`` that identifies a Pydantic model."""
 _WITH_ATTRIBUTES: Final = 3
 """The parts of an object that is rebuilt from its attributes, without its constructor. With more
 parts, the constructor runs first. See ``payloads.encoder._all_fields``.

@@ -123,6 +123,7 @@ Encode = Callable[[Any], Any]
 _ATOMS: Final = (str, int, float, bytes)
 """A value of a subclass is encoded as the first matching type, and the name of its class."""
 _CONTENT: Final = (str, bytes, dict, FrozenMap, list, tuple, set, frozenset)
+"""A dataclass that extends one of these has content besides its fields, which would be lost."""
 _COPIES: Final[dict[type, Encode]] = {
     str: str.__str__,
     int: int.__int__,
@@ -245,6 +246,7 @@ def _text_encoder(cls: type) -> Encode:
     name, write, _ = TEXTS[cls]
 
     def encode(value: Any) -> Any:
+        # A ``datetime`` is an instance of ``date``, but would lose its time if it were accepted.
         if unfrozen(type(value)) is cls or (isinstance(value, cls) and name != "date"):
             if type(value) is not cls and _is_faithful():
                 if isinstance(value, enum.Enum):
@@ -258,7 +260,7 @@ def _text_encoder(cls: type) -> Encode:
 
 
 def _as_base(value: Any, cls: Any) -> Any:
-    """The equal ``cls`` for an object of a subclass. ``pandas.NaT``, for example, has none."""
+    """Convert an object of a subclass to an equal ``cls``, or refuse it, as for ``pandas.NaT``."""
     plain: Any
     if cls is dt.timedelta:
         plain = cls.__pos__(value)
@@ -322,8 +324,10 @@ def is_large_enum(cls: Any) -> bool:
 
 def note_member(member: Any) -> None:
     """Note that a value contains this member of an enum."""
-    key = (type(member), member._name_)
-    if is_large_enum(key[0]) and type(member._value_) is not int and key not in CALL.named:
+    cls = type(member)
+    key = (cls, member._name_)
+    # A description always lists the members of small enums, and members with integer values.
+    if is_large_enum(cls) and type(member._value_) is not int and key not in CALL.named:
         CALL.named |= {key}
 
 
@@ -337,6 +341,7 @@ def _named(cls: type, plain: Any) -> CBORTag:
 
 
 def _tagged(name: str, first: Any) -> Any:
+    """Wrap a wire form with a type name, unless it is absent or already has a name."""
     if first is NO_FIRST_FORM or isinstance(first, CBORTag):
         return first
     return CBORTag(OBJECT_TAG, (name, first))
@@ -445,6 +450,7 @@ def _with_class(value: Any, declared: type | None, first: Any, **rest: Any) -> A
         rest["maxlen"] = value.maxlen
     if kind is declared and (kind in _STANDARD or not _has_attributes(value)):
         return annotated(type_name(kind), first, rest) if rest else first
+    # From here on, the value has another class than the declared one, or has attributes.
     if kind not in _STANDARD and is_fielded(kind) and _is_faithful():
         raise _has_fields_and_content(kind)
     if kind is not declared and not is_rebuildable(kind, value):
@@ -584,7 +590,8 @@ def _fielded_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
     has_content = issubclass(cls, _CONTENT)
     is_deque = issubclass(cls, collections.deque)
     has_code = layout.is_plain and constructor_code(cls) is not None
-    is_strict = not any(field.allows_none for field in layout.fields)
+    # cattrs refuses the None in ``count: int = None``. ``_all_fields`` then writes the object.
+    has_none_default = any(field.allows_none for field in layout.fields)
     fields: dict[str, Encode] = {}
 
     def encode(value: Any) -> Any:
@@ -598,17 +605,20 @@ def _fielded_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
         if (has_content and value) or (is_deque and value and _is_faithful()):
             raise _has_fields_and_content(cls)
         kept = CALL.kept and _kept_fields(value, cls)
+        # A node may refuse to run the constructor of an undeclared class for a client. Such an
+        # object gets an annotation, from which it is rebuilt without its constructor.
         if layout.is_plain and not (has_code and is_undeclared_in_request(cls)):
             try:
                 return write(value) | kept if kept else write(value)
             except TypeMismatch:
-                if is_strict:
+                if not has_none_default:
                     raise
         if not fields:
             fields.update(_field_encoders(hint, layout))
         plain = _all_fields(value, layout, fields, write)
-        # Add the kept fields to the annotation's map of other fields.
-        plain.value[2][0].update(kept or {})
+        _, _, rest = plain.value
+        other_fields = rest[0]
+        other_fields.update(kept or {})
         return plain
 
     return encode
@@ -641,6 +651,7 @@ def _fields_encoder(hint: Any, converter: cattrs.Converter) -> Encode:
     untyped = {name: Any for name, found in unannotated_fields(cls).items() if found is Any}
     if not open_hints and not untyped:
         return write
+    # Each of these two gaps was closed at another level, and older runs must keep their bytes.
     write_named = made_of(text_hints(hint) | open_hints)
     write_all_named = made_of(text_hints(hint) | open_hints | untyped)
 
@@ -699,6 +710,7 @@ def _all_fields(value: Any, layout: Layout, fields: Mapping[str, Encode], write:
         first = write(value)
         names = [field.name for field in layout.fields if not field.is_parameter]
     except (TypeMismatch, AttributeError):
+        # A field is unset or does not match its hint, so put all fields into the annotation.
         first, names = NO_FIRST_FORM, list(fields)
     others = {name: fields[name](getattr(value, name)) for name in names if hasattr(value, name)}
     return annotated(type_name(type(value)), first, [others, initialize, *attributes])
@@ -712,28 +724,36 @@ def _stored_attributes(value: Any, layout: Layout) -> list[Any]:
     """
     cls: type = type(value)
     state = own_state(value, layout)
-    if is_undeclared_in_request(cls) and len(stored := _storable(state)) == len(state):
-        return [stored]
+    if is_undeclared_in_request(cls):  # the node may not run the constructor, so send everything
+        stored = _storable(state)
+        if len(stored) == len(state):
+            return [stored]
     try:
         made = rebuild(cls, {name: getattr(value, name) for name in layout.names}, initialize=True)
     except Exception as error:  # runs users' code
-        if left := state.keys() - (stored := _storable(state)).keys():
+        stored = _storable(state)
+        if lost := state.keys() - stored.keys():
             reason = f"its constructor does not accept its fields again ({first_mismatch(error)})"
-            raise _lost_attribute(cls, min(left), reason) from error
+            raise _lost_attribute(cls, min(lost), reason) from error
         return [stored]
-    again = vars(made)
+    recreated = vars(made)
+    # If the constructor uses randomness or the clock, equality proves nothing. All attributes that
+    # are hashed by value, such as numbers, strings and dates, are then stored.
     may_be_luck = _draws_values(cls)
     different = {
         name: item
         for name, item in state.items()
-        if name not in again
+        if name not in recreated
         or (may_be_luck and isinstance(item, Hashable) and _has_own(item, "__hash__"))
-        or not _is_same(item, again[name])
+        or not _is_same(item, recreated[name])
     }
     stored = _storable(different)
-    for name in sorted(different.keys() - stored.keys()) if layout.has_other_parameters else ():
-        if not _may_be_equal(state[name], again.get(name)):
-            raise _lost_attribute(cls, name, "its constructor needs more than the fields to set it")
+    if layout.has_other_parameters:
+        # An attribute that cannot be stored may come from a parameter that the reader lacks.
+        for name in sorted(different.keys() - stored.keys()):
+            if not _may_be_equal(state[name], recreated.get(name)):
+                reason = "its constructor needs more than the fields to set it"
+                raise _lost_attribute(cls, name, reason)
     return [None, None, stored] if stored else []
 
 
@@ -775,7 +795,7 @@ def _storable(attributes: Mapping[str, Any]) -> dict[str, Any]:
                 continue
             except RecursionError:  # it refers back to its owner
                 if is_nested:
-                    raise
+                    raise  # only the outermost object drops the attribute that leads to the cycle
     finally:
         CALL.in_attributes = is_nested
     return found
@@ -874,8 +894,10 @@ def _model_encoder(cls: Any, _: Any) -> Encode:
             findable(kind)
         parts = model_parts(value, to_wire)
         if kept := CALL.kept and CALL.kept.of(value, kind):
-            parts[0] |= kept.fields
-            parts[1] = sorted({*parts[1], *(name for name in kept.given if name in kept.fields)})
+            # Add the stored fields that the class lacks, and whether they were set explicitly.
+            fields, given, extra, private = parts
+            given = sorted({*given, *(name for name in kept.given if name in kept.fields)})
+            parts = [fields | kept.fields, given, extra, private]
         return annotated(type_name(kind), NO_FIRST_FORM, parts)
 
     return encode
@@ -942,6 +964,7 @@ def _convert(value: Any, converter: Converter) -> CBORTag:
     kind = type(value)
     try:
         stored = call_converter(converter.encode, value)
+        # An inherited converter must restore the subclass, which only a trial can show.
         returned = kind if kind is converter.cls else type(call_converter(converter.decode, stored))
     except Exception as error:  # runs users' code
         raise _converter_failed(converter, f"raised {type(error).__name__}: {error}") from error
@@ -978,6 +1001,7 @@ def _union_encoder(hint: Any, _: Any) -> Encode:
     members, optional = members_of(hint)
     tags = [tag_of(member) if len(members) > 1 else None for member in members]
     alike = look_alikes(members)
+    # Members that would convert plain items, such as a list of an ``IntEnum``, come last.
     tried = sorted(range(len(members)), key=lambda index: converts_items(members[index]))
     hooks: list[Encode] = []
 
@@ -995,7 +1019,7 @@ def _union_encoder(hint: Any, _: Any) -> Encode:
                 plain = hooks[index](value)
             except TypeMismatch:
                 if has_converter(members[index]) and isinstance(value, origin_of(members[index])):
-                    raise
+                    raise  # this is the right member, so report the error of its converter
                 continue
             return _of_member(members[index], plain, tags[index], is_alike=alike[index])
         raise unstorable(value) or expected(describe(hint), value)
@@ -1004,8 +1028,14 @@ def _union_encoder(hint: Any, _: Any) -> Encode:
 
 
 def _of_member(member: Any, plain: Any, tag: str | None, *, is_alike: bool) -> Any:
-    """The wire form of a member of a union. It gets the name of its type if its form is not
-    unambiguous.
+    """Add the name of a union's member to the wire form ``plain``, if a reader needs it.
+
+    Args:
+        member: the hint that has accepted the value.
+        plain: the wire form for that hint alone.
+        tag: the member's type name. None for builtins such as lists, which normally need none.
+        is_alike: another member is stored in the same shape, as ``list[str]`` and ``list[Decimal]``
+            are. An annotation then says which one is meant.
     """
     if tag is None:
         if is_alike and origin_of(member) is pathlib.Path:
@@ -1015,6 +1045,7 @@ def _of_member(member: Any, plain: Any, tag: str | None, *, is_alike: bool) -> A
         name, first, rest = plain.value
         return annotated(name, _tagged(tag, first), rest)
     if isinstance(plain, CBORTag):
+        # The value already names a class. For an enum, that is only the class of its value.
         return annotated(tag, plain) if is_enum(member) else plain
     return annotated(tag, _tagged(tag, plain)) if is_alike else _tagged(tag, plain)
 
@@ -1024,6 +1055,7 @@ def _of_member(member: Any, plain: Any, tag: str | None, *, is_alike: bool) -> A
 
 def _make_converter() -> cattrs.Converter:
     converter = cattrs.Converter()
+    # If several tests match a hint, cattrs uses the one that was registered last.
     register = converter.register_unstructure_hook_factory
     register(is_foreign, _foreign_encoder)
     register(_is_frozen_map, lambda hint: _foreign_encoder(origin_of(hint), None))

@@ -37,6 +37,7 @@ from flowactor.codec.payloads.value_classes import announce
 _GENERATED: Final = ("<attrs generated", "<string>")
 """The file names that the code of generated constructors has."""
 _HASH: Final = "_attrs_cached_hash"
+"""Where attrs caches a hash. The constructor sets it to None, so ``rebuild`` has to as well."""
 
 
 @frozen
@@ -62,7 +63,7 @@ class Layout:
     """The fields of a class.
 
     Attributes:
-        is_plain: see above.
+        is_plain: calling the constructor with an object's fields gives an equal object.
         has_initializer: code of the user runs in the constructor, and may set other attributes.
         has_other_parameters: the constructor takes more than the fields, such as an ``InitVar``.
     """
@@ -91,6 +92,7 @@ def layout_of(cls: type) -> Layout:
     converts = attrs.has(cls) and any(field.converter for field in attrs.fields(cls))
     is_plain = not has_initializer and not converts and all(f.is_parameter for f in fields)
     code = getattr(cls.__init__, "__code__", None)  # type: ignore[misc]
+    # The local variables of a function begin with its parameters. The slice skips ``self``.
     parameters = code.co_varnames[1 : code.co_argcount + code.co_kwonlyargcount] if code else ()
     has_other_parameters = not {field.alias for field in fields}.issuperset(parameters)
     return Layout(fields, is_plain, has_initializer, has_other_parameters)
@@ -189,7 +191,7 @@ def _has_own_setattr(cls: type) -> bool:
     method = cls.__setattr__
     return (
         isinstance(method, types.FunctionType)
-        and "__create_fn__" not in method.__code__.co_qualname
+        and "__create_fn__" not in method.__code__.co_qualname  # generated for a frozen dataclass
         and not method.__module__.startswith("attr.")
     )
 
@@ -270,7 +272,7 @@ def field_hints(hint: Any) -> dict[str, Any]:
     cls = origin_of(hint)
     try:
         hints = dict(_declared_hints(cls))
-    except NameError:  # a class inside a function, with its hints as texts
+    except NameError:  # for example, a class inside a function whose hints are strings
         hints = {}
         for base in reversed(cls.__mro__):
             own = read_annotations(base)
@@ -309,8 +311,8 @@ def undefined_type(cls: Any, error: NameError) -> TypeMismatch:
 
 
 def text_hints(hint: Any) -> dict[str, Any]:
-    """The types of the fields whose declaration contains a type as text, such as
-    ``Optional["Node"]``. cattrs does not resolve them.
+    """The types of the fields whose forward references cattrs does not resolve: a string inside a
+    hint, such as ``Optional["Node"]``, and in a generic class also a hint that is just a string.
     """
     cls = origin_of(hint)
     is_generic = bool(typing.get_args(hint))

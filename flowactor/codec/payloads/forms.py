@@ -154,9 +154,11 @@ def _begins_without_first_form(data: bytes) -> bool:
     found = _FIRST_NAME.match(data)
     if found is None:
         return False
-    # Skip the type name, whose length is in its CBOR head. 0xF7 is ``NO_FIRST_FORM``.
-    end = found.end() + (found[1][0] - 0x60 if len(found[1]) == 1 else found[1][1])
-    return data[end : end + 1] == b"\xf7"
+    # Skip the type name. Its CBOR head is either 0x60 plus its length, or 0x78 and a length byte.
+    name_head = found[1]
+    name_length = name_head[0] - 0x60 if len(name_head) == 1 else name_head[1]
+    end = found.end() + name_length
+    return data[end : end + 1] == b"\xf7"  # ``NO_FIRST_FORM``
 
 
 def in_first_form(value: T) -> T:
@@ -169,6 +171,7 @@ def in_first_form(value: T) -> T:
 
 
 def _checked_first_form(data: bytes) -> bytes:
+    """Like ``first_form``, but raise ``LookupError`` if a value has no first form."""
     if may_be_annotated(data):
         first_form_of(load_one(data, depth_max=DEPTH_MAX, immutable=True))
     return first_form(data)
@@ -185,11 +188,12 @@ def with_payloads(value: T, convert: Callable[[bytes], bytes]) -> T:
         items = tuple(with_payloads(item, convert) for item in value)
         return value if all(map(operator.is_, items, value)) else items  # type: ignore[return-value]
     if attrs.has(kind):
-        changed = {
-            field.name: new
-            for field in attrs.fields(kind)
-            if (new := with_payloads(old := getattr(value, field.name), convert)) is not old
-        }
+        changed = {}
+        for field in attrs.fields(kind):
+            old = getattr(value, field.name)
+            new = with_payloads(old, convert)
+            if new is not old:
+                changed[field.name] = new
         return attrs.evolve(value, **changed) if changed else value  # type: ignore[misc]  # a record
     return value
 

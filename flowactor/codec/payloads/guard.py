@@ -106,7 +106,7 @@ def from_caller(source: str, decode: Callable[[*Ts], T], /, *args: *Ts) -> T:
     call.elements = 0
     try:
         value = with_work_limit(decode, *args)
-        if call.refusal:
+        if call.refusal:  # a union or a validator has caught the error of ``refuse``
             raise TypeMismatch(call.refusal)  # noqa: TRY301
     except TypeMismatch as error:
         if call.refusal and call.refusal != error.text:
@@ -145,7 +145,11 @@ def refuse(text: str) -> NoReturn:
 
 
 def _permit(cls: type, code: str | None) -> None:
-    """Refuse the value if ``code`` of ``cls`` would run, and the program never declared it."""
+    """Refuse the value if code of ``cls`` would run, and the program never declared the class.
+
+    ``code`` names that code for the error message, such as ``"__post_init__"``. It is None if no
+    code would run. The functions below that look for code return such a name, or None.
+    """
     if code is None or _IS_OPERATOR.get():
         return
     if is_declared(cls) or (CALL.source == "cbor" and was_sent(cls)):
@@ -213,6 +217,7 @@ def check_hashing(value: T, *also: str) -> T:
 
 
 def _check_key_code(value: Any, *also: str) -> None:
+    """Refuse a key if hashing or comparing it, or any of its parts, would run undeclared code."""
     cls: Any = type(value)
     if cls in BUILTIN or not CALL.source:
         return
@@ -232,18 +237,20 @@ def _check_key_code(value: Any, *also: str) -> None:
 
 @functools.cache
 def _key_code(cls: Any) -> str | None:
-    """The method of its own that runs for a key, unless it only hashes or compares fields."""
+    """Return ``"__hash__"`` or ``"__eq__"`` if the class's author wrote that method, unless it only
+    hashes or compares fields.
+    """
     metaclass: type = type(cls)
     for name in ("__hash__", "__eq__"):
         if not _own_method(cls, (name,)):
             continue
         owner = next(base for base in cls.__mro__ if name in vars(base))
         fields = _field_names(owner) & _field_names(cls)
-        if (
-            _own_descriptor(cls, fields)
-            or _own_method(metaclass, ("__instancecheck__", "__subclasscheck__", "__eq__"))
-            or not (fields and only_reads_fields(vars(owner)[name], owner, fields))
-        ):
+        if _own_descriptor(cls, fields):
+            return name  # even reading a field runs code
+        if _own_method(metaclass, ("__instancecheck__", "__subclasscheck__", "__eq__")):
+            return name  # even a type check runs code
+        if not fields or not only_reads_fields(vars(owner)[name], owner, fields):
             return name
     return None
 
@@ -347,11 +354,12 @@ def _model_code(model: type) -> str | None:
 
 
 def _class_code(cls: Any) -> str | None:
+    """Name the code that Pydantic would run for one class in a schema, if there is any."""
     if not is_model(cls):
         return constructor_code(cls) if is_fielded(cls) else _own_method(cls, ("_missing_",))
     if any(each.default_factory for each in cls.__private_attributes__.values()):
         return "default factories"
-    if hasattr(cls.model_post_init, "__wrapped__"):
+    if hasattr(cls.model_post_init, "__wrapped__"):  # Pydantic has wrapped the user's method
         return "model_post_init"
     hooks = ("model_post_init", "model_validate", "model_construct", "__new__", "__hash__")
     return _own_method(cls, (*hooks, "__getattr__", *OBJECT_HOOKS))
@@ -408,8 +416,11 @@ def check_model_input(cls: type, value: Any) -> None:
 
 def has_large_exponent(text: Any) -> bool:
     """True for a string such as ``"1e999999999"``, whose exact value would fill the memory."""
-    found = _EXPONENT.fullmatch(text) if isinstance(text, str) else None
-    return found is not None and float(found[1].replace("_", "") or 0) > EXPONENT_MAX
+    match = _EXPONENT.fullmatch(text) if isinstance(text, str) else None
+    if match is None:
+        return False
+    digits = match[1].replace("_", "")
+    return float(digits or 0) > EXPONENT_MAX  # ``int`` would refuse thousands of digits
 
 
 @functools.cache
@@ -419,7 +430,7 @@ def _has_fractions(cls: type) -> bool:
 
 def _length(lazy: Any) -> int:
     if isinstance(lazy, range):
-        return len(lazy[: EXPANDED_ELEMENTS_MAX + 1])
+        return len(lazy[: EXPANDED_ELEMENTS_MAX + 1])  # ``len`` overflows for a huge range
     count: int = lazy.num_addresses
     return count
 

@@ -43,14 +43,25 @@ _DEPTH_MAX: Final = 100
 _LARGE_TAG: Final = f"it has a CBOR decimal or set of more than {NUMBER_BITS_MAX // 8} bytes"
 _RUN: Final = 32
 """How many numbers and strings ``_excess_in_keys`` skips with a single regex match."""
-_STRINGS: Final = (2, 3)
+
+# The lowest first byte of each major type. Byte strings and text are adjacent, and treated alike.
+_FIRST_STRING: Final = 0x40
+_FIRST_ARRAY: Final = 0x80
+_FIRST_MAP: Final = 0xA0
+_FIRST_TAG: Final = 0xC0
+_FIRST_CONSTANT: Final = 0xE0
+_FIRST_LARGE_MAP: Final = 0xB8  # a map whose length is not in its first byte
+_INDEFINITE_ARRAY: Final = 0x9F
+_STOP: Final = 0xFF
+
+_STRINGS: Final = (2, 3)  # major types
 _DECIMAL_TAG: Final = 4
 _SET_TAG: Final = 258
-_ARRAYS: Final = bytes(range(0x80, 0xA0))
-_MAPS: Final = bytes(range(0xA0, 0xC0))
+_ARRAYS: Final = bytes(range(_FIRST_ARRAY, _FIRST_MAP))
+_MAPS: Final = bytes(range(_FIRST_MAP, _FIRST_TAG))
 _TAGS: Final = bytes([0xC0, 0xC1, *range(0xC4, 0xE0)])
 """Without the tags of large integers, which cost no more than their bytes."""
-_LARGE_MAPS_AND_TAGS: Final = bytes(range(0xB8, 0xC0)) + _TAGS
+_LARGE_MAPS_AND_TAGS: Final = bytes(range(_FIRST_LARGE_MAP, _FIRST_TAG)) + _TAGS
 _JSON_STRING: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 
 
@@ -75,7 +86,8 @@ def _head_pattern(majors: tuple[int, ...]) -> bytes:
 def _plain_pattern() -> re.Pattern[bytes]:
     """Matches items up to a long string, a large map, or a tag that does not name a class."""
     short = _heads((0, 1, 4, 5, 7), *range(24))
-    others = _head_pattern((0, 1, 4, 7)), rb"\xd8\x1b|\xb8[\x00-\x40]", _string_pattern()
+    class_tag_or_small_map = rb"\xd8\x1b|\xb8[\x00-\x40]"  # tag 27, or up to 64 entries
+    others = _head_pattern((0, 1, 4, 7)), class_tag_or_small_map, _string_pattern()
     return re.compile(b"%b*+(?:(?:%b)%b*+)*+" % (short, b"|".join(others), short), re.DOTALL)
 
 
@@ -103,9 +115,13 @@ def _is_plain(data: bytes) -> bool:
     """True if there are no large maps and no unusual tags. Most values need only this one pass."""
     at = 0
     plain = _plain_pattern()
-    while (found := plain.match(data, at)) and (at := found.end()) < len(data):
-        if not 0x40 <= data[at] < 0x80:
+    while match := plain.match(data, at):
+        at = match.end()
+        if at >= len(data):
+            break
+        if not _FIRST_STRING <= data[at] < _FIRST_ARRAY:
             return False
+        # The pattern has only stopped at a long string. Skip it and continue.
         number, at = _head_at(data, at)
         at = min(at + max(number, 0), len(data))
     return True
@@ -131,17 +147,19 @@ def _head_at(data: bytes, at: int) -> tuple[int, int]:
 def _first_bytes(data: bytes, items_max: int) -> bytearray:
     """The first byte of each item. It stops soon after ``items_max`` items."""
     (run, item) = _item_patterns()
-    found = bytearray()
+    heads = bytearray()
     at = 0
-    while at < len(data) and len(found) <= items_max:
+    while at < len(data) and len(heads) <= items_max:
         if span := run.match(data, at):
-            found += b"".join(item.findall(data, at, span.end()))
+            heads += b"".join(item.findall(data, at, span.end()))
             at = span.end()
-        else:
-            found.append(head := data[at])
+        else:  # the patterns do not cover long strings and malformed items
+            head = data[at]
+            heads.append(head)
             number, at = _head_at(data, at)
-            at += max(number, 0) if 0x40 <= head < 0x80 else 0
-    return found
+            if _FIRST_STRING <= head < _FIRST_ARRAY:
+                at += max(number, 0)
+    return heads
 
 
 def _count(data: bytes | bytearray, wanted: bytes) -> int:
@@ -184,16 +202,17 @@ class _Open:
     """An array, a map or a tag whose parts are being read.
 
     Attributes:
+        start: the offset of its head.
         left: the number of parts to come. It is negative if a stop byte will end them.
         hashes: for a large map, how often each hash has occurred among its keys.
-        bytes_max: the limit for its size, if it has one.
+        bytes_max: the limit for its size, or 0 for none.
     """
 
     __slots__ = ("bytes_max", "hashes", "left", "start")
 
     def __init__(self, start: int, head: int, number: int) -> None:
-        is_map = 0xA0 <= head < 0xC0
-        is_tag = head >= 0xC0
+        is_map = _FIRST_MAP <= head < _FIRST_TAG
+        is_tag = head >= _FIRST_TAG
         self.start = start
         if is_tag:
             self.left = 1
@@ -201,7 +220,8 @@ class _Open:
             self.left = 2 * number  # keys and values
         else:
             self.left = number
-        self.hashes: Counter[int] | None = Counter() if is_map and head >= 0xB8 else None
+        is_large_map = is_map and head >= _FIRST_LARGE_MAP
+        self.hashes: Counter[int] | None = Counter() if is_large_map else None
         # Python converts the digits of a decimal in quadratic time, and hashes a set's items.
         is_risky = is_tag and number in (_DECIMAL_TAG, _SET_TAG)
         self.bytes_max = NUMBER_BITS_MAX // 8 if is_risky else 0
@@ -213,24 +233,30 @@ def _excess_in_keys(data: bytes) -> str:
     A dict needs quadratic time for keys with equal hashes. The hashes of strings are secret, and
     few integers of 64 bits share one, so only the other keys are decoded.
     """
-    # The bottom of the stack is an imaginary array of indefinite length around the whole input.
     at = 0
-    room = 2 * len(data)
-    stack = [_Open(0, 0x9F, -1)]
+    room = 2 * len(data)  # how many bytes of keys may still be decoded
+    # The bottom of the stack is an imaginary array of indefinite length around the whole input.
+    stack = [_Open(0, _INDEFINITE_ARRAY, -1)]
     while at < len(data) and stack:
         left = stack[-1].left
-        if not left % _RUN and left != _RUN and (atoms := _atoms_pattern().match(data, at)):
+        # Try to skip many simple items at once. Never skip the last ones of a collection, because
+        # only the loop below closes it.
+        may_skip = left % _RUN == 0 and left != _RUN
+        if may_skip and (atoms := _atoms_pattern().match(data, at)):
             at = atoms.end()
             stack[-1].left = left - _RUN
             continue
         start = at
         head = data[at]
         number, at = _head_at(data, at)
-        if head == 0xFF:
+        if head == _STOP:
             start = stack.pop().start
-        elif 0x40 <= head < 0x80 and number >= 0:
+        elif _FIRST_STRING <= head < _FIRST_ARRAY and number >= 0:
             at += number
-        elif 0xC0 <= head < 0xE0 or (0x40 <= head < 0xC0 and number):
+        elif _FIRST_TAG <= head < _FIRST_CONSTANT or (
+            _FIRST_STRING <= head < _FIRST_TAG and number
+        ):
+            # Parts follow: this is a tag, a non-empty collection, or a string in several chunks.
             stack.append(_Open(start, head, number))
             if len(stack) > 3 * _DEPTH_MAX:
                 return "it is nested too deeply"
@@ -238,10 +264,12 @@ def _excess_in_keys(data: bytes) -> str:
         while stack:  # the item from ``start`` to ``at`` is complete, and so may be its parents
             parent = stack[-1]
             # An item of a map is a key if an even number of parts is left.
-            if parent.hashes is not None and not parent.left % 2 and data[start] >= 0x80:
+            if parent.hashes is not None and parent.left % 2 == 0 and data[start] >= _FIRST_ARRAY:
                 room -= at - start  # a key inside a key is decoded twice
-                if room < 0 or _is_crowded(parent.hashes, data[start:at]):
-                    return EQUAL_HASHES if room >= 0 else "it has large maps inside keys"
+                if room < 0:
+                    return "it has large maps inside keys"
+                if _is_crowded(parent.hashes, data[start:at]):
+                    return EQUAL_HASHES
             if parent.bytes_max and at - start > parent.bytes_max:
                 return _LARGE_TAG
             parent.left -= 1
@@ -265,6 +293,7 @@ def excess_in_json(text: str) -> str:
     """Like ``excess_in_payload``, for JSON. Its keys are strings."""
     if len(text) * MAP_WEIGHT <= COLLECTIONS_MAX or not _json_excess(text):
         return ""
+    # The quick count has included the punctuation inside strings, so count again without them.
     return _json_excess(_JSON_STRING.sub("", text))
 
 

@@ -49,10 +49,10 @@ class InputWork:
     __slots__ = ("_fields", "_given", "_keys", "_left")
 
     def __init__(self, given: Any) -> None:
-        self._given = given
-        self._left = WORK_MIN
-        self._fields = 0
-        self._keys: dict[int, list[Any]] = {}
+        self._given = given  # None once the budget has been extended for its size
+        self._left = WORK_MIN  # the remaining units
+        self._fields = 0  # the number of fields in all objects built so far
+        self._keys: dict[int, list[Any]] = {}  # the distinct keys seen so far, by their hash
 
     def spend(self, units: int) -> None:
         """Charge work to the budget.
@@ -70,7 +70,7 @@ class InputWork:
 
     def check_bytes(self, data: bytes) -> None:
         """Check CBOR before it is decoded. Exceptions and schedules contain further payloads."""
-        self.spend(len(data) >> 3)
+        self.spend(len(data) // 8)
         if reason := excess_in_payload(data):
             raise WorkExceeded(reason)
 
@@ -86,12 +86,13 @@ class InputWork:
         Many colliding hashes would make building the dict or set take quadratic time.
         """
         kind = type(key)
-        if kind is not str and kind is not bytes and (kind is not int or abs(key) > _OWN_HASH):
-            others = self._keys.setdefault(hash(key), [])
-            if key not in others:
-                others.append(key)
-            if len(others) > EQUAL_HASHES_MAX:
-                raise WorkExceeded(EQUAL_HASHES)
+        if kind is str or kind is bytes or (kind is int and abs(key) <= _OWN_HASH):
+            return key  # a caller cannot make many of these collide
+        same_hash = self._keys.setdefault(hash(key), [])
+        if key not in same_hash:
+            same_hash.append(key)
+        if len(same_hash) > EQUAL_HASHES_MAX:
+            raise WorkExceeded(EQUAL_HASHES)
         return key
 
 
@@ -107,9 +108,9 @@ def size_of(value: Any) -> int:
         for item in items:
             kind = type(item)
             if kind is str:
-                size += len(item) >> 3
+                size += len(item) // 8
             elif kind is bytes:  # it may be a payload
-                size += len(item) >> 1
+                size += len(item) // 2
             elif kind is list or kind is tuple:
                 waiting.append(item)
             elif kind is CBORTag or kind is Stored:

@@ -30,6 +30,7 @@ def only_reads_fields(method: object, owner: type, fields: frozenset[str]) -> bo
     names = method.__globals__
     own_name = {owner.__name__} if names.get(owner.__name__) is owner else set()
     # The file may have changed since it was imported, so check the compiled code too.
+    # A builtin counts only if the module has no global of the same name.
     known = {*fields, *own_name, *(_BUILTINS - names.keys()), "__class__"}
     if code.co_freevars or not known.issuperset(code.co_names):
         return False
@@ -40,8 +41,9 @@ def only_reads_fields(method: object, owner: type, fields: frozenset[str]) -> bo
     if not isinstance(function, ast.FunctionDef) or function.name != code.co_name:
         return False
     if not code.co_argcount or not _BUILTINS.isdisjoint(code.co_varnames):
-        return False
-    this, other = code.co_varnames[0], code.co_varnames[code.co_argcount - 1]
+        return False  # it has no ``self``, or a local variable hides a builtin
+    this = code.co_varnames[0]
+    other = code.co_varnames[code.co_argcount - 1]  # in ``__hash__``, this is ``self`` again
     classes = frozenset({*own_name, f"type({this})", f"{this}.__class__"})
     grammar = _Grammar(fields, classes, other, frozenset({this}))
     has_docstring = ast.get_docstring(function) is not None
@@ -66,6 +68,7 @@ class _Grammar:
     instances: frozenset[str]
 
     def is_body(self, body: Sequence[ast.stmt]) -> bool:
+        """True if every path passes only harmless ``if`` tests, and returns a harmless result."""
         match body:
             case [ast.Return(value=ast.expr() as value), *_]:
                 return self._is_result(value)
@@ -102,6 +105,7 @@ class _Grammar:
                 return False
 
     def is_test(self, node: ast.expr) -> bool:
+        """True for a type check, a comparison of harmless values, or an ``and`` of such tests."""
         if self._outcome_for_instances(node) is not None:
             return True
         match node:

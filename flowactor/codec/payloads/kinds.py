@@ -76,6 +76,7 @@ def _bytearray(plain: Any) -> bytearray:
 
 
 _WIDE_RANGE: Final = re.compile(r"-(?:[^\x00-\u0fff]|\\[uUN])")
+"""Finds what may be the end of a character range with thousands of members, in a user's pattern."""
 
 
 def _pattern(plain: Any) -> re.Pattern[Any]:
@@ -99,6 +100,7 @@ def _timezone(plain: Any) -> dt.timezone:
 
 
 def _timezone_parts(zone: dt.timezone) -> list[Any]:
+    """Return the offset in microseconds, and the name of the zone, or None for its default name."""
     offset = zone.utcoffset(None)
     name = zone.tzname(None)
     has_name = name != dt.timezone(offset).tzname(None)
@@ -177,8 +179,10 @@ def zone_of(value: Any) -> list[Any] | None:
             " use zoneinfo.ZoneInfo",
             unencodable=True,
         )
-    if type(zone) is dt.timezone and (parts := _timezone_parts(zone))[1] is not None:
-        return [parts, fold]
+    if type(zone) is dt.timezone:
+        offset, name = _timezone_parts(zone)
+        if name is not None:
+            return [[offset, name], fold]
     return [None, fold] if fold else None
 
 
@@ -187,11 +191,12 @@ def read_with_zone(text: str, read: Callable[[str], Any]) -> Any:
     text, _, key = text.removesuffix("]").rpartition("[")
     plain = read(text)
     made = plain.replace(tzinfo=_zone(key))
+    # When clocks go back, a local time occurs twice. Another offset means its second occurrence.
     return made if made.utcoffset() == plain.utcoffset() else made.replace(fold=1)
 
 
 def with_zone(value: Any, rest: Any) -> Any:
-    """Complete a time that was read from its text."""
+    """Add the result of ``zone_of`` to a time that was parsed from ISO 8601."""
     key, fold = rest
     if key is None:
         return value.replace(fold=fold)
@@ -223,7 +228,10 @@ def is_rebuildable(cls: type, value: Any) -> bool:
         return False
     base = base_of(cls)
     try:
-        base.__new__(cls, *((value,) if base in _ATOMS else ()))
+        if base in _ATOMS:
+            base.__new__(cls, value)
+        else:
+            base.__new__(cls)
     except TypeError:
         return False
     return True
@@ -247,7 +255,8 @@ def factory_name(factory: Any) -> str:
 def rebuild_subclass(cls: Any, value: Any, rest: Mapping[str, Any]) -> Any:
     """A ``cls`` with the content of the builtin ``value``. Calls no code of the class.
 
-    ``rest`` has what else the object consists of: see ``payloads.encoder``.
+    ``rest`` may have the ``"factory"`` of a defaultdict, the ``"maxlen"`` of a deque, and the
+    object's ``__dict__`` as ``"state"``.
     """
     if is_typed_dict(cls):
         return value  # its objects are plain dicts
@@ -263,7 +272,10 @@ def rebuild_subclass(cls: Any, value: Any, rest: Mapping[str, Any]) -> Any:
             base.__setitem__(made, key, item)
     else:
         made = base.__new__(cls)
-        base.__init__(made, value, *([rest["maxlen"]] if "maxlen" in rest else ()))
+        if "maxlen" in rest:
+            base.__init__(made, value, rest["maxlen"])
+        else:
+            base.__init__(made, value)
     if state := rest.get("state"):
         made.__dict__.update(state)
     return made
@@ -294,12 +306,12 @@ def set_attributes(made: Any, attributes: Mapping[str, Any]) -> None:
             raise TypeMismatch("the name of an attribute must be a string")
         if name in slots:
             slots[name].__set__(made, value)
-        elif cls.__dictoffset__:
+        elif cls.__dictoffset__:  # its objects have a ``__dict__``
             vars(made)[name] = value
 
 
 _BUILTINS: Final[dict[str, type]] = {
-    **{cls.__name__: cls for cls in (int, dict, *_COLLECTIONS[:4])},
+    **{cls.__name__: cls for cls in (int, dict, tuple, list, set, frozenset)},
     **{name: cls for cls, (name, _, _) in TEXTS.items()},
     **{type_name(cls): cls for cls in KINDS},
     **{  # Python 3.13 alone defines paths in another module

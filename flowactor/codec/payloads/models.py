@@ -52,6 +52,7 @@ Hook = Callable[[Any], Callable[[Any], Any]]
 _ERRORS_MAX: Final = 20_000
 """Pydantic can only list all of its errors, and each takes a kilobyte."""
 _ERROR_UNITS: Final = 10
+"""The work that each validation error of a caller's input is charged (see ``input_work``)."""
 _SET: Final = "__pydantic_fields_set__"
 _EXTRA: Final = "__pydantic_extra__"
 _PRIVATE: Final = "__pydantic_private__"
@@ -103,7 +104,7 @@ def model_parts(model: Any, to_wire: Hook) -> list[Any]:
     def encode(value: Any, annotation: Any) -> Any:
         try:
             return to_wire(annotation)(value)
-        except TypeMismatch:
+        except TypeMismatch:  # for example a default, which Pydantic does not validate
             return annotated(UNDECLARED, NO_FIRST_FORM, any_to_wire(value))
 
     return [
@@ -134,7 +135,8 @@ def model_from_parts(cls: Any, parts: Any, from_wire: Hook) -> Any:
             continue
         try:
             if is_annotated(plain[name]) and plain[name].value[0] == UNDECLARED:
-                values[name] = any_from_wire(plain[name].value[2])
+                _, _, untyped = plain[name].value
+                values[name] = any_from_wire(untyped)
             else:
                 values[name] = from_wire(field.annotation)(plain[name])
                 if uses_enum_values(cls):
@@ -165,6 +167,7 @@ def model_from_parts(cls: Any, parts: Any, from_wire: Hook) -> Any:
     made = cls.__new__(cls)
     object.__setattr__(made, "__dict__", values)
     object.__setattr__(made, _SET, set(given) & (values.keys() | (extra or {}).keys()))
+    # A root model has None for these two as class attributes, and normally does not set them.
     if not cls.__pydantic_root_model__:
         object.__setattr__(made, _EXTRA, extra)
     if private is not None or not cls.__pydantic_root_model__:
@@ -238,10 +241,14 @@ def with_decoded_fields(
                 return from_wire(hint)(root)
         return from_wire(hint)(plain)
     result = without_types(plain)
-    for name, field in declared.items() if isinstance(plain, dict) else ():
+    if not isinstance(plain, dict):
+        return result
+    for name, field in declared.items():
         names = (name, field.alias, field.validation_alias)
         given = {key for key in names if isinstance(key, str) and key in plain}
-        for key in sorted(given) if given and is_chosen(field.annotation) else ():
+        if not given or not is_chosen(field.annotation):
+            continue
+        for key in sorted(given):
             try:
                 result[key] = from_wire(field.annotation)(plain[key])
             except Exception as error:  # noqa: BLE001  # runs users' code
@@ -256,7 +263,7 @@ def model_from_input(cls: Any, value: Any) -> Any:
         TypeMismatch: with the path of the first field that is invalid.
     """
     if not getattr(cls, "__pydantic_complete__", False):
-        declared_fields(cls)
+        declared_fields(cls)  # resolves its forward references, or raises
     if cls.__pydantic_root_model__ and isinstance(value, dict) and set(value) == {"root"}:
         value = value["root"]  # as it is shown
     value = with_current_names(value, cls)
@@ -264,6 +271,7 @@ def model_from_input(cls: Any, value: Any) -> Any:
     try:
         return with_plain_floats(bounded_models.validate(cls, value, CALL.work))
     except Exception as error:
+        # Only a ``ValidationError`` has these methods. For other errors, the results are 0 and [].
         if CALL.work:
             count = getattr(error, "error_count", int)()
             if count > _ERRORS_MAX:

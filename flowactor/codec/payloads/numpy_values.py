@@ -35,6 +35,7 @@ SCALAR: Final = "numpy.generic"
 NAMES: Final = (ARRAY, SCALAR)
 
 _BEGINNINGS: Final = {name: dumps(annotated(name, NO_FIRST_FORM))[:-1] for name in NAMES}
+"""The bytes with which each kind of value begins: its wire form without the last item."""
 _DTYPE: Final = re.compile(
     r"[<>|](b1|[iu][1248]|f[248]|c8|c16|[SU][1-9][0-9]{0,6}|[mM]8(?:\[[0-9]{0,9}[a-zA-Z]{1,2}\])?)"
 )
@@ -43,6 +44,7 @@ _FORMATS: Final = {
     **dict(zip(("i1", "i2", "i4", "i8", "u1", "u2", "u4", "u8"), "bhiqBHIQ", strict=True)),
     **dict(zip(("b1", "f2", "f4", "f8", "m8", "M8"), "?efdqq", strict=True)),
 }
+"""The ``struct`` format for each kind and size. The kinds m and M are durations and times."""
 _KINDS: Final = {"i": "int", "u": "uint", "f": "float", "c": "complex"}
 _STORED_AS_BUILTIN: Final[dict[type, str]] = {float: "float64", str: "str_", bytes: "bytes_"}
 _DIMENSIONS_MAX: Final = 32
@@ -113,6 +115,7 @@ def _checked(parts: Any) -> tuple[str, list[int], bytes]:
 
 
 def _item_bytes(dtype: str) -> int:
+    """The size of one element. For strings (kind U), the dtype counts characters of four bytes."""
     return int(dtype[2:].partition("[")[0]) * (4 if dtype[1] == "U" else 1)
 
 
@@ -138,12 +141,12 @@ def _numpy() -> Any:
 def from_wire_form(name: str, parts: Any) -> Any:
     """A new, writable array, or a scalar."""
     dtype, shape, data = _checked(parts)
-    if not data:  # Pydantic would turn it into lists
+    if not data:  # Pydantic would turn an empty array of the shape (1000000, 0) into many lists
         check_expansion(range(_lists_in(shape)))
     if dtype[1] == "U":
         _elements(dtype, data)  # NumPy would accept invalid code points, and fail later
     array = _numpy().frombuffer(data, dtype).reshape(shape).copy()
-    return array if name == ARRAY else array.reshape(())[()]
+    return array if name == ARRAY else array.reshape(())[()]  # the only element, as a scalar
 
 
 # -- JSON -----------------------------------------------------------------------------------------
@@ -153,24 +156,31 @@ def to_json(name: str, parts: Any) -> Any:
     """A numeric scalar as a number. Anything else as an object that ``from_json`` accepts."""
     dtype, shape, data = _checked(parts)
     body = {"$type": name, "dtype": _dtype_name(dtype), "shape": shape}
-    if dtype[1] in "cS" or _lists_in(shape) > _LISTS_PER_BYTE_MAX * len(data):
+    kind = dtype[1]
+    has_no_json = kind in "cS"  # complex numbers and bytes
+    if has_no_json or _lists_in(shape) > _LISTS_PER_BYTE_MAX * len(data):
         return {**body, "dtype": dtype, "base64": binascii.b2a_base64(data, newline=False).decode()}
     values = _elements(dtype, data)
-    for size in reversed(shape[1:] if values else ()):
-        values = [values[start : start + size] for start in range(0, len(values), size)]
-    if name == SCALAR and dtype[1] not in "mM":
+    if values:
+        for size in reversed(shape[1:]):  # nest the flat list, starting with the last dimension
+            values = [values[start : start + size] for start in range(0, len(values), size)]
+    if name == SCALAR and kind not in "mM":  # a duration or a time needs its unit
         return values[0]
     return {**body, "values": values if shape else values[0]}
 
 
 def _dtype_name(dtype: str) -> str:
-    if dtype[1] in _KINDS:
-        return f"{_KINDS[dtype[1]]}{8 * _item_bytes(dtype)}"
+    """A readable name, such as ``float64`` for ``<f8`` or ``datetime64[ns]`` for ``<M8[ns]``."""
+    kind = dtype[1]
+    if kind in _KINDS:
+        return f"{_KINDS[kind]}{8 * _item_bytes(dtype)}"
     names = {"b": "bool", "M": "datetime64", "m": "timedelta64"}
-    return names[dtype[1]] + dtype[3:] if dtype[1] in names else dtype
+    unit = dtype[3:]
+    return names[kind] + unit if kind in names else dtype
 
 
 def _elements(dtype: str, data: bytes) -> list[Any]:
+    """Unpack the bytes of an array into a flat list, without NumPy."""
     order = ">" if dtype[0] == ">" else "<"
     size = _item_bytes(dtype)
     if dtype[1] != "U":
@@ -216,6 +226,8 @@ def _array_of(numpy: Any, values: Any, dtype: Any) -> Any:
         leaves = [*itertools.chain.from_iterable(leaves)]
     kinds = set(map(type, leaves))
     target = None if dtype is None else numpy.dtype(dtype)
+    # The JSON types that each kind of dtype accepts. Other kinds accept only integers, except for
+    # objects, bytes and structures (O, S and V), which are refused.
     allowed: dict[str, set[type]] = {
         "b": {bool},
         "f": {int, float},
@@ -227,6 +239,8 @@ def _array_of(numpy: Any, values: Any, dtype: Any) -> Any:
         is_valid = any(kinds <= allowed[kind] for kind in "bfU")
     else:
         is_valid = kinds <= allowed.get(target.kind, {int}) and target.kind not in "OSV"
+    # Both are in bytes. NumPy pads every string to the longest, so the array may be far larger
+    # than its JSON.
     longest = max(map(len, leaves), default=0) * 4 if kinds == {str} else 0
     width = target.itemsize if target is not None and target.itemsize else longest
     is_cut = target is not None and target.kind == "U" and longest > width

@@ -110,7 +110,7 @@ def first_mismatch(error: BaseException) -> TypeMismatch:
         )
         return TypeMismatch(f"{type_name(error.cl)} has no field {extra}")
     if isinstance(error, cattrs.BaseValidationError):
-        count = 1 + _OTHERS_MAX * (CALL.source == "json")
+        count = 1 + _OTHERS_MAX if CALL.source == "json" else 1
         first, *rest = map(_located, error.exceptions[:count])
         if not rest:
             return first
@@ -190,6 +190,7 @@ TAGGED: Final[dict[str, Any]] = {
     "frozenset": frozenset[Any],
     **{name: cls for cls, (name, _, _) in TEXTS.items()},
 }
+"""The hint with which a tagged value of a standard type is decoded, by the name in its tag."""
 
 
 _QUALIFIERS: Final = ("Final", "ClassVar", "Required", "NotRequired", "ReadOnly")
@@ -223,6 +224,7 @@ def origin_of(hint: Any) -> Any:
 
 
 def is_any(hint: Any) -> bool:
+    """True for a hint that accepts every value, so that values must name their own types."""
     if hint is Any or hint is object or isinstance(hint, typing.TypeVar):
         return True
     return _ARRAY_LIKE in sys.modules and is_union(hint) and _has_array_like(hint)
@@ -356,7 +358,9 @@ def _shape(hint: Any) -> str | None:
 
 
 def look_alikes(members: list[Any]) -> list[bool]:
-    """For each member of a union, whether another one has the same shape."""
+    """For each member of a union, whether another one has the same shape. A ``Path`` is stored as a
+    plain string, so it looks like any ``str`` member.
+    """
     shapes = [_shape(member) for member in members]
     has_text = any(isinstance(member, type) and issubclass(member, str) for member in members)
     return [
@@ -418,6 +422,7 @@ def describes(name: str, hint: Any) -> bool:
 _NAME_GROWTH_MAX: Final = 4
 """No other spelling is this much longer. It limits the work for a name that a caller has chosen."""
 _CLOSINGS: Final = {"Optional[": " | None", "Union[": "", "[": "]"}
+"""For each opening bracket, the text that replaces its closing bracket in ``_with_bars``."""
 
 
 def _with_bars(name: str) -> str:
@@ -430,8 +435,10 @@ def _with_bars(name: str) -> str:
             parts.append(part if part == "[" else "")
         elif part == "]" and opened:
             parts.append(_CLOSINGS[opened.pop()])
+        elif part == ", " and opened[-1:] == ["Union["]:
+            parts.append(" | ")
         else:
-            parts.append(" | " if part == ", " and opened[-1:] == ["Union["] else part)
+            parts.append(part)
     return "".join(parts)
 
 
@@ -493,6 +500,7 @@ def find_imported(name: str) -> object | None:
 _NAME_PARTS_MAX: Final = 32
 """No real name has more. The search takes quadratic time in their number."""
 _COMPUTED: Final = object()
+"""Returned by ``_defined_in`` for a name that is unsafe to look up for a caller."""
 
 
 def _defined_in(owner: Any, name: str) -> Any:

@@ -211,12 +211,12 @@ def tree_parts(value: Any) -> list[Any] | None:
     budget = PAYLOAD_BYTES_MAX
     parts: list[Any] = []
     for _ in range(SAFE_DEPTH // DICT_DEPTH - 1):
-        found = set(map(type, items))
-        if not found <= _TREE:
+        kinds = set(map(type, items))
+        if not kinds <= _TREE:
             return None
-        if found.isdisjoint(_SIZED):
+        if kinds.isdisjoint(_SIZED):  # nothing is nested any deeper
             return parts
-        if not found <= _SIZED:
+        if not kinds <= _SIZED:
             items = [item for item in items if type(item) in _SIZED]
         parts += items
         budget -= sum(map(len, items))  # a list may contain itself many times
@@ -227,8 +227,10 @@ def tree_parts(value: Any) -> list[Any] | None:
 
 
 def tree_test(hint: Any) -> Callable[[Any], list[Any] | None] | None:
-    """Like ``tree_parts``, for values that also match the bare ``hint``. None if the hint demands
-    more than a look at the top of the tree can confirm.
+    """Return a function like ``tree_parts`` that also checks a value against the bare ``hint``.
+
+    This works for ``Any``, ``dict``, ``dict[str, Any]`` and lists of them, which constrain only the
+    top of the tree. For any other hint, the result is None.
     """
     if is_any(hint):
         return tree_parts

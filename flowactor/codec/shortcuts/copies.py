@@ -81,8 +81,10 @@ def snapshot_of(value: Any, tree: list[Any] | None, *, for_reader: bool) -> Valu
     if for_reader and tree is None:
         tree = tree_parts(value)
     # marshal keeps shared parts shared, and cannot tell bytes from other buffers.
-    if tree and len({*map(id, tree)}) == len(tree) and bytes not in map(type, tree):
-        return _Marshaled(value)
+    if tree:
+        has_shared_parts = len({*map(id, tree)}) < len(tree)
+        if not has_shared_parts and bytes not in map(type, tree):
+            return _Marshaled(value)
     try:
         return _Copied(value, _Parts(of_copy=for_reader))
     except (Unusual, RecursionError):  # a validator may have made a cycle
@@ -167,6 +169,13 @@ class _Parts:
 
     Args:
         of_copy: collect the parts of the copy instead of the original.
+
+    Attributes:
+        dicts: all dicts, including the ``__dict__`` of each object.
+        collections: lists, and each model's set of explicitly given fields. A list comes after the
+            collections inside it.
+        objects: models, dataclasses and attrs objects.
+        unfinished: the copied models that still need ``finish_models``.
     """
 
     def __init__(self, *, of_copy: bool) -> None:
@@ -197,13 +206,17 @@ class _Parts:
         parts = sized + self.objects
 
         def layout() -> list[Any]:
+            """Return the sizes and the keys, which the flat list of referents does not show."""
             return [*map(len, sized), *chain.from_iterable(self.dicts)]
 
         def is_unchanged() -> bool:
             now = referents(*parts)
-            return len(now) == len(before) and all(map(is_, now, before)) and layout() == keys
+            if len(now) != len(contents_before) or not all(map(is_, now, contents_before)):
+                return False
+            return layout() == layout_before
 
-        keys, before = layout(), referents(*parts)
+        layout_before = layout()
+        contents_before = referents(*parts)
         return is_unchanged
 
 
@@ -237,7 +250,8 @@ def _flat_rows(items: list[Any]) -> list[dict[Any, Any]] | None:
 
 def _items(value: Any, parts: _Parts) -> list[Any]:
     if len(value) >= _LONG:
-        if _LEAVES.issuperset(map(type, items := [*value])):
+        items = [*value]
+        if _LEAVES.issuperset(map(type, items)):
             return items
         if rows := _flat_rows(items):
             parts.dicts.extend(rows if parts.of_copy else items)
@@ -276,7 +290,8 @@ def _model_copier(cls: Any) -> Callable[[Any, _Parts], Any]:
         if [*fields] != names:
             raise Unusual
         if not (is_plain and extra is None and private is None and given <= declared):
-            if (extra is None) == allows_extra or (private or {}).keys() != private_names:
+            has_extra = extra is not None
+            if has_extra != allows_extra or (private or {}).keys() != private_names:
                 raise Unusual
             if not given <= declared.union(extra or ()):
                 raise Unusual
@@ -308,9 +323,10 @@ def _object_copier(cls: Any) -> Callable[[Any, _Parts], Any]:
 
     def copy(value: Any, parts: _Parts) -> Any:
         made = cls(**{alias: _copy(get(value), parts) for alias, get in getters})
-        parts.objects.append(chosen := made if parts.of_copy else value)
-        if hasattr(chosen, "__dict__"):
-            parts.dicts.append(vars(chosen))
+        watched = made if parts.of_copy else value
+        parts.objects.append(watched)
+        if hasattr(watched, "__dict__"):
+            parts.dicts.append(vars(watched))
         return made
 
     return copy

@@ -84,7 +84,8 @@ def _ordered(plain: Any) -> dict[Any, Any] | None:
     match plain.value:
         case ("dict", first, rest) if type(rest) is FrozenMap and len(rest) == 1:
             if "order" in rest:
-                return dict(map([*first.items()].__getitem__, rest["order"]))
+                sorted_items = [*first.items()]
+                return dict(map(sorted_items.__getitem__, rest["order"]))
     return None
 
 
@@ -126,8 +127,8 @@ class _Readers:
         self._undescribed: Final = undescribed
         self._strict: Final = strict
         self._short: Final = short
-        self._by_hint: Final = Functions(self._make)
-        self.roots: Final = Functions(self._root)
+        self._by_hint: Final = Functions(self._make)  # the readers of nested values, by bare hint
+        self.roots: Final = Functions(self._root)  # the readers of whole values, by any hint
 
     def _root(self, hint: Any) -> Function:
         """The reader of a whole value. It returns a matching plain tree without converting it."""
@@ -157,7 +158,8 @@ class _Readers:
         """
         hint = bare(hint)
         atoms = atom_types(hint)
-        lines = [*filter(None, [check]), f"{name} = {source.link(hint)}({name})"]
+        lines = [check] if check else []
+        lines.append(f"{name} = {source.link(hint)}({name})")
         if not atoms:
             return lines
         test = f"is not {hint.__name__}" if hint in ATOMS else f"not in {source.name(atoms)}"
@@ -176,12 +178,14 @@ class _Readers:
         """Lines for a type that is stored as a string. A time that ends with the name of its zone,
         as in ``[Europe/Berlin]``, is left to the reference.
         """
+        _, _, parse = TEXTS[cls]
         return [
             f"if type(plain) is not str or plain[-1:] == ']': {_OTHER}",
-            f"return {source.name(TEXTS[cls][2])}(plain)",
+            f"return {source.name(parse)}(plain)",
         ]
 
     def _enum(self, cls: Any, source: Source) -> list[str]:
+        """Lines that look up a member by its value, which may be in ``27([name, value, None])``."""
         announce(cls)
         members = source.name({member.value: member for member in cls.__members__.values()})
         return [
@@ -201,7 +205,8 @@ class _Readers:
                 f"if {source.name(atoms)}.issuperset(map(type, plain)): return {cls}(plain)"
             )
         read = source.link(element)
-        return [*lines, f"return {'' if cls == 'list' else cls}([{read}(x) for x in plain])"]
+        convert = "" if cls == "list" else cls
+        return [*lines, f"return {convert}([{read}(x) for x in plain])"]
 
     def _tuple(self, hint: Any, source: Source) -> list[str]:
         elements = typing.get_args(hint)
@@ -217,6 +222,7 @@ class _Readers:
         return [*lines, f"return {names}"]
 
     def _items(self, keys: frozenset[type], source: Source) -> list[str]:
+        """Lines that set ``items`` to a dict in its original order, whose keys have these types."""
         return [
             "items = plain if type(plain) is dict else ordered(plain)",
             f"if items is None or not {source.name(keys)}.issuperset(map(type, items)): {_OTHER}",
@@ -247,7 +253,9 @@ class _Readers:
     # -- classes ----------------------------------------------------------------------------------
 
     def _fields(self, hints: dict[str, Any], source: Source, check: str = "") -> list[str]:
-        """Lines that read the map ``fields`` into the variables ``x0``, ``x1`` and so on."""
+        """Lines that read the map ``fields`` into the variables ``x0``, ``x1`` and so on. ``check``
+        is a line for ``_part``, in which ``{x}`` stands for the variable.
+        """
         taken = "; ".join(f"x{index} = fields[{name!r}]" for index, name in enumerate(hints))
         lines = [f"try: {taken or 'pass'}", f"except KeyError: {_OTHER}"]
         for index, hint in enumerate(hints.values()):
@@ -273,7 +281,8 @@ class _Readers:
         announce(cls)
         hints = model_hints(cls)
         name = type_name(cls)
-        every, private_names = source.name(set(hints)), source.name(set(cls.__private_attributes__))
+        every = source.name(set(hints))  # the names of all fields
+        private_names = source.name(set(cls.__private_attributes__))
         short = [
             "fields, label, extra, private = plain, plain.get(MODEL_KEY), None, None",
             f"if len(fields) != {len(hints) + 1}: {_OTHER}",
@@ -303,6 +312,7 @@ class _Readers:
             lines.append("if extra is None: extra = {}")
         if cls.__private_attributes__:
             lines.append(f"if (private or {{}}).keys() != {private_names}: {_OTHER}")
+        # A field whose value did not match its hint is marked, and is left to the reference.
         check = f"if type({{x}}) is CBORTag and {{x}}.value[0] == {UNDECLARED!r}: {_OTHER}"
         values = ", ".join(f"{field!r}: x{index}" for index, field in enumerate(hints))
         lines += self._fields(hints, source, check)
@@ -338,7 +348,8 @@ class _Readers:
 
     def _read_named(self, plain: Any, other: Function) -> Any:
         """Read a value that has no hint, and may carry the name of its class."""
-        if type(name := _model_name(plain)) is str and (self._short or type(plain) is CBORTag):
+        name = _model_name(plain)
+        if type(name) is str and (self._short or type(plain) is CBORTag):
             cls = class_for(name, Any)
             return self._by_hint[cls](plain) if is_model(cls) else other(plain)
         if type(plain) is not CBORTag or is_annotated(plain):
@@ -367,8 +378,9 @@ class _Readers:
             read = source.link(member)
             tag = tag_of(member)
             if shape is HintShape.MODEL:
-                is_allowed = "" if self._short else " and tag"
-                lines.append(f"if model == {tag!r}{is_allowed}: return {read}(plain)")
+                # A short model is a map without a tag, and not every payload may contain one.
+                form_test = "" if self._short else " and tag"
+                lines.append(f"if model == {tag!r}{form_test}: return {read}(plain)")
             elif tag is not None:
                 is_member = f"type(tag) is tuple and len(tag) == 2 and tag[0] == {tag!r}"
                 lines.append(f"if {is_member}: return {read}(tag[1])")
