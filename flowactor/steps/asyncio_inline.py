@@ -20,11 +20,16 @@ Ts = TypeVarTuple("Ts")
 
 
 class _InlineLoop(asyncio.BaseEventLoop):
-    """An event loop that stops whenever it would have to wait."""
+    """An event loop that stops whenever it would have to wait, so that Trio can wait instead.
+
+    It is its own selector: asyncio calls ``select`` to wait, which makes ``run_forever`` return.
+    ``_proceed`` then waits in Trio until the next timer is due or ``_wake`` is called.
+    """
 
     def __init__(self) -> None:
         super().__init__()
         self._selector = self  # what ``BaseEventLoop`` waits with
+        # A heap of the times at which timers are due, including timers that were cancelled.
         self._times: Final[list[float]] = []
         self._token: Final = trio.lowlevel.current_trio_token()
         self._woken = trio.Event()
@@ -67,9 +72,10 @@ class _InlineLoop(asyncio.BaseEventLoop):
         return []
 
     def _process_events(self, events: list[Any]) -> None:
-        """There are none."""
+        """Do nothing, because this loop has no I/O events."""
 
     def _write_to_self(self) -> None:
+        """Wake the loop from any thread. asyncio calls this from ``call_soon_threadsafe``."""
         self._token.run_sync_soon(self._wake)
 
     def _wake(self) -> None:
@@ -89,6 +95,7 @@ class _InlineLoop(asyncio.BaseEventLoop):
                     await self._proceed()
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:  # each call that was in progress adds a cancellation
+            # Raise a single error: the first that is not a cancellation, or else a cancellation.
             raise (group.split(trio.Cancelled)[1] or group).exceptions[0] from None
 
     async def _proceed(self) -> None:
@@ -116,7 +123,7 @@ async def run_asyncio(body: Coroutine[Any, Any, T]) -> T:
         with trio.CancelScope(shield=True):
             await loop.run_until_done(task)
         if not task.cancelled():
-            task.exception()  # nobody else asks for it
+            task.exception()  # or asyncio would log that it was never retrieved
         raise
     finally:
         loop.close()

@@ -30,7 +30,9 @@ from flowactor.steps.slots import Slots
 from flowactor.workflow import StepInfo, step_info_of
 
 _LOOKS_WITHOUT_BODIES_MAX: Final = 4
-"""Then the thread rests. Waking it for each step would cost more than the looks."""
+"""After this many looks without a running step, the thread sleeps until ``stir`` is called. It does
+not sleep at once, because waking it for each step would cost more than the looks.
+"""
 
 Turn = tuple[int, Any]
 """A pass of a loop, and the task that runs in it."""
@@ -134,9 +136,9 @@ class BlockWatch:
         self._back: Final = back
         self._observer: Final = observer
         self._loops: Final[dict[WatchedLoop, Enrolled]] = {}
-        self._places: Final[set[str]] = set()
+        self._places: Final[set[str]] = set()  # the source lines that have been reported
         self._wake: Final[TimedQueue[None]] = TimedQueue()
-        self._rests = True
+        self._rests = True  # the thread waits for ``_wake`` without a timeout
         self._is_closed = False
         Thread(
             target=keep_running, args=(self._run,), name="flowactor step watch", daemon=True
@@ -144,10 +146,11 @@ class BlockWatch:
 
     def add(self, loop: WatchedLoop) -> None:
         """Watch a loop, in its thread."""
+        # ``Enrolled`` tells the watchdog of the GIL whether this thread is running a step.
         self._loops[loop] = Enrolled(lambda: (turn := loop.turn()) and loop.info(turn))
 
     def remove(self, loop: WatchedLoop) -> None:
-        """Watch it no longer. For any thread."""
+        """Stop watching a loop. Any thread may call this."""
         if (enrolled := self._loops.pop(loop, None)) is not None:
             enrolled.leave()
 
@@ -172,6 +175,7 @@ class BlockWatch:
                     for loop in list(self._loops):
                         self._look(loop)
                 finally:
+                    # A blocked loop cannot flush the outcomes that it has already queued.
                     self._back.flush()
                 looks_without_bodies = 0 if self._slots.taken else looks_without_bodies + 1
                 if looks_without_bodies > _LOOKS_WITHOUT_BODIES_MAX:
@@ -189,8 +193,9 @@ class BlockWatch:
             seconds = (now_ns - block.since_ns) / NANOSECONDS
             if seconds >= BLOCKED_REPORT_SECONDS and not block.is_known:
                 block.is_known = True
-                loop.on_block(block.info.step[1])
-            if turn != block.turn:
+                step_name = block.info.step[1]
+                loop.on_block(step_name)
+            if turn != block.turn:  # the task has yielded, so the report can say how long it took
                 loop.block = None
                 if seconds >= BLOCKED_REPORT_SECONDS:
                     self._tell(block, seconds)

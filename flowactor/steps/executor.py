@@ -165,16 +165,18 @@ def open_steps(
             tasks.start_soon(loops.watch, name="step loops")
             return loops
 
-        own: dict[LoopKind, Callable[[], OwnLoops]] = {
+        # ``cache`` creates each place when it is first needed, and returns the same one afterwards.
+        node_loops: dict[LoopKind, Callable[[], OwnLoops]] = {
             "trio": cache(partial(own_loops, OwnLoops, TrioThread)),
             "asyncio": cache(partial(own_loops, OneLoop, AsyncioThread)),
         }
-        loops: dict[LoopKind, Callable[[], BodyRunner]] = {**own}
+        loops: dict[LoopKind, Callable[[], BodyRunner]] = {**node_loops}
         if host is not None:
-            shared, others = host_loop(host, watch), own[host.kind]
-            closing.callback(shared.close)
-            tasks.start_soon(shared.watch_end, name="event loop of the program")
-            loops[host.kind] = lambda: others() if host.has_ended else shared
+            program_loop = host_loop(host, watch)
+            fallback = node_loops[host.kind]  # used once the program has closed its event loop
+            closing.callback(program_loop.close)
+            tasks.start_soon(program_loop.watch_end, name="event loop of the program")
+            loops[host.kind] = lambda: fallback() if host.has_ended else program_loop
         threads, external = WorkerThreads(back, own_slots), {}
         closing.callback(threads.close)
         for label, create in executors.items():
@@ -184,7 +186,7 @@ def open_steps(
             own_slots,
             watch,
             loops=loops,
-            own_loops=own[default_loop],
+            own_loops=node_loops[default_loop],
             default_loop=default_loop,
             threads=threads,
             processes=WorkerProcesses(tasks, processes, recycling or Recycling()),

@@ -55,12 +55,14 @@ class ExternalExecutor:
         self._jobs: Final[set[Job]] = set()  # that the thread has yet to settle or skip
         self._thread: threading.Thread | None = None
         self._is_closed = False
-        self._received = 0
+        self._received = 0  # the number of the latest job; they are numbered from 1
         # Only the thread uses these:
         self._executor: Executor | None = None
         self._futures: Final[dict[Job, Future[Outcome]]] = {}
         self._refused: tuple[int, Outcome] = (0, b"")
-        """The jobs up to this number waited for an executor that could not be created."""
+        """The number of the last job that waited for an executor that could not be created, and
+        the failure that all jobs up to that number get. The number is 0 if that never happened.
+        """
 
     def begin(self, job: Job) -> None:
         """See ``BodyRunner``."""
@@ -83,7 +85,7 @@ class ExternalExecutor:
     def close(self) -> None:
         """Cancel what can be cancelled and shut the executor down, without waiting for bodies."""
         self._is_closed = True
-        self._calls.put(lambda: None)
+        self._calls.put(lambda: None)  # wakes the thread
         if self._thread is not None:
             self._thread.join(STEP_GRACE_SECONDS)
 
@@ -106,11 +108,17 @@ class ExternalExecutor:
         for job in self._jobs.copy():
             self._cancel(job)
             self._futures.pop(job, None)
+            # Skip only the jobs that the node gave up before they began.
             if job.take(self) or job.running is self:
                 self._settle(job, self._lost(f"failed while it had step {job.info.name}", error))
             self._jobs.discard(job)
 
     def _submit(self, job: Job, number: int) -> None:
+        """Pass a job to the executor, or fail it if that is impossible.
+
+        The job is taken only after the executor has been created, because taking it starts its
+        timeout.
+        """
         if job.is_taken or self._is_closed:
             self._jobs.discard(job)
             return
@@ -136,8 +144,9 @@ class ExternalExecutor:
 
     def _ready(self, number: int) -> Executor | Outcome:
         """Return the executor, or the failure of the job with this number if there is none."""
-        if number <= self._refused[0]:
-            return self._refused[1]
+        last_refused, failure = self._refused
+        if number <= last_refused:
+            return failure
         if self._executor is None:
             try:
                 created: object = self._create()
@@ -165,6 +174,9 @@ class ExternalExecutor:
                 future.cancel()
 
     def _done(self, job: Job, executor: Executor) -> None:
+        """Settle a job whose future is done. A body's own error arrives as a result, so an
+        exception in the future means that the executor has failed.
+        """
         future = self._futures.pop(job, None)
         if future is None:
             return  # it was abandoned
@@ -179,6 +191,7 @@ class ExternalExecutor:
             self._settle(job, self._lost(f"failed while it ran step {job.info.name}", error))
 
     def _discard(self, executor: Executor | None) -> None:
+        """Shut an executor down unless it was already replaced. The next job creates a new one."""
         if executor is not None and executor is self._executor:
             self._executor = None
             with suppress(Exception):  # it may be broken

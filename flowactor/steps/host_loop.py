@@ -46,7 +46,9 @@ class HostLoop(ABC):
         self._host: Final = host
         self._here: Final = current_loop()
         self._watch: Final = watch
+        # None until the first job arrives. Only the program's loop uses it.
         self._watched: WatchedLoop | None = None
+        # The jobs that are not settled yet. Only the node's loop uses them.
         self._jobs: Final[set[Job]] = set()
         self._has_jobs = trio.Event()
 
@@ -63,7 +65,7 @@ class HostLoop(ABC):
         self._here.call(self._host, self._cancel, job)
 
     def close(self) -> None:
-        """The node ends."""
+        """Stop watching the program's loop, because the node ends."""
         self._here.call(self._host, self._close)
 
     async def watch_end(self) -> None:
@@ -112,7 +114,7 @@ class HostLoop(ABC):
         self._host.call(self._here, self._settle, job, outcome)
 
     def _interrupt(self, job: Job, stop: BaseException) -> None:
-        """The node ends with what was meant for the program."""
+        """End the node with an error meant for the program, such as ``KeyboardInterrupt``."""
         self._host.call(self._here, job.fail, stop)
 
 
@@ -160,6 +162,7 @@ class _AsyncioHost(HostLoop):
         task.add_done_callback(self._task_ended)
 
     def _task_ended(self, task: asyncio.Task[None]) -> None:
+        """Clean up after a task that has not reached ``_finish``, which removes this callback."""
         job = self._running.pop(task)
         if task.cancelled() and job.take(self):  # before its first line
             self._end(job, _cut_off(job))
@@ -174,7 +177,9 @@ class _AsyncioHost(HostLoop):
         watched.loop = self._loop
 
         def count() -> None:
-            """Once in each look at a loop that is not blocked."""
+            """Show ``BlockWatch`` that the loop is not blocked. The real passes of the program's
+            loop cannot be counted, so a timer advances the counter between any two samples.
+            """
             watched.passes += 1
             if self._watched is watched:
                 self._loop.call_later(WATCH_SECONDS / 2, count)
@@ -207,7 +212,9 @@ class _AsyncioHost(HostLoop):
             self._cancelled_from_outside.discard(job)
 
     def _finish(self, task: asyncio.Task[None], outcome: Outcome | None) -> None:
-        """Like ``_end``, but the event loop needs no further pass for the only running body."""
+        """Send the outcome to the node. If no other body is running, send it at once, since there
+        is nothing to batch it with. That saves the pass of the event loop that ``_end`` needs.
+        """
         task.remove_done_callback(self._task_ended)
         job = self._running.pop(task)
         if self._running:
@@ -217,6 +224,7 @@ class _AsyncioHost(HostLoop):
             self._here.inbox.flush()
 
     async def _perform(self, job: Job) -> Outcome | None:
+        """Run the body and return its outcome, or None if it ends with the node's cancellation."""
         try:
             with step_context(job.info):
                 return await job.call.invoke()

@@ -31,7 +31,7 @@ class Job:
 
     Attributes:
         seconds: the time limit, or None.
-        ended: see ``StepExecutor.run``.
+        ended: called once the body has really ended or can no longer begin, to return its slots.
         begun: when the body began, by the clock of the node's event loop; infinite until then.
         waited: the seconds for which the body has been held back since it began. They do not
             count toward its time limit.
@@ -47,6 +47,7 @@ class Job:
     running: Any = None
     begun: float = math.inf
     waited: float = 0.0
+    # When the body's current wait began (see ``set_waiting``). None while it is not held back.
     _waiting_since: float | None = None
     _takers: list[object] = field(factory=list)
     _now: Callable[[], float] = field(factory=lambda: trio.lowlevel.current_clock().current_time)
@@ -70,11 +71,12 @@ class Job:
         return self._takers[0] is taker
 
     def set_waiting(self, is_waiting: bool) -> None:
-        """The body is held back until there is CPU time or a connection for it, or it continues.
-        For any thread.
+        """Stop the clock of the time limit while the body waits for CPU time or a database
+        connection, or restart it. Any thread may call this.
         """
         since = self._waiting_since
-        if is_waiting == (since is not None):
+        was_waiting = since is not None
+        if is_waiting == was_waiting:
             return
         now = self._now()
         if since is not None and self.is_taken:
@@ -84,7 +86,9 @@ class Job:
             self.info.reporter.set_waiting(is_waiting)
 
     def add_wait(self, seconds: float) -> None:
-        """The body has lost this much time to others that compute. In the node's event loop."""
+        """Extend the time limit by the time that the body has lost to CPU-bound bodies. Call this
+        in the node's event loop.
+        """
         self.waited += seconds
         if self.info.reporter is not None:
             self.info.reporter.add_wait(seconds)
@@ -93,6 +97,7 @@ class Job:
         """The earliest time at which the body can exceed its time limit."""
         assert self.seconds is not None, "only for a job with a time limit"
         since = self._waiting_since
+        # A body that has not begun yet is treated as if it began now.
         deadline = min(now, self.begun) + self.seconds + self.waited
         if since is None or since >= deadline:
             return deadline

@@ -40,7 +40,7 @@ _NUMBERS: Final = count(1)
 
 
 class LoopOwner(Protocol):
-    """Hears of its loops, in the event loop of the node."""
+    """The pool that has started a loop. Its methods are called in the node's event loop."""
 
     @property
     def block_watch(self) -> BlockWatch:
@@ -76,7 +76,8 @@ class LoopThread(ABC):
         self.opened: Final[Promise[None]] = Promise()
         self._jobs: Final[set[Job]] = set()  # have begun here
         self._watched: WatchedLoop | None = None
-        self._must_answer = self._was_open = False
+        self._must_answer = False  # ``answer`` was called, and the owner has not been told yet
+        self._was_open = False  # the lifespan has been entered successfully at least once
         name = f"flowactor steps {next(_NUMBERS)}"
         self._thread: Final = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
@@ -95,7 +96,9 @@ class LoopThread(ABC):
 
     @abstractmethod
     def answer(self) -> None:
-        """Report when all bodies have ended, also those that begin at the same time."""
+        """Have ``LoopOwner.answered`` called once this loop has no bodies left. Jobs that were
+        queued before this call count too, even if their tasks have not started yet.
+        """
 
     @abstractmethod
     def end(self, now: bool) -> None:
@@ -110,7 +113,7 @@ class LoopThread(ABC):
         return nullcontext() if lifespan is None else lifespan()
 
     def _take_jobs(self, wake: Callable[[Callable[[], None]], object]) -> None:
-        """The loop is ready, and ``wake`` makes it call a function."""
+        """Start serving ``inbox``. Other threads use ``wake`` to schedule a call here."""
         self._was_open = True
         self.inbox.open(wake)
         self._back.put(self.opened.set, None)
@@ -121,6 +124,7 @@ class LoopThread(ABC):
         self._owner.block_watch.add(loop)
 
     def _run(self) -> None:
+        """Run the thread. When its event loop ends, fail any remaining jobs and tell the owner."""
         reason = ""
         try:
             self._serve()
@@ -151,7 +155,9 @@ class LoopThread(ABC):
 
 
 def scope_of(job: Job) -> trio.CancelScope:
-    """The scope of a body that begins. Its deadline is the body's to see."""
+    """Create the cancel scope of a body that begins. It has the job's deadline, so that the body
+    can read it with ``trio.current_effective_deadline``.
+    """
     scope = job.running = trio.CancelScope()
     if job.seconds is not None:
         scope.deadline = trio.current_time() + job.seconds
@@ -207,7 +213,10 @@ class TrioThread(LoopThread):
 
 
 class _Selector(DefaultSelector):
-    """Does what ``PassEnd`` does: asyncio calls this at the end of each pass."""
+    """Counts the passes of an asyncio loop, and flushes ``back`` after each of them.
+
+    asyncio has no hook for the end of a pass, but it calls ``select`` between any two.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -248,8 +257,10 @@ def early_asyncio_loop() -> Iterator[None]:
 
 def _take_selector() -> _Selector:
     """Return the selector of the early loop, unless the app has closed that loop or runs it."""
-    if _EARLY and not ((loop := _EARLY[-1].watched.loop).is_closed() or loop.is_running()):
-        return _EARLY.pop()
+    if _EARLY:
+        loop = _EARLY[-1].watched.loop
+        if not loop.is_closed() and not loop.is_running():
+            return _EARLY.pop()
     return _Selector()
 
 
@@ -272,8 +283,8 @@ class AsyncioThread(LoopThread):
 
     _loop: asyncio.AbstractEventLoop
     _ending: asyncio.Event
-    _has_resources: asyncio.Event
-    _tasks: set[asyncio.Task[None]]
+    _has_resources: asyncio.Event  # new bodies wait for it while the lifespan is entered again
+    _tasks: set[asyncio.Task[None]]  # the unfinished tasks of ``_start``
     _cancelled: set[Job]  # by the node
 
     def _serve(self) -> None:
@@ -364,6 +375,7 @@ class AsyncioThread(LoopThread):
             self._cancelled.discard(job)
 
     async def _perform(self, job: Job) -> Outcome | None:
+        """Run the body and return its outcome, or None if it ends with the node's cancellation."""
         try:
             with step_context(job.info):
                 return await job.call.invoke()

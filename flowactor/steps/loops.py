@@ -54,12 +54,16 @@ class OwnLoops:
         self.lifespan: Lifespan | None = None
         self._first: LoopThread | None = None  # plain functions use its resources
         self._loops: Final[set[LoopThread]] = set()
-        self._loop: LoopThread | None = None  # gets the bodies
-        self._spares: Final[list[LoopThread]] = []  # are free, and get none
-        self._blocking: Final[set[str]] = set()  # names of steps
-        self._tried = 0  # how many loops were offered a body since one was blocked
-        self._offered: Final[list[Job]] = []  # oldest first; taken ones are removed late
-        self._stirred = trio.Event()
+        # The loop that gets new jobs. None before the first job, and after that loop was blocked or
+        # has ended. While ``_tried`` is not 0, new jobs then wait for a loop that is free.
+        self._loop: LoopThread | None = None
+        self._spares: Final[list[LoopThread]] = []  # idle loops, kept for reuse
+        self._blocking: Final[set[str]] = set()  # the names of steps that have blocked a loop
+        # How many loops the last ``_try_others`` could use: 4, 16 and so on. 0 once no job waits.
+        self._tried = 0
+        # The jobs that may not have begun, oldest first. ``_waiting`` removes those that have.
+        self._offered: Final[list[Job]] = []
+        self._stirred = trio.Event()  # wakes ``watch`` when ``_offered`` is no longer empty
 
     async def open_resources(self, lifespan: Lifespan, resources: Resources) -> None:
         """Start the first loop, which has these resources. Others open their own."""
@@ -69,7 +73,8 @@ class OwnLoops:
 
     def begin(self, job: Job) -> None:
         """See ``BodyRunner``."""
-        if job.info.step[1] in self._blocking and len(self._loops) < STEP_LOOPS_MAX:
+        step_name = job.info.step[1]
+        if step_name in self._blocking and len(self._loops) < STEP_LOOPS_MAX:
             self._begin_alone(job)
             return
         if self._loop is None and not self._tried:
@@ -137,6 +142,7 @@ class OwnLoops:
                 return
 
     def _begin_alone(self, job: Job) -> None:
+        """Offer a job to a loop without other bodies, which reports back when it is free again."""
         loop = self._free()
         loop.inbox.put(loop.begin, job)
         loop.inbox.put(loop.answer)
@@ -158,7 +164,8 @@ class OwnLoops:
         """The thread of a loop has ended."""
         self._loops.discard(loop)
         self._pass_end.crossings.remove(loop.inbox)
-        self._loop = None if self._loop is loop else self._loop
+        if self._loop is loop:
+            self._loop = None
         if loop in self._spares:
             self._spares.remove(loop)
 
@@ -186,6 +193,8 @@ class OneLoop(OwnLoops):
             self._reminded = self._loop
             for job in waiting:
                 self._loop.inbox.put(self._loop.begin, job)
+            # Wait for this round trip before offering again, or a blocked loop's inbox would keep
+            # growing.
             self._loop.inbox.put(self._back.put, self._reminder_seen)
 
     def _reminder_seen(self) -> None:

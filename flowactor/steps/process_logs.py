@@ -60,6 +60,7 @@ def handle_records(records: Iterable[bytes], reporter: Reporter | None = None) -
 
 
 def _unpacked(value: Any) -> Any:
+    """Reverse ``_packed``. A value that cannot be unpickled is replaced by its ``repr``."""
     if type(value) is not tuple:
         return value
     data, text = value
@@ -99,12 +100,14 @@ class LogForwarder(logging.Handler):
             logging.root.addHandler(self)
 
     def adopt(self, levels: LogLevels) -> None:
-        """Create the records that the node's process would create."""
+        """Apply the node's log levels, so that both processes create the same records."""
         logging.root.addHandler(self)  # an earlier body may have removed it
+        # Reset the loggers that had a level for the previous job, but no longer have one.
         wanted = dict.fromkeys(self._levels, logging.NOTSET) | dict(levels.by_name)
         self._levels = levels.by_name
         for name, level in wanted.items():
-            if (named := logging.getLogger(name)).level != level:
+            named = logging.getLogger(name)
+            if named.level != level:
                 named.setLevel(level)
         if logging.root.manager.disable != levels.disabled:
             logging.disable(levels.disabled)
@@ -130,6 +133,7 @@ class LogForwarder(logging.Handler):
         self._forward(record, is_for_handlers=True)
 
     def _forward(self, record: logging.LogRecord, *, is_for_handlers: bool) -> None:
+        """Send a record to the node. Without ``is_for_handlers``, it only goes to its run's log."""
         try:
             info = current_step()
             info = info and evolve(info, reporter=None)
@@ -145,7 +149,9 @@ def _fields_of(record: logging.LogRecord) -> dict[str, Any]:
         fields["exc_text"] = logging.Formatter().formatException(record.exc_info)
     is_template = type(record.msg) is str and type(record.args) is tuple
     is_portable = is_template and all(type(each) in _PLAIN for each in record.args or ())
-    if not (is_portable or (type(record.msg) is dict and not record.args)):
+    is_structured = type(record.msg) is dict and not record.args
+    if not (is_portable or is_structured):
+        # Other objects may not survive pickling, so format the message here.
         fields |= {"msg": record.getMessage(), "args": ()}
     return {name: _packed(value) for name, value in fields.items()}
 

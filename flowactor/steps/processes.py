@@ -127,9 +127,16 @@ def _not_started(info: StepInfo, error: Exception) -> Outcome:
 
 
 class _Worker:
-    """The node's side of one worker process and its guard (see ``worker_guard``)."""
+    """The node's side of one worker process and its guard (see ``worker_guard``).
+
+    Two tasks use it. ``live`` runs for as long as the process does, and turns its reports into
+    ``_ready`` and ``_answer``. The task of each attempt calls ``perform``, which sends the job and
+    waits for those two.
+    """
 
     def __init__(self) -> None:
+        # Each channel has two ends. ``_theirs`` closes this process's copies of the child's ends
+        # once the guard has started, and ``_ours`` closes the others when the worker has ended.
         with ExitStack() as ours, ExitStack() as theirs:
             self._lifeline, lifeline = socket.socketpair()
             self._own(ours, self._lifeline, theirs, lifeline)
@@ -144,22 +151,23 @@ class _Worker:
         # Cancelling this scope ends ``live``, and so the worker. Its deadline is the idle timeout,
         # or the grace period after a kill.
         self._reading: Final = trio.CancelScope()
-        self._unsent = b""  # the preparation goes before the first job
+        self._unsent = b""  # the pickled ``preparation()``, until it is sent with the first job
         self._started: Final = trio.Event()
         self._ended: Final = trio.Event()
-        self._trouble: Exception | None = None
-        self._is_killed = False
-        self._exit_code = -int(signal.SIGKILL)
-        self._has_imported = False  # the main module, which happens before the first job
+        self._trouble: Exception | None = None  # why the process could not be started or read
+        self._is_killed = False  # ``_kill`` was called, although the process may still exist
+        self._exit_code = -int(signal.SIGKILL)  # assumed unless the guard reports another
+        self._has_imported = False  # any report but a log shows that the main module was imported
         self.attempts = 0
-        self.size_bytes = 0
-        # Of the current attempt:
-        self._reporter: Reporter | None = None
-        self._ready = trio.Event()
+        self.size_bytes = 0  # the memory that it used after its last attempt
+        # The remaining fields belong to the current attempt.
+        self._reporter: Reporter | None = None  # if None, heartbeats and stream values are dropped
+        self._ready = trio.Event()  # the worker has imported the step, or never will
         self._answer: Promise[Outcome | None] = Promise()
 
     @staticmethod
     def _own(ours: ExitStack, our_end: _End, theirs: ExitStack, their_end: _End) -> None:
+        """Register both ends of a channel for closing, and make the node's end non-blocking."""
         for stack, end in ((ours, our_end), (theirs, their_end)):
             stack.callback(hide_from_forks(end).close)
         os.set_blocking(our_end.fileno(), False)
@@ -190,6 +198,7 @@ class _Worker:
                 answer = await self._answer.wait()
         finally:
             self._reporter = None
+            # There is no outcome after a timeout, a cancellation or the death of the worker.
             if answer is None:
                 self._kill()
             if answer is None or self._is_killed:
@@ -251,6 +260,7 @@ class _Worker:
                 event.set()
 
     async def _start(self) -> trio.Process:
+        """Start the guard with this interpreter's flags and import path, and return its process."""
         interpreter = choose_interpreter()
         data = preparation()
         self._unsent = pickle.dumps(data)
@@ -267,7 +277,9 @@ class _Worker:
         )
 
     async def _notice_end(self, guard: trio.Process) -> None:
-        """A fork that outlives the worker keeps the reports open, so their end may never come."""
+        """Stop reading soon after the guard has exited. The end of the pipe may never come, because
+        a fork that outlives the worker keeps it open.
+        """
         await guard.wait()
         self._kill()
 
@@ -280,6 +292,7 @@ class _Worker:
             data = self._reports.read(_READ_BYTES)
             if data == b"":
                 return
+            # ``data`` is None if nothing could be read yet. Consecutive log records share one call.
             for kind, messages in groupby(reader.feed(data or b""), key=lambda each: each[0]):
                 payloads = [payload for _, payload in messages]
                 if kind is ReportKind.LOG:
@@ -295,6 +308,7 @@ class _Worker:
                         self._take(kind, payload)
 
     def _take(self, kind: ReportKind, payload: bytes) -> None:
+        """Handle one report of the worker, other than a log record."""
         try:
             self._has_imported = True
             if kind is ReportKind.READY:
@@ -306,7 +320,7 @@ class _Worker:
                 self._ready.set()
             elif self._reporter is not None and kind is ReportKind.HEARTBEAT:
                 self._reporter.heartbeat(payload)
-            elif self._reporter is not None:
+            elif self._reporter is not None:  # a value for a stream
                 self._reporter.send(*pickle.loads(payload))  # noqa: S301
         except Cancelled:  # the run no longer wants the attempt, and is about to cancel it
             self._reporter = None

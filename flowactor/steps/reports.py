@@ -9,6 +9,9 @@ A *report* is one batch of this data for the replicated log. The body buffers da
 ``on_news``. The node calls ``take`` and then ``take_checkpoints`` to build a report, and
 ``confirm`` once it is applied. Only then does ``save_checkpoint`` return. ``_lock`` guards the
 values and details. The list of checkpoints belongs to the node's event loop.
+
+A body is *held back* while flowactor makes it wait for CPU time or for a database connection. That
+time does not count towards its heartbeat timeout.
 """
 
 import math
@@ -95,9 +98,11 @@ class AttemptReports:
         self.unreadable: UnsealError | None = None
         self.body_end: trio.Event | None = None
         self.is_recorded = True
-        self.is_over = self.reports_begin = self._has_begun = False
+        self.is_over = self.reports_begin = False
+        self._has_begun = False  # the next report must say that the body has begun
         self.alive_at = math.inf
-        self._silent_seconds = 0.0  # when the body was last held back
+        # The age of the last heartbeat at the moment when the body was last held back.
+        self._silent_seconds = 0.0
         self.heartbeats = self.values_sent = self.bytes_sent = 0
         self._on_news: Final = on_news
         self._is_plain: Final = is_plain
@@ -106,20 +111,23 @@ class AttemptReports:
         self._thread: Final = threading.get_ident()
         self._fork_depth: Final = FORKS.depth
         self._lock: Final = threading.Lock()
-        self._values: Final[deque[tuple[str, bytes]]] = deque()
-        self._size = 0
+        # The next four fields have what the node has not taken yet, and are empty otherwise.
+        self._values: Final[deque[tuple[str, bytes]]] = deque()  # (stream, value)
+        self._size = 0  # the total ``size_of_value`` of those values
         self._details = b""
-        self._holder = ""
+        self._holder = ""  # the worker that runs the body
         self._details_at = -math.inf  # when details alone are worth a report again
-        self._is_signalled = False
-        # Each checkpoint has the number of stream values that were sent before it.
+        self._is_signalled = False  # ``_signal`` has notified the node since the last ``take``
+        # The checkpoints that wait to be recorded, oldest first. Each has the number of stream
+        # values that were sent before it, its key, its value, and the function that wakes the body.
         self._checkpoints: list[tuple[int, str, bytes, _Answer]] = []
-        # The checkpoints loaded so far, and the cursor of the next page.
+        # The checkpoints loaded so far, and the cursor of the next page. None before the first
+        # page.
         self._loading: CheckpointPage | None = None
-        self._unconfirmed = 0  # how many of them are in the report in progress
+        self._unconfirmed = 0  # how many of ``_checkpoints`` are in the report in progress
 
     def begin(self) -> None:
-        """See ``Reporter``."""
+        """Start the heartbeat timeout, and report the start if a queue needs to know."""
         self.alive_at = self._now()
         if self.reports_begin:
             self.reports_begin = False
@@ -127,38 +135,45 @@ class AttemptReports:
             self._signal()
 
     def set_waiting(self, is_waiting: bool) -> None:
-        """See ``Reporter``."""
+        """Stop the clock of the heartbeat timeout while the body is held back, or restart it."""
         if is_waiting:
             self._silent_seconds, self.alive_at = self._now() - self.alive_at, math.inf
         else:
             self.alive_at = self._now() - self._silent_seconds
 
     def add_wait(self, seconds: float) -> None:
-        """See ``Reporter``. A wait from before the last heartbeat does not delay the next one."""
+        """Extend the heartbeat timeout by time that the body has lost. Only the time since the last
+        heartbeat counts.
+        """
         if self.alive_at < math.inf:
             seconds = max(0, min(seconds, self._now() - self.alive_at))
         self.alive_at += seconds
         self._silent_seconds -= seconds
 
     def heartbeat(self, details: bytes) -> None:
-        """See ``Reporter``."""
+        """Restart the heartbeat timeout. New ``details`` replace any that are still pending."""
         self.begin()  # a body in another process begins with a heartbeat
         self.heartbeats += 1
         if self._counts() and details and self.is_recorded:
             with self._lock:
-                before = self._details
+                pending_details = self._details
                 self._details = details
-            if not before or self.alive_at >= self._details_at:
+            # The node already knows of pending details, so remind it only once they are due.
+            if not pending_details or self.alive_at >= self._details_at:
                 self._signal()
 
     def log(self, line: LogLine) -> None:
-        """Keep a line of the body. Nodes that share a process each pass on the same line."""
+        """Keep a log line of the body. An immediate duplicate is dropped, because each node in this
+        process passes on the same line.
+        """
         lines = self._lines
         if not lines or (lines[-1].stamp_ns, lines[-1].text) != (line.stamp_ns, line.text):
             self._lines = (*lines, line)[-ATTEMPT_LOG_LINES_MAX:]
 
     def last_lines(self) -> tuple[LogLine, ...]:
-        """The newest lines that fit into ``ATTEMPT_LOG_BYTES_MAX``. None gets over half of that."""
+        """Return the newest lines that fit into ``ATTEMPT_LOG_BYTES_MAX``. Each line is shortened
+        to at most half of that size.
+        """
         kept = list[LogLine]()
         room = ATTEMPT_LOG_BYTES_MAX
         for line in reversed(self._lines):
@@ -268,6 +283,10 @@ class AttemptReports:
         return True
 
     def _read(self, answer: _Answer, cursor: int | None) -> None:
+        """Pass a page of checkpoints to ``answer``. If the page cannot be decrypted or
+        decompressed, the body is cancelled, and the node is notified so that it parks the run.
+        """
+
         def done(page: CheckpointPage | UnsealError) -> None:
             if isinstance(page, UnsealError):
                 self.unreadable = page
@@ -283,10 +302,13 @@ class AttemptReports:
             answer(error)
 
     def _load_page(self, answer: _Answer) -> None:
+        """Add the next page to ``_loading``, unless a concurrent call adds it first."""
+
         def add(page: CheckpointPage | BaseException) -> None:
-            if isinstance(page, tuple) and self._loading is before:  # or another call was faster
-                values.update(page[0])  # older results come later, and win
-                self._loading = values, page[1]
+            if isinstance(page, tuple) and self._loading is before:
+                checkpoints, next_cursor = page
+                values.update(checkpoints)  # later pages have older results, which take precedence
+                self._loading = values, next_cursor
             answer(page)
 
         before = self._loading
@@ -329,11 +351,14 @@ class AttemptReports:
         """Nothing more is recorded. Calls that still wait for their checkpoint are cancelled."""
         self.is_over = True
         while self._checkpoints:
-            self._checkpoints.pop()[-1](_attempt_is_over())
+            *_, answer = self._checkpoints.pop()
+            answer(_attempt_is_over())
 
     def drop_details(self) -> None:
-        """The body has its result, so details alone are not worth a report. Beside values they
-        stay: the result may yet be lost, and the next attempt would repeat these values.
+        """Avoid a last report once the body has its result, unless stream values are pending.
+
+        Pending values must be recorded with their details. The result may still be lost, and
+        without the details the next attempt would send these values again.
         """
         if not self._values:
             self._details = b""
@@ -349,11 +374,13 @@ class AttemptReports:
         now = self._now()
         self._is_signalled = False
         with self._lock:
-            rest = self._size - _REPORT_BYTES
-            while self._values and self._size > rest:
+            size_to_leave = self._size - _REPORT_BYTES
+            while self._values and self._size > size_to_leave:
                 values.append(self._values.popleft())
                 self._size -= size_of_value(*values[-1])
-            if not self._values and (values or self.is_over or now >= self._details_at):
+            # Details are rate-limited only if they would need a report of their own.
+            are_details_due = values or self.is_over or now >= self._details_at
+            if not self._values and are_details_due:
                 details = self._details
                 self._details = b""
         if details and not values:
@@ -385,6 +412,7 @@ async def ask_in_loop(
     if threading.get_ident() == thread:
         promise = Promise[Any]()
         request(promise.set, *args)
+        # In a simulation, an asyncio body shares this thread, and cannot await a Trio object.
         answer = await (call_trio(promise.wait) if in_inline_loop() else promise.wait())
     else:
         loop = current_loop()

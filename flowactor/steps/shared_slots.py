@@ -37,14 +37,15 @@ class SharedSlots(Slots):
     def __init__(self, total: int, table: int, index: int) -> None:
         super().__init__(total)
         numbers = memoryview(mmap.mmap(table, 0)).cast("q")
+        # Each of the three views is a column of the table, with one number for each process.
         self._taken: Final = numbers[0::3]
         self._starving: Final = numbers[1::3]
         """For how many polls the first waiting body has been refused, once that is too long."""
         self._heartbeats: Final = numbers[2::3]
         self._index: Final = index
         self._barrier: Final = threading.Lock()
-        self._polls = 0
-        self._idle: Final = trio.lowlevel.ParkingLot()
+        self._polls = 0  # how often this process has polled without getting a slot
+        self._idle: Final = trio.lowlevel.ParkingLot()  # ``watch`` sleeps here while no body waits
 
     async def watch(self) -> None:
         """Give slots that other processes return to the bodies that wait here."""
@@ -53,8 +54,8 @@ class SharedSlots(Slots):
             if self._waiting and not self.is_draining:
                 await trio.sleep(_POLL_SECONDS)
                 self._polls += 1
-                # Publish the number of polls once it reaches the threshold, and 0 until then.
-                self._starving[self._index] = self._polls * (self._polls >= _STARVING_POLLS)
+                is_starving = self._polls >= _STARVING_POLLS
+                self._starving[self._index] = self._polls if is_starving else 0
                 self._changed()
             else:
                 self._starving[self._index] = self._polls = 0

@@ -30,8 +30,9 @@ class Slots:
         assert total > 0, f"{total} slots"
         self.total: Final = total
         self._free = total
-        self._abandoned = 0
+        self._abandoned = 0  # how many of the taken slots belong to abandoned bodies
         self._waiting: Final[deque[_Waiter]] = deque()
+        # None until ``drain`` is called. It is set once only abandoned bodies hold slots.
         self._drained: trio.Event | None = None
 
     @property
@@ -84,6 +85,7 @@ class Slots:
         await self._drained.wait()
 
     async def _wait(self, count: int) -> None:
+        """Wait in line until ``_changed`` has claimed ``count`` slots on behalf of this task."""
         waiter = _Waiter(count, trio.lowlevel.current_task(), trio.current_time())
         self._waiting.append(waiter)
 
@@ -96,7 +98,8 @@ class Slots:
 
     def _returned(self, taken: "TakenSlots") -> None:
         self._free += taken.count
-        self._abandoned -= taken.count if taken.is_abandoned else 0
+        if taken.is_abandoned:
+            self._abandoned -= taken.count
         self._changed()
 
     def _left(self, taken: "TakenSlots") -> None:

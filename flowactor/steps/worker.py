@@ -157,13 +157,15 @@ def serve(
 
 def _resident_bytes() -> int:
     try:
-        return int(Path("/proc/self/statm").read_bytes().split()[1]) * resource.getpagesize()
+        resident_pages = int(Path("/proc/self/statm").read_bytes().split()[1])
+        return resident_pages * resource.getpagesize()
     except OSError:  # other systems report only the peak
         peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         return peak if sys.platform == "darwin" else peak * 1024
 
 
 def _prepare(data: dict[str, Any]) -> None:
+    """Set this process up with the result of ``preparation``, and import the node's main module."""
     if setup := os.environ.get(WORKER_SETUP):
         module, _, name = setup.partition(":")
         getattr(import_module(module), name)()
@@ -180,11 +182,14 @@ def _prepare(data: dict[str, Any]) -> None:
 
 
 class _Descendants:
-    """Tells the guard which processes end with this worker: those of the attempt in progress, of
-    imports and of ``multiprocessing``. The last two kinds may be doing the work of any attempt.
+    """Tells the guard which processes to kill when this worker ends.
 
-    Args:
-        tell_guard: takes True and the processes to spare, or False and the processes to kill.
+    These are the processes started by the current attempt, by imports, and by ``multiprocessing``.
+    The last two kinds may be doing the work of any attempt. Other programs that finished attempts
+    have left running are spared.
+
+    ``tell_guard`` takes either True and the ids of the processes to spare, or False and the ids of
+    the processes to kill.
     """
 
     def __init__(self, tell_guard: Callable[[bool, set[int]], None]) -> None:
@@ -194,6 +199,7 @@ class _Descendants:
 
     @contextmanager
     def importing(self) -> Iterator[None]:
+        """Remember the processes that the block starts as having been started by an import."""
         before = self._all()
         try:
             yield
@@ -202,6 +208,9 @@ class _Descendants:
 
     @contextmanager
     def attempt(self) -> Iterator[None]:
+        """Surround an attempt. The processes that it will start are not known yet, so the guard
+        gets a list of processes to spare. Afterwards it gets a list of processes to kill.
+        """
         running = self._all()
         self._of_imports &= running
         self._tell_guard(True, running - self._own())
@@ -209,6 +218,7 @@ class _Descendants:
         self._tell_guard(False, self._own())
 
     def _own(self) -> set[int]:
+        """Return the ids of the processes that imports and ``multiprocessing`` have started."""
         ids = [child.pid for child in multiprocessing.active_children()]
         if forkserver := sys.modules.get("multiprocessing.forkserver"):
             ids.append(forkserver._forkserver._forkserver_pid)  # noqa: SLF001
@@ -218,13 +228,13 @@ class _Descendants:
         """This worker's children and the orphans that the guard has adopted. Empty if the system
         does not list them.
         """
-        found: set[int] = set()
+        process_ids: set[int] = set()
         with suppress(OSError):
             threads = Path("/proc/self/task").iterdir()
             for thread in (Path(f"/proc/{self._guard}/task/{self._guard}"), *threads):
                 with suppress(OSError):  # the thread has just ended
-                    found.update(map(int, (thread / "children").read_bytes().split()))
-        return found - {os.getpid()}
+                    process_ids.update(map(int, (thread / "children").read_bytes().split()))
+        return process_ids - {os.getpid()}
 
 
 def _perform(
@@ -250,6 +260,7 @@ def _perform(
 
 
 def _found(module: str, name: str) -> Callable[..., Any]:
+    """Look up a step's function by its qualified name in a module that is already imported."""
     found: Any = sys.modules[module]
     try:
         for part in name.split("."):

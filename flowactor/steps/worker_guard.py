@@ -58,6 +58,7 @@ def _adopt_orphans() -> None:
 
 def _guard(worker: int, lifeline: int, notice: _Notice) -> NoReturn:
     """Wait for the worker or kill it, kill its leftover processes, and report its exit code."""
+    # If anything below fails, kill the whole process group, which includes the guard itself.
     kills_group = True
     try:
         status = _wait(worker, lifeline)
@@ -91,22 +92,31 @@ def _wait(worker: int, lifeline: int) -> int | None:
         child, status = os.waitpid(-1, os.WNOHANG)
         if child == worker:
             return status
-        if not child and (lifeline in dict(poll.poll()) or signal.SIGTERM in os.read(woken, 256)):
+        if child:
+            continue  # an adopted orphan has exited, and more children may have
+        ready_descriptors = dict(poll.poll())
+        if lifeline in ready_descriptors:
+            return None  # the node has closed the lifeline, or has died
+        received_signals = os.read(woken, 256)  # one byte for each signal
+        if signal.SIGTERM in received_signals:
             return None
 
 
 def _children() -> set[int]:
     """The children of this process that it may kill, including those that have just exited."""
-    found = set()
+    children = set()
     for entry in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # it is not our child, or it belongs to another user
-            if os.waitpid(child := int(entry.name), os.WNOHANG)[0] == 0:
-                os.kill(child, 0)
-            found.add(child)
-    return found
+            child = int(entry.name)
+            has_exited = os.waitpid(child, os.WNOHANG)[0] != 0
+            if not has_exited:
+                os.kill(child, 0)  # signal 0 only checks the permission
+            children.add(child)
+    return children
 
 
 def _kill(children: set[int]) -> None:
+    """Kill the children that are still running, and wait until they have exited."""
     for child in children:
         with suppress(OSError):  # it has exited
             if os.waitpid(child, os.WNOHANG)[0] == 0:
@@ -117,7 +127,7 @@ def _kill(children: set[int]) -> None:
 
 
 def _main() -> None:
-    lifeline, *of_worker = map(int, sys.argv[1:5])
+    lifeline, *worker_descriptors = map(int, sys.argv[1:5])
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     # The node decides what SIGINT means. Programs would inherit SIG_IGN, but not a handler.
@@ -125,7 +135,7 @@ def _main() -> None:
     _adopt_orphans()
     notice = _Notice()
     if worker := os.fork():
-        for descriptor in of_worker:
+        for descriptor in worker_descriptors:
             os.close(descriptor)
         _guard(worker, lifeline, notice)
     # Only the worker gets here, because ``_guard`` never returns.
@@ -135,7 +145,7 @@ def _main() -> None:
     sys.path[:] = sys.argv[5:]
     from flowactor.steps.worker import serve
 
-    serve(notice.write, *of_worker)
+    serve(notice.write, *worker_descriptors)
 
 
 if __name__ == "__main__":

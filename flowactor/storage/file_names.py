@@ -36,7 +36,7 @@ def copy_file(group: GroupId, generation: int, number: int) -> str:
 
 
 def receipt_file(group: GroupId, generation: int) -> str:
-    """The receipt of the state that is being received for this generation."""
+    """The file that lists the chunks received so far for the state of this generation."""
     return f"incoming-{group}-{generation}"
 
 
@@ -74,6 +74,7 @@ def remove_leftovers(disk: Disk, generations: Mapping[GroupId, int]) -> list[str
 
 
 def _is_leftover(name: str, names: list[str], generations: Mapping[GroupId, int]) -> bool:
+    """Apply the rules of ``remove_leftovers`` to one file. ``names`` lists the whole directory."""
     state = _STATE.fullmatch(name)
     match = state or _INCOMING.fullmatch(name)
     if match is None:
@@ -81,9 +82,12 @@ def _is_leftover(name: str, names: list[str], generations: Mapping[GroupId, int]
     group = GroupId(int(match[1]))
     generation = int(match[2] or 0)
     current = generations.get(group)
-    if current is None or (state and generation == current):
-        return False
+    if current is None:
+        return False  # the log does not know the group, so keep the evidence
+    if state and generation == current:
+        return False  # it is in use
     if state and generation > current and state_file(group, current) not in names:
-        return False
+        return False  # the current state is missing, so keep the evidence
     # A partly received state is useless without its receipt.
-    return generation != current + 1 or receipt_file(group, generation) not in names
+    is_resumable = generation == current + 1 and receipt_file(group, generation) in names
+    return not is_resumable

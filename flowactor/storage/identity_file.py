@@ -75,7 +75,7 @@ def read_identity(disk: Disk) -> Identity | None:
         facts = _mapping(connection, "SELECT key, value FROM fact")
     try:
         version = int(rows["storage_version"])
-        found = Identity(
+        identity = Identity(
             ClusterId(rows["cluster"]), NodeId(int(rows["node"])), int(rows["created_ns"]), facts
         )
     except (KeyError, ValueError, TypeError) as error:
@@ -85,14 +85,14 @@ def read_identity(disk: Disk) -> Identity | None:
             f"{disk.describe()} was written with storage version {version}, but this flowactor"
             f" supports only versions up to {STORAGE_VERSION}: install the newer flowactor again"
         )
-    if not (disk.exists(LOG_FILE) or RESTORING in facts) and any(
-        map(is_file_of_group, disk.names())
-    ):
+    # Only a restore in progress may have states without a log.
+    is_log_missing = not disk.exists(LOG_FILE) and RESTORING not in facts
+    if is_log_missing and any(map(is_file_of_group, disk.names())):
         raise StorageCorrupt(
             f"{disk.describe()} holds the state of a group but no log ({LOG_FILE}): restore that"
             f" file; {KEEP}"
         )
-    return found
+    return identity
 
 
 def open_identity(
@@ -152,9 +152,9 @@ def keep_disk_id(disk: Disk, fresh: str) -> str:
     killed before it received the answer.
     """
     with closing(disk.open(JOINING_FILE)) as file:
-        kept = file.read(0, file.size_bytes()).decode("ascii", "replace")
-        if len(kept) == len(fresh) and set(kept) <= set(hexdigits):
-            return kept
+        stored_id = file.read(0, file.size_bytes()).decode("ascii", "replace")
+        if len(stored_id) == len(fresh) and set(stored_id) <= set(hexdigits):
+            return stored_id
         file.write(0, fresh.encode())  # any other content was never synced
         file.sync()
     return fresh
@@ -198,6 +198,7 @@ def _create(disk: Disk, identity: Identity) -> None:
 
 
 def _refuse_orphan(disk: Disk) -> None:
+    """Raise ``StorageRefused`` if a directory without an identity contains a log or a state."""
     has_log = disk.exists(LOG_FILE)
     if has_log or any(map(is_file_of_group, disk.names())):
         held = f"a log ({LOG_FILE})" if has_log else "the state of a group"

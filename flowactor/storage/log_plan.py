@@ -23,6 +23,9 @@ from flowactor.storage.log_rows import (
     hard_state_row,
 )
 
+_DATA_COLUMN: Final = 4
+"""The position of an entry's data in its ``Row``."""
+
 
 class WritePlan:
     """Combines the writes of several groups. Writes of one group must be added in order.
@@ -51,6 +54,8 @@ class WritePlan:
             AssertionError: the write does not continue the group's log, or it reverts a vote, a
                 term or a committed entry.
         """
+        # A ``Tail`` summarizes a log: where it starts and ends, and its hard state (Raft's term,
+        # vote and commit index).
         tail = self.tails.get(group)
         if tail is None:
             tail = self.tails[group] = self._tail_of(group).copy()
@@ -83,26 +88,36 @@ class WritePlan:
         *doomed*, and deleted later. A log has a single range of doomed rows. That range is
         extended if it is empty or ends right before the live entries. Rows beyond it are
         deleted in this commit. An empty range is stored with ``doomed_first > doomed_last``.
+
+        For example, a log has entries 1 to 10, and a snapshot at index 8 arrives. Rows 1 to 8 are
+        doomed, and rows 9 and 10 are deleted now, because new entries will take their indexes.
         """
         durable = self._tail_of(group)
         index = snapshot.index
-        before = durable.start
-        kept = max(tail.hard_state.commit, before.index)
-        if kept > index:
-            raise AssertionError(f"group {group}: a snapshot at {index}, but {kept} is committed")
+        old_start = durable.start
+        committed = max(tail.hard_state.commit, old_start.index)
+        if committed > index:
+            raise AssertionError(
+                f"group {group}: a snapshot at {index}, but {committed} is committed"
+            )
         if group in self.starts:
             raise AssertionError(f"group {group}: two snapshots in one group commit")
         self._drop_planned(group, tail, 1)
-        last = min(durable.last_index, self.cuts.pop(group, durable.last_index + 1) - 1)
-        first = before.doomed_first
-        doomed_last = before.doomed_last
-        if before.is_clear or doomed_last == before.index:
-            first = before.index + 1 if before.is_clear else first
-            doomed_last = min(last, index)
+        # If an earlier write of this commit has truncated the log, its cut is recomputed below.
+        first_truncated = self.cuts.pop(group, durable.last_index + 1)
+        last_stored = min(durable.last_index, first_truncated - 1)
+        doomed_first = old_start.doomed_first
+        doomed_last = old_start.doomed_last
+        if old_start.is_clear:  # no rows are doomed yet
+            doomed_first = old_start.index + 1
+            doomed_last = min(last_stored, index)
+        elif doomed_last == old_start.index:  # the doomed rows adjoin the live entries
+            doomed_last = min(last_stored, index)
         if doomed_last < durable.last_index:
             self.cuts[group] = doomed_last + 1
-        if doomed_last < first:
-            first = index + 1
+        if doomed_last < doomed_first:
+            # The range is empty, so place it at the new start of the log.
+            doomed_first = index + 1
             doomed_last = index
         tail.last_index = index
         tail.start = self.starts[group] = LogStart(
@@ -110,16 +125,16 @@ class WritePlan:
             term=snapshot.term,
             configuration_index=snapshot.configuration_index,
             configuration=records.encode(snapshot.configuration),
-            generation=before.generation + 1,
-            doomed_first=first,
+            generation=old_start.generation + 1,
+            doomed_first=doomed_first,
             doomed_last=doomed_last,
         )
 
     def _cut(self, group: GroupId, tail: Tail, index: int) -> None:
         """Truncate the log from ``index`` on, in both the planned and the stored rows."""
-        kept = max(tail.hard_state.commit, tail.start.index)
-        if kept >= index:
-            raise AssertionError(f"group {group}: cut at {index}, but {kept} is committed")
+        committed = max(tail.hard_state.commit, tail.start.index)
+        if committed >= index:
+            raise AssertionError(f"group {group}: cut at {index}, but {committed} is committed")
         self._drop_planned(group, tail, index)
         if index <= self._tail_of(group).last_index:
             self.cuts[group] = min(index, self.cuts.get(group, index))
@@ -127,8 +142,10 @@ class WritePlan:
 
     def _drop_planned(self, group: GroupId, tail: Tail, index: int) -> None:
         """Remove the planned rows of the group from ``index`` on."""
-        for key in [key for key in self.rows if key[0] == group and key[1] >= index]:
-            tail.data_bytes -= len(self.rows.pop(key)[4])
+        for row_group, row_index in list(self.rows):
+            if row_group == group and row_index >= index:
+                row = self.rows.pop((row_group, row_index))
+                tail.data_bytes -= len(row[_DATA_COLUMN])
 
     def _set_hard_state(self, group: GroupId, tail: Tail, state: HardState) -> None:
         before = tail.hard_state
@@ -136,7 +153,8 @@ class WritePlan:
             raise AssertionError(f"group {group}: term {state.term} after {before.term}")
         if state.commit < before.commit:
             raise AssertionError(f"group {group}: the commit index went back")
-        if not (state.term > before.term or before.vote in (0, state.vote)):
+        has_voted_for_another = before.vote not in (0, state.vote)  # 0 means no vote
+        if state.term == before.term and has_voted_for_another:
             raise AssertionError(f"group {group}: a second vote in term {state.term}")
         tail.hard_state = state
         self.rows[group, HARD_STATE_ROW] = hard_state_row(group, state)

@@ -3,9 +3,13 @@
 Each ``persist`` is a group commit: one transaction and one fsync for all its writes. All methods
 block; ``LogWriter`` runs them in a worker.
 
-Row 0 of a group is its hard state. So the common write (some entries and a new commit index) is a
-single statement. Each further statement would release the GIL and wait until a busy event loop
-returns it.
+The table ``entry`` has the entries by group and index. The table ``start`` has each group's
+``LogStart``: the index, term and configuration just before its first entry, and its *generation*,
+the number in the name of its state file. Each installed snapshot increases that number.
+
+Row 0 of a group is its hard state: Raft's term, vote and commit index. So the common write (some
+entries and a new commit index) is a single statement. Each further statement would release the GIL
+and wait until a busy event loop returns it.
 
 Rows that a snapshot or a compaction makes superfluous are marked as *doomed* in one small
 transaction, and deleted in slices, so that commits never wait for long.
@@ -82,6 +86,7 @@ _ASCENDING: Final = "SELECT * FROM entry WHERE grp = ? AND idx BETWEEN ? AND ? O
 _DESCENDING: Final = _ASCENDING + " DESC"
 _SIZE: Final = """SELECT coalesce(sum(length(data)), 0) FROM entry
     WHERE grp = ? AND idx BETWEEN ? AND ?"""
+# An entry of kind 2 changes the group's members.
 _NEWEST_CONFIGURATION: Final = """SELECT * FROM entry INDEXED BY entry_configuration
     WHERE grp = ? AND kind = 2 AND idx > ? AND idx <= ? ORDER BY idx DESC LIMIT 1"""
 _DELETE: Final = "DELETE FROM entry WHERE grp = ? AND idx BETWEEN ? AND ?"
@@ -117,7 +122,10 @@ class LogStore:
         self._where: Final = where
         self._initial_bytes: Final = found
         """The groups in the log, with the size of their data when they were opened or founded."""
+        # The hard state, start and end of each durable log. ``_tail`` loads them on first use, and
+        # a write replaces them only after it has committed.
         self._tails: Final[dict[GroupId, Tail]] = {}
+        # The error after which the store accepts no more writes, or None while it works.
         self._poison: StorageError | None = None
 
     @classmethod
@@ -149,11 +157,11 @@ class LogStore:
                 frames, _ = connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)
                 _refuse_lost_commit(connection, max(frames, 0), where)
                 _create_or_check(connection, where)
-                found = check_rows(connection, where)
+                bytes_by_group = check_rows(connection, where)
         except BaseException:
             connection.close()
             raise
-        return cls(disk, connection, found, where)
+        return cls(disk, connection, bytes_by_group, where)
 
     # -- groups -----------------------------------------------------------------------------------
 
@@ -219,12 +227,14 @@ class LogStore:
             return
         tail = self._tail(group)
         hard_state = tail.hard_state
+        # Remember the (term, index) of the newest entry that this node may have acknowledged, even
+        # if that was before an earlier ``drop`` (``tail.deleted``).
         last = (tail.start.term, tail.start.index)
         with translated(self._where):
             for entry in self._entries(group, tail.last_index, tail.last_index):
                 last = (entry.term, entry.index)
         last = max(last, tail.deleted)
-        # The next generation may have been received in part.
+        # Skip the next generation, whose file may hold part of a snapshot.
         dropped = Dropped(tail.start.generation + 2, hard_state.term, hard_state.vote, *last)
         with self._guarded(), transaction(self._connection):
             self._connection.execute("DELETE FROM entry WHERE grp = ?", (group,))
@@ -247,11 +257,11 @@ class LogStore:
             tail = self._tail(group)
             newest_first: list[Entry] = []
             previous_term = tail.start.term
-            spare = cache_bytes_max
+            cache_bytes_left = cache_bytes_max
             for entry in self._entries(group, 1, tail.last_index, descending=True):
                 if entry.index <= applied:
-                    spare -= size_bytes(entry)
-                    if spare < 0:
+                    cache_bytes_left -= size_bytes(entry)
+                    if cache_bytes_left < 0:
                         previous_term = entry.term
                         break
                 newest_first.append(entry)
@@ -291,6 +301,7 @@ class LogStore:
                 return 0, ()
             previous_term = tail.start.term
             chosen: list[Entry] = []
+            # Begin one entry early to learn its term, unless that entry is compacted.
             for entry in self._entries(group, max(first - 1, tail.start.index + 1), last):
                 if entry.index < first:
                     previous_term = entry.term
@@ -366,12 +377,16 @@ class LogStore:
         tail = self._tail(group)
         if index > tail.last_index:
             raise AssertionError(f"group {group}: compaction beyond the end of the log")
-        before = start = tail.start
-        # Rows that a snapshot has doomed may not adjoin the new range. Then they are deleted first.
-        if index > start.index and (start.is_clear or start.doomed_last == start.index):
+        old_start = start = tail.start
+        # A log has a single range of doomed rows, which can grow only if it is empty (``is_clear``)
+        # or adjoins the live entries. A snapshot can leave a gap between the two. The old range is
+        # then deleted first, and a later call moves the start of the log.
+        can_extend_doomed = start.is_clear or start.doomed_last == start.index
+        if index > start.index and can_extend_doomed:
             start = self._compacted_start(group, start, index)
         last, slice_bytes = self._next_slice(group, start)
-        if (last, start) == (start.doomed_first - 1, before):
+        is_slice_empty = last == start.doomed_first - 1
+        if is_slice_empty and start == old_start:
             return False
         first = start.doomed_first
         start = evolve(start, doomed_first=last + 1)
@@ -399,6 +414,7 @@ class LogStore:
 
     def checkpoint_due(self) -> bool:
         """Whether the WAL is large enough for a ``checkpoint``."""
+        # SQLite counts the pages that it writes, and ``checkpoint`` resets that counter.
         written, _ = self._connection.status(apsw.SQLITE_DBSTATUS_CACHE_WRITE)
         return written >= CHECKPOINT_PAGES
 
@@ -426,6 +442,9 @@ class LogStore:
 
     @contextmanager
     def _guarded(self) -> Iterator[None]:
+        """Surround a write. Translate SQLite's errors, and refuse all later writes after any
+        storage error other than a full disk.
+        """
         if self._poison is not None:
             raise StoragePoisoned(
                 f"{self._where} has failed before: {self._poison}"
@@ -440,6 +459,7 @@ class LogStore:
             raise
 
     def _commit(self, plan: WritePlan) -> None:
+        """Write the plan atomically. A single statement needs no explicit transaction for that."""
         rows = list(plan.rows.values())
         if not plan.cuts and not plan.starts and len(rows) <= STATEMENT_ROWS_MAX:
             if rows:
@@ -447,14 +467,14 @@ class LogStore:
             return
         with transaction(self._connection):
             for group, index in plan.cuts.items():
-                doomed = (group, index, _LAST_OF_ALL)
-                plan.tails[group].data_bytes -= self._size_of(*doomed)
-                self._connection.execute(_DELETE, doomed)
+                truncated_range = (group, index, _LAST_OF_ALL)
+                plan.tails[group].data_bytes -= self._size_of(*truncated_range)
+                self._connection.execute(_DELETE, truncated_range)
             for group, start in plan.starts.items():
                 self._connection.execute(_PUT_START, start.row(group))
-            for at in range(0, len(rows), STATEMENT_ROWS_MAX):
-                some = rows[at : at + STATEMENT_ROWS_MAX]
-                execute_with_rows(self._connection, insert(len(some)), some)
+            for offset in range(0, len(rows), STATEMENT_ROWS_MAX):
+                statement_rows = rows[offset : offset + STATEMENT_ROWS_MAX]
+                execute_with_rows(self._connection, insert(len(statement_rows)), statement_rows)
 
     def _compacted_start(self, group: GroupId, start: LogStart, index: int) -> LogStart:
         """The start of the log after compaction up to ``index``."""
@@ -503,6 +523,12 @@ class LogStore:
         return tail
 
     def _load_tail(self, group: GroupId) -> Tail:
+        """Read a group's hard state and the bounds of its log. An unknown group has an empty log.
+
+        Each query returns at most one row. If a dropped group was created again, its new rows
+        override the values from the table ``dropped``.
+        """
+
         def ask(sql: str) -> list[Any]:
             return self._connection.execute(sql, (group,)).fetchall()
 
@@ -533,7 +559,8 @@ class LogStore:
         # An unfinished statement would prevent the reuse of the WAL, so always close the cursor.
         with closing(cursor):
             for row in cursor:
-                if row[1] != expected:
+                stored_index = row[1]
+                if stored_index != expected:
                     break
                 yield entry_of(row, self._where)
                 expected += step
@@ -544,22 +571,26 @@ class LogStore:
 
 
 def _create_or_check(connection: apsw.Connection, where: str) -> None:
-    found: list[Any] = connection.execute(
+    """Create the tables of a new log, or verify that an existing log has one of the two known
+    schemas. The tables that an interrupted conversion has left behind are ignored.
+    """
+    stored: list[Any] = connection.execute(
         "SELECT name, sql FROM sqlite_schema WHERE sql NOT NULL AND tbl_name NOT IN (?, ?)",
         leftovers("entry"),
     ).fetchall()
-    if not found:
+    if not stored:
         with transaction(connection):
             for definition in SCHEMA.values():
                 connection.execute(f"CREATE {definition}")
     elif not any(
-        dict(found) == {name: f"CREATE {definition}" for name, definition in schema.items()}
+        dict(stored) == {name: f"CREATE {definition}" for name, definition in schema.items()}
         for schema in (SCHEMA, CONVERTED_SCHEMA)
     ):
         raise StorageCorrupt(f"{where} does not have the tables of a log; {KEEP}")
 
 
 def _refuse_lost_commit(connection: apsw.Connection, frames_replayed: int, where: str) -> None:
+    """Raise ``StorageCorrupt`` if SQLite has silently dropped a durable commit from the WAL."""
     flags = [apsw.SQLITE_OPEN_WAL | apsw.SQLITE_OPEN_READONLY, 0]
     file = apsw.VFSFile(connection.open_vfs, connection.filename_wal, flags)
     try:

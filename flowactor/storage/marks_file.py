@@ -73,16 +73,20 @@ class MarksFile:
     def __init__(self, disk: Disk) -> None:
         self._file: Final = disk.open(MARKS_FILE)
         places = [self._file.read(start, PLACE_BYTES) for start in (0, PLACE_BYTES)]
-        found = [_decoded(place) for place in places]
-        readable = [each for each in found if each is not None]
+        decoded = [_decoded(place) for place in places]
+        readable = [each for each in decoded if each is not None]
         # With only the first place written, a torn write is harmless: no other node knows its mark.
         if places[1] and not readable:
             self._file.close()
             raise StorageCorrupt(f"{disk.describe()}/{MARKS_FILE} is damaged: {KEEP}")
+        # Each write is numbered, so the place with the higher number has the current marks.
         newest = max(readable, key=lambda each: each[0], default=(0, Marks()))
         self._writes, self.marks = newest
-        self.next_count = _count(self.marks) + 1 + sum(map(bool, places)) - len(readable)
-        self._next_place = 1 - found.index(newest) if readable else 0
+        written_places = [place for place in places if place]
+        unreadable_count = len(written_places) - len(readable)
+        self.next_count = _count(self.marks) + 1 + unreadable_count
+        # The next write goes to the place (0 or 1) that does not have the current marks.
+        self._next_place = 1 - decoded.index(newest) if readable else 0
 
     def write(self, marks: Marks) -> None:
         """Durably replace the marks.

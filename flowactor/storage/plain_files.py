@@ -75,6 +75,7 @@ class SystemFile:
         """See ``ports.File``."""
         try:
             sync_data(self._descriptor)
+            # A new file survives a power cut only once its entry in the directory is synced too.
             if not self._directory_synced:
                 directory = os.open(self._path.parent, os.O_RDONLY | os.O_DIRECTORY)
                 try:
@@ -145,6 +146,7 @@ class VfsFile:
         flags = [kind | apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE, 0]
         with translated(where):
             self._file: Final = apsw.VFSFile(vfs, path, flags)
+            # The VFS reports in the second element how it has really opened the file.
             if flags[1] & apsw.SQLITE_OPEN_READONLY:
                 self._file.xClose()
                 raise apsw.exception_for(apsw.SQLITE_READONLY)

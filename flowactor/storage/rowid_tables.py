@@ -80,6 +80,7 @@ class TableConversion:
                 yield
 
     def _transactions(self) -> Work[None]:
+        """Perform the whole conversion. It yields between transactions, so other writes can run."""
         new, old = leftovers(self.table)
         yield from self._drop(new)
         with self.guard():
@@ -96,6 +97,7 @@ class TableConversion:
         yield from self._drop(old)
 
     def _copy(self, new: str) -> Work[None]:
+        """Create the table ``new``, mirror later writes to it, and copy the rows in slices."""
         execute = self.connection.execute
         table = self.table
         key = ", ".join(self.key)
@@ -109,18 +111,18 @@ class TableConversion:
                 BEGIN INSERT OR REPLACE INTO {new} VALUES ({values}); END;
                 CREATE TEMP TRIGGER {table}_deleted AFTER DELETE ON main.{table}
                 BEGIN DELETE FROM {new} WHERE {same_key}; END""")
-        after: tuple[Any, ...] = ()
+        after: tuple[Any, ...] = ()  # the key of the last row that was copied
         while True:
             yield
             with self.guard():
-                last, is_all = self._slice(table, after)
-                if last:
-                    rows = f"{self._beyond(after)} AND ({key}) <= ({self._marks})"
-                    copy = f"INSERT OR REPLACE INTO {new} SELECT * FROM {table} WHERE {rows}"
-                    execute(copy, after + last)
-            if is_all:
+                last_key, is_last_slice = self._slice(table, after)
+                if last_key:
+                    in_slice = f"{self._beyond(after)} AND ({key}) <= ({self._marks})"
+                    copy = f"INSERT OR REPLACE INTO {new} SELECT * FROM {table} WHERE {in_slice}"
+                    execute(copy, after + last_key)
+            if is_last_slice:
                 return
-            after = last
+            after = last_key
 
     def _exchange(self, new: str, old: str) -> None:
         with self.guard(), transaction(self.connection):
@@ -140,16 +142,20 @@ class TableConversion:
             with self.guard():
                 if not self.connection.table_exists("main", table):
                     return
-                last, is_all = self._slice(table, ())
-                if is_all:
+                last_key, is_last_slice = self._slice(table, ())
+                if is_last_slice:
                     self.connection.execute(f"DROP TABLE {table}")
                 else:
-                    rows = f"({', '.join(self.key)}) <= ({self._marks})"
-                    self.connection.execute(f"DELETE FROM {table} WHERE {rows}", last)
+                    in_slice = f"({', '.join(self.key)}) <= ({self._marks})"
+                    self.connection.execute(f"DELETE FROM {table} WHERE {in_slice}", last_key)
             yield
 
     def _slice(self, table: str, after: tuple[Any, ...]) -> tuple[tuple[Any, ...], bool]:
-        """The last key of the slice that follows a key, and whether the table ends with it."""
+        """Choose the next slice of rows. Return its last key, and whether the table ends with it.
+
+        The slice follows the key ``after``, or starts at the first row if ``after`` is empty. The
+        returned key is empty if there are no more rows.
+        """
         key = ", ".join(self.key)
         sql = f"SELECT {key}, length({self.large}) FROM {table} WHERE {self._beyond(after)}"
         cursor: Any = self.connection.execute(f"{sql} ORDER BY {key}", after)
@@ -164,8 +170,10 @@ class TableConversion:
         return last, True
 
     def _beyond(self, after: tuple[Any, ...]) -> str:
+        """Return the SQL condition for rows after a key. Pass ``after`` as its parameters."""
         return f"({', '.join(self.key)}) > ({self._marks})" if after else "TRUE"
 
     @property
     def _marks(self) -> str:
+        """One SQL placeholder for each column of the key, such as ``?, ?``."""
         return ", ".join("?" * len(self.key))

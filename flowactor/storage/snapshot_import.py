@@ -35,8 +35,11 @@ SYNC_BYTES: Final = 8 * 1024 * 1024
 spent on syncs."""
 
 _IMAGE: Final = Struct(f"<QQ{DIGEST_BYTES}s")
+"""The *image* identifies the leader's copy by its log index, size and digest."""
 _CHUNK: Final = Struct("<QII")
+"""The offset, size and CRC-32 of a chunk's data."""
 _CHECK: Final = Struct("<I")
+"""The CRC-32 that follows each image and chunk record in the receipt."""
 _HEADER_BYTES: Final = _IMAGE.size + _CHECK.size
 _RECORD_BYTES: Final = _CHUNK.size + _CHECK.size
 T = TypeVar("T")
@@ -66,10 +69,12 @@ class IncomingSnapshot:
         self._receipt_name: Final = receipt_file(group, generation)
         self._where: Final = f"{disk.describe()}/{self._name}"
         self._worker: Final = worker
-        # Only the worker uses the attributes below.
+        # Only the worker uses the attributes below. The first three are None before ``begin`` and
+        # after ``close``.
         self._image: Image | None = None
         self._state: File | None = None
         self._receipt: File | None = None
+        # How many bytes and chunks were accepted, and how many bytes since the last sync.
         self._offset = self._chunks = self._unsynced_bytes = 0
         self._poison: StoragePoisoned | None = None
 
@@ -119,6 +124,8 @@ class IncomingSnapshot:
     # -- in the worker ----------------------------------------------------------------------------
 
     def _run(self, work: Work[T], done: Callable[[Any], None]) -> None:
+        """Run a generator in the worker. Other jobs can run whenever it yields."""
+
         def guarded() -> Work[T]:
             with self._guarded():
                 return (yield from work)
@@ -162,6 +169,7 @@ class IncomingSnapshot:
         return self._offset
 
     def _resume(self, receipt: File, state: File) -> Work[None]:
+        """Advance ``_offset`` over the intact chunks of an earlier transfer, rewriting each."""
         while True:
             record = receipt.read(_HEADER_BYTES + self._chunks * _RECORD_BYTES, _RECORD_BYTES)
             if len(record) < _RECORD_BYTES or _checked(record[: _CHUNK.size]) != record:
@@ -215,6 +223,7 @@ class IncomingSnapshot:
             raise
 
     def _verify(self, image: Image, state: File) -> Work[None]:
+        """Raise ``MalformedDataError`` unless the file has the announced digest, size and index."""
         digest = yield from digest_of(state, image.size_bytes)
         if digest != image.digest or state.size_bytes() != image.size_bytes:
             raise MalformedDataError(f"{self._where} is not the copy that was announced")
@@ -245,4 +254,5 @@ class IncomingSnapshot:
 
 
 def _checked(data: bytes) -> bytes:
+    """Return the data with its CRC-32 appended."""
     return data + _CHECK.pack(crc32(data))

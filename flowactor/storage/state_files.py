@@ -48,6 +48,7 @@ class StateFiles:
         self._on_failure: Final = on_failure
         self._generation = generation
         self._current = self._open()
+        # The finished copy. None if there is no copy, or while it is still being made.
         self._copy: SnapshotFile | None = None
         self._cancel_copy: Callable[[], None] = lambda: None
         self._incoming: IncomingSnapshot | None = None
@@ -105,11 +106,11 @@ class StateFiles:
         Raises: like ``StateStore``.
         """
         self.drop_copy()
-        before = self._current
+        old_state = self._current
         self._incoming = None
         self._generation += 1
         self._current = self._open()
-        before.discard(_ignore)
+        old_state.discard(_ignore)
         receipt = receipt_file(self._group, self._generation)
         ask(self._worker, lambda: self._disk.remove(receipt), _ignore)
         return self._current

@@ -102,11 +102,14 @@ class StateStore:
         self._disk: Final = disk
         self._where: Final = f"{disk.describe()}/{name}"
         self._copy_names: Final = (copy_file(group, generation, number) for number in count(1))
+        # ``Slices`` runs a long job in the worker, in small pieces between the flushes.
         self._copying: Final[list[Slices[SnapshotFile]]] = []
         self._converting: Slices[None] | None = None
         self._large: Final = [table for table in tables if table.large]
         self._worker: Final = worker
         self._read_worker: Final = read_worker or worker
+        # The connection for ``read``, opened on first use. The worker uses ``_writer``, and the
+        # event loop uses ``_reader``.
         self._background: apsw.Connection | None = None
         self._on_failure: Final = on_failure
         self._sql: Final[Mapping[str, TableSql]] = {table.name: TableSql(table) for table in tables}
@@ -127,14 +130,15 @@ class StateStore:
         self._durable_index = self._applied_index if everything_synced else 0
         self._waiting: _Overlay = {name: UnflushedRows() for name in self._sql}
         self._flushing: _Overlay = {name: UnflushedRows() for name in self._sql}
-        self._is_used: Final[dict[str, bool]] = {}  # False if the table in the file is empty
-        self._busy = False
+        # False if the table in the file is empty, True if it may have rows, and absent if unknown.
+        self._is_used: Final[dict[str, bool]] = {}
+        self._busy = False  # a flush is in progress
         # The callbacks of the flush in progress, and of the next one.
         self._done_now: list[_Flushed] = []
         self._done_next: list[_Flushed] = []
-        self._full = False
+        self._full = False  # a full disk was reported, and no flush has succeeded since
         self._discarded = False
-        self._failure: StorageError | None = None
+        self._failure: StorageError | None = None  # once it is set, ``flush`` does nothing
 
     # -- reading ----------------------------------------------------------------------------------
 
@@ -197,16 +201,16 @@ class StateStore:
         return merged_page(lambda most: self.select(sql, (*lowest, most)), newer, lowest, limit)
 
     def _newer(self, table: str, prefix: Sequence[Any]) -> list[tuple[_Row, _Row | None]]:
-        """The rows that are not in the file yet. Of two with one key, the later one counts."""
+        """Return the unflushed rows. If a key occurs twice, the later row wins."""
         return self._flushing[table].under(prefix) + self._waiting[table].under(prefix)
 
     def candidates(self, prefixes: Mapping[str, _Row]) -> set[str]:
-        """See ``ports.RowReader``."""
+        """Return the tables that may have rows with the given key prefix, using a single query."""
         tests = [f"EXISTS ({self._sql[table].scan(len(key))})" for table, key in prefixes.items()]
-        (found,) = self.select(f"SELECT {', '.join(tests)}", [*chain(*prefixes.values())])
+        (stored_flags,) = self.select(f"SELECT {', '.join(tests)}", [*chain(*prefixes.values())])
         return {
             table
-            for table, is_stored in zip(prefixes, found, strict=True)
+            for table, is_stored in zip(prefixes, stored_flags, strict=True)
             if is_stored or self._waiting[table] or self._flushing[table]
         }
 
@@ -383,6 +387,7 @@ class StateStore:
         self.cancel_snapshot()
         if self._reader is not self._writer:
             self._reader.close()
+        # The file is deleted last, after the read worker has finished its jobs and closed it.
         delete = partial(ask, self._worker, lambda: self._delete(copying), done)
         if self._background is None:
             delete()
@@ -398,6 +403,7 @@ class StateStore:
         self._is_used.update({table: True for table, rows in self._flushing.items() if rows})
 
     def _begin(self) -> None:
+        """Start a flush in the worker. No other flush may be in progress."""
         self._busy = True
         self._done_now = self._done_next
         self._done_next = []
@@ -405,6 +411,7 @@ class StateStore:
         self._worker.submit(self._write_out, self._written_out)
 
     def _written_out(self, outcome: bool | BaseException) -> None:
+        """Finish a flush. ``outcome`` is its error, or else whether a checkpoint is due."""
         self._busy = False
         if self._discarded:
             return
@@ -423,6 +430,7 @@ class StateStore:
             done()
         if outcome:
             self._begin_checkpoint()
+        # One of the callbacks may already have started the next flush.
         if self._done_next and not self._busy:
             self._begin()
 
@@ -431,13 +439,16 @@ class StateStore:
         self._worker.submit(self._reclaim, lambda result: self._checkpointed(result, index))
 
     def _checkpointed(self, outcome: bool | BaseException, index: int) -> None:
+        """Finish a checkpoint that began at the applied index ``index``. ``outcome`` is its error,
+        or else whether the whole WAL was copied.
+        """
         if isinstance(outcome, BaseException):
             self._failed(outcome)
         elif outcome:
             self._durable_index = index
 
     def _put_back(self) -> None:
-        """Let the rows of a failed flush wait again, behind newer rows with the same keys."""
+        """Return the rows of a failed flush to ``_waiting``, where newer rows override them."""
         for table, rows in self._flushing.items():
             self._waiting[table] = UnflushedRows(chain(rows.items(), self._waiting[table].items()))
             rows.clear()
@@ -445,6 +456,7 @@ class StateStore:
         self._done_now = []
 
     def _failed(self, error: BaseException) -> None:
+        """Report an error to ``on_failure`` once. Any error other than a full disk is permanent."""
         if isinstance(error, StorageFull):
             if not self._full:
                 self._full = True
@@ -452,7 +464,8 @@ class StateStore:
         elif self._failure is None:
             if not isinstance(error, StorageError):
                 bug = f"{self._where} refused rows of the machine: {error}; this is a bug"
-                error, cause = StoragePoisoned(bug), error
+                cause = error
+                error = StoragePoisoned(bug)
                 error.__cause__ = cause
             self._failure = error
             self.cancel_conversion()
@@ -504,12 +517,12 @@ class StateStore:
         return True
 
     def _put(self, sql: TableSql, rows: Mapping[_Row, _Row | None]) -> None:
-        kept = [key + values for key, values in rows.items() if values is not None]
-        for some in _chunks(kept):
-            execute_with_rows(self._writer, sql.put(len(some)), some)
-        gone = [key for key, values in rows.items() if values is None]
-        for some in _chunks(gone):
-            execute_with_rows(self._writer, sql.delete(len(some)), some)
+        new_rows = [key + values for key, values in rows.items() if values is not None]
+        for chunk in _chunks(new_rows):
+            execute_with_rows(self._writer, sql.put(len(chunk)), chunk)
+        deleted_keys = [key for key, values in rows.items() if values is None]
+        for chunk in _chunks(deleted_keys):
+            execute_with_rows(self._writer, sql.delete(len(chunk)), chunk)
 
     def _reclaim(self) -> bool:
         """Like ``_checkpoint``, and also give up the remaining unused pages."""
@@ -539,7 +552,9 @@ class StateStore:
         connection.set_busy_timeout(BUSY_MILLISECONDS)
         pragmas = ["page_size = 4096", "journal_mode = WAL", "synchronous = NORMAL"]
         pragmas += ["wal_autocheckpoint = 0", "cell_size_check = ON", "temp_store = MEMORY"]
-        if not connection.read("main", 0, 0, 1)[0]:  # a new file
+        has_first_byte, _ = connection.read("main", 0, 0, 1)
+        if not has_first_byte:
+            # The file is new. This option must be set before ``journal_mode`` writes to it.
             pragmas.insert(1, "auto_vacuum = INCREMENTAL")
         if exclusive:
             pragmas.insert(0, "locking_mode = EXCLUSIVE")

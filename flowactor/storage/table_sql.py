@@ -29,6 +29,7 @@ SQLite cannot rename an index.
 
 
 def _name(identifier: str) -> str:
+    """Quote an identifier for SQL."""
     return '"' + identifier.replace('"', '""') + '"'
 
 
@@ -105,16 +106,17 @@ def create(connection: apsw.Connection, table: Table, where: str) -> None:
 
 
 def _check_columns(connection: apsw.Connection, table: Table, where: str) -> None:
+    # Each column is (name, type, 1 if it is part of the primary key and else 0).
     declared = [(*column, 1) for column in table.key] + [(*column, 0) for column in table.columns]
-    found = [
+    stored = [
         (name, kind, int(bool(key)))
         for name, kind, key in connection.execute(
             "SELECT name, type, pk FROM pragma_table_info(?) ORDER BY cid", (table.name,)
         )
     ]
-    if found != declared:
+    if stored != declared:
         raise StorageRefused(
-            f"{where}: the table {table.name} has the columns {_listed(found)}, but this flowactor"
+            f"{where}: the table {table.name} has the columns {_listed(stored)}, but this flowactor"
             f" expects {_listed(declared)}: reinstall the version that wrote it"
         )
 
@@ -153,6 +155,7 @@ def _create_table(connection: apsw.Connection, table: Table, name: str) -> None:
 
 
 def _indexes(table: Table) -> dict[str, tuple[str, ...]]:
+    """Return the columns of each ordinary index by its name, which is ``TABLE_by_COLUMNS``."""
     return {"_".join((table.name, "by", *index)): index for index in table.indexes}
 
 
@@ -169,14 +172,14 @@ def _create_indexes(connection: apsw.Connection, table: Table) -> None:
     Unused indexes would slow down every write. Each version recreates its own when it starts.
     """
     wanted = _indexes(table)
-    found: list[Any] = connection.execute(
+    existing: list[Any] = connection.execute(
         "SELECT name FROM pragma_index_list(?)", (table.name,)
     ).fetchall()
-    for (name,) in found:
+    for (name,) in existing:
         if name.startswith(f"{table.name}_by_") and name.removesuffix(_CONVERTED) not in wanted:
             connection.execute(f"DROP INDEX {_name(name)}")
     for name, index in wanted.items():
-        if (name + _CONVERTED,) not in found:
+        if (name + _CONVERTED,) not in existing:
             _create_index(connection, name, table.name, index)
 
 
@@ -205,13 +208,16 @@ def _create_tally(connection: apsw.Connection, table: Table, columns: tuple[str,
     tally = _name(name)
     rows = _name(table.name)
     kinds = dict(table.key + table.columns)
-    listed, new, old = (
-        ", ".join(row + _name(column) for column in columns) for row in ("", "NEW.", "OLD.")
-    )
+    listed = ", ".join(_name(column) for column in columns)
+    new = ", ".join("NEW." + _name(column) for column in columns)
+    old = ", ".join("OLD." + _name(column) for column in columns)
     same_key = " AND ".join(f"{_name(key)} = NEW.{_name(key)}" for key, _ in table.key)
+    # The counted values of the row that an insert is about to replace. If the new row has other
+    # values, the trigger moves one count from the old values to the new ones.
     replaced = f"SELECT {listed} FROM {rows} WHERE {same_key}"
 
     def one_less(values: str) -> str:
+        """Return SQL that decrements the count of these values, or deletes a count of 1."""
         return f"""
             DELETE FROM {tally} WHERE ({listed}) = ({values}) AND count = 1;
             UPDATE {tally} SET count = count - 1 WHERE ({listed}) = ({values});"""
@@ -231,15 +237,20 @@ def _create_tally(connection: apsw.Connection, table: Table, columns: tuple[str,
 
 def _create_derived(connection: apsw.Connection, table: Table, derived: DerivedTable) -> None:
     """Create and fill a derived table. Triggers keep it up to date, as they do for tallies."""
-    own = Table(derived.name, derived.columns[:1], derived.columns[1:], derived.indexes)
-    if not connection.table_exists("main", own.name):
-        _create_table(connection, own, own.name)
+    # The first column is the primary key.
+    target = Table(derived.name, derived.columns[:1], derived.columns[1:], derived.indexes)
+    if not connection.table_exists("main", target.name):
+        _create_table(connection, target, target.name)
         _derive(connection, table, derived)
-    _create_indexes(connection, own)
+    _create_indexes(connection, target)
 
 
 def _derive(connection: apsw.Connection, table: Table, derived: DerivedTable) -> None:
-    name, source, key = _name(derived.name), _name(table.name), _name(derived.columns[0][0])
+    """Fill a new derived table from ``table``, and create the triggers that maintain it."""
+    name = _name(derived.name)
+    source = _name(table.name)
+    key_column, _ = derived.columns[0]
+    key = _name(key_column)
     same_row = " AND ".join(f"{_name(column)} = NEW.{_name(column)}" for column, _ in table.key)
     connection.execute(f"""
         INSERT INTO {name} {derived.query} WHERE {derived.when};

@@ -33,9 +33,13 @@ class ThreadWorker:
 
     def __init__(self, name: str) -> None:
         self._wake: Final = waker()
+        # None in this queue tells the thread to end.
         self._jobs: Final[SimpleQueue[Callable[[], Any] | None]] = SimpleQueue()
+        # The undelivered outcomes, and the ``done`` callbacks that wait for an outcome. Both are in
+        # the order of the jobs, so their first elements belong together.
         self._outcomes: Final[deque[Any]] = deque()
-        self._waiting: Final[deque[Callable[[Any], None]]] = deque()  # in the order of the jobs
+        self._waiting: Final[deque[Callable[[Any], None]]] = deque()
+        # The error that has ended the thread itself. It is the outcome of all remaining jobs.
         self._error: BaseException | None = None
         self._token: Final = trio.lowlevel.current_trio_token()
         self._started = self._closed = False
@@ -95,11 +99,14 @@ class ThreadWorker:
                 self._waiting.popleft()
 
     def _deliver(self) -> None:
+        """Pass the available outcomes to their callbacks, on the event loop."""
         error = self._error  # read first: the thread sets it after its last outcome
         while self._outcomes:
             self._waiting.popleft()(self._outcomes.popleft())
-        for _ in range(len(self._waiting) if error else 0):
-            self._waiting.popleft()(error)
+        if error:
+            # The count is fixed in advance, because a callback may submit another job.
+            for _ in range(len(self._waiting)):
+                self._waiting.popleft()(error)
 
 
 class InlineWorker:

@@ -115,14 +115,14 @@ class LogWriter:
         self._on_failure: Final = on_failure
         # The event loop fills the deque and the worker empties it, only by atomic operations.
         self._waiting: Final[deque[tuple[GroupId, LogWrite, _Done]]] = deque()
-        self._job_queued = False
+        self._job_queued = False  # the worker has a ``_persist`` job that has not begun yet
         self._checkpoint_queued = False
         self._compacting: Final[dict[GroupId, int]] = {}
         """The groups that are being compacted, and the last index to delete."""
         self._converting: Slices[None] | None = None
-        self._unacknowledged = 0
-        self._full = False
-        self._failure: StorageError | None = None
+        self._unacknowledged = 0  # submitted writes whose ``done`` has not been called
+        self._full = False  # a full disk was reported, and no write has succeeded since
+        self._failure: StorageError | None = None  # once it is set, nothing more is acknowledged
         self._count: Final = _Counters()
         self.durations: Final = Histogram(FAST_SECONDS)
 
@@ -249,6 +249,7 @@ class LogWriter:
     # -- in the worker ----------------------------------------------------------------------------
 
     def _persist(self) -> _Persisted:
+        """Write all waiting writes in one transaction. If the disk is full, put them back."""
         # Clear the flag before emptying the queue: a ``submit`` that still sees it set has added
         # its write already, and this job takes it.
         self._job_queued = False
@@ -256,8 +257,10 @@ class LogWriter:
         writes = []
         outcome = _Persisted([], [], False)
         for _ in range(len(self._waiting)):
-            batch.append(waiting := self._waiting.popleft())
-            writes.append(waiting[:2])
+            waiting = self._waiting.popleft()
+            group, write, done = waiting
+            batch.append(waiting)
+            writes.append((group, write))
         if not batch:
             return outcome
         begun = self._clock.monotonic_ns()
@@ -286,6 +289,7 @@ class LogWriter:
     # -- on the event loop ------------------------------------------------------------------------
 
     def _persisted(self, outcome: _Persisted | BaseException) -> None:
+        """Acknowledge the writes of a transaction, and start any maintenance that is now due."""
         if isinstance(outcome, BaseException):
             self._failed(outcome)
             return
@@ -313,6 +317,9 @@ class LogWriter:
     def _compacted(
         self, group: GroupId, index: int, outcome: tuple[bool, bool] | BaseException
     ) -> None:
+        """Queue the next slice of a compaction, if any. While the last slice ran, the group may
+        have been dropped, or ``compact`` may have been called with a higher index.
+        """
         if isinstance(outcome, BaseException):
             self._compacting.pop(group, None)
             self._failed(outcome)
@@ -337,6 +344,9 @@ class LogWriter:
             self._failed(outcome)
 
     def _ask(self, job: Callable[[], Any], done: Callable[[Any], None]) -> None:
+        """Run a job in the worker, and pass its result or storage error to ``done``. Only
+        ``StoragePoisoned`` also fails the whole log.
+        """
         self._refuse_if_failed()
 
         def finished(outcome: Any) -> None:
@@ -347,6 +357,7 @@ class LogWriter:
         ask(self._worker, job, finished)
 
     def _failed(self, error: BaseException) -> None:
+        """Report an error to ``on_failure`` once. Any error other than a full disk is permanent."""
         if self._failure is not None:
             return
         if isinstance(error, StorageFull):

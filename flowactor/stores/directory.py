@@ -94,6 +94,7 @@ class DirectoryStore:
                     yield from self._below(path)
 
     def _remove(self, path: Path) -> None:
+        """Delete a file durably, and then any folders below the root that it leaves empty."""
         path.unlink()
         _sync_directory(path.parent)
         with suppress(OSError):  # the folder is not empty
@@ -120,6 +121,7 @@ def _create_beside(path: Path) -> BufferedWriter:
         # A concurrent ``delete`` may have removed the folder again.
         with suppress(FileExistsError, FileNotFoundError):
             return path.with_name(f"{path.name}.partial-{number}").open("xb")
+    # The last try passes its error on to the caller.
     return path.with_name(f"{path.name}.partial-{_CREATE_TRIES}").open("xb")
 
 

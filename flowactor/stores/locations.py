@@ -19,6 +19,7 @@ Location = str | os.PathLike[str] | Store
 """A directory, a URL, or a store."""
 
 _SCHEMES: Final = ("s3", "gs", "az")
+# It also matches typos such as ``s3:/bucket``, which must not be taken for directories.
 _LOOKS_LIKE_URL: Final = re.compile(r"://|^\s*(?:\w+:/|(?:s3|gs|az):)", re.IGNORECASE)
 _URL: Final = re.compile(
     r"(?:(?P<key>[^/:?@]+):(?P<secret>[^@]+)@)?"  # secrets often have a slash that is not escaped
@@ -60,9 +61,13 @@ def open_store(location: Location) -> Store:
 
 
 def _object_store(scheme: str, rest: str) -> ObjectStore:
+    """Parse the part of a URL after ``://``: ``[KEY:SECRET@]BUCKET[/PREFIX][?OPTION=VALUE&...]``.
+    Only S3 accepts the key and secret.
+    """
     url = _URL.fullmatch(rest)
     prefix = unquote(url["prefix"] or "").strip("/") if url else ""
-    is_valid = prefix.isprintable() and not (prefix and {"", ".", ".."} & set(prefix.split("/")))
+    segments = prefix.split("/") if prefix else []
+    is_valid = prefix.isprintable() and {"", ".", ".."}.isdisjoint(segments)
     if url is None or not is_valid or (url["key"] and scheme != "s3"):
         raise ConfigurationError(
             f"the URL of the store is malformed: write {scheme}://bucket/prefix or"

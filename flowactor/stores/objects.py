@@ -59,9 +59,12 @@ _NO_OBJECT: Final = re.compile("NoSuchKey|BlobNotFound")
 """Only the store's own error code shows that an object is missing. A gateway can send a 404 too."""
 _NO_BUCKET: Final = re.compile("NoSuchBucket|ContainerNotFound")
 _REFUSED: Final = re.compile(r"status code: (?:30\d|40[0-35-7])|redirect|builder error")
+# The server does not allow or implement the request's method.
 _UNASKED: Final = re.compile("status code: (?:405|501)")
 _TRANSIENT: Final = re.compile("RequestTimeout|NoSuchUpload")
-"""The second is the answer if a slow request to complete an upload was repeated."""
+"""Errors that are worth a retry whatever their status. ``NoSuchUpload`` is the answer if a slow
+request to complete an upload was repeated.
+"""
 
 
 class _Runtime:
@@ -91,7 +94,9 @@ class ObjectStore:
         self._bucket: Final = bucket
         self._prefix: Final = prefix
         self._options: Final = options
-        self._clients: Final[dict[int, Any]] = {}  # by the size of the largest request
+        # A client's timeout is fixed, and larger uploads need longer ones. So there is a client for
+        # each upload size, rounded up to a power of two. All other requests use the key 0.
+        self._clients: Final[dict[int, Any]] = {}
 
     def put(self, key: str, data: bytes | Iterable[bytes]) -> None:
         """See ``Store``."""
@@ -103,8 +108,8 @@ class ObjectStore:
         self._confirm(key, len(data), data if len(data) <= _SMALL_BYTES else None)
 
     def _put_chunks(self, key: str, data: Iterable[bytes]) -> int:
-        """Returns the size of the object."""
-        raised: list[BaseException] = []
+        """Upload an object in parts, and return its size. Errors of ``data`` pass through."""
+        source_errors: list[BaseException] = []
         size = 0
         is_abandoned = False
 
@@ -117,7 +122,7 @@ class ObjectStore:
                     if is_abandoned:
                         raise Unavailable("the upload was abandoned")  # noqa: TRY301
             except Exception as error:  # obstore would report it as an error of its own
-                raised.append(error)
+                source_errors.append(error)
                 raise
 
         limits = {"chunk_size": UPLOAD_PART_BYTES, "max_concurrency": UPLOADS_AT_ONCE}
@@ -128,16 +133,21 @@ class ObjectStore:
                 UPLOAD_PART_BYTES * UPLOADS_AT_ONCE,
             )
         except FlowactorError:
-            if not raised:
+            if not source_errors:
                 raise
         finally:
+            # If ``_upload`` has given up, its thread still runs, and must stop reading ``data``.
             is_abandoned = True
-        if raised:
-            raise raised[0]
+        if source_errors:
+            raise source_errors[0]
         return size
 
     def _upload(self, key: str, request: Callable[[Any], object], size: int) -> None:
-        """Make a request that may take long, and give it up if the server stops answering."""
+        """Make a request that may take long, and give it up if the server stops answering.
+
+        A large upload runs in a thread. Meanwhile this thread sends a HEAD request every
+        ``SILENCE_SECONDS_MAX``. Any answer, even an error status, shows that the server is alive.
+        """
         if size <= _SMALL_BYTES:
             self._call("write", key, request)
             return
@@ -228,9 +238,13 @@ class ObjectStore:
         self._call("delete", key, delete)
 
     def _call(self, action: str, key: str, request: Callable[[Any], T], upload_bytes: int = 0) -> T:
-        """Make a request, and translate its error."""
+        """Call ``request`` with an obstore client, and translate its error. ``action`` is the verb
+        for messages, and ``upload_bytes`` selects a client with a sufficient timeout.
+        """
         obstore = self._import()
-        size = 1 << (upload_bytes - 1).bit_length() if upload_bytes > _SMALL_BYTES else 0
+        size = 0
+        if upload_bytes > _SMALL_BYTES:
+            size = 1 << (upload_bytes - 1).bit_length()  # round up to a power of two
         client = self._clients.get(size)
         try:
             if client is None:
@@ -268,7 +282,7 @@ class ObjectStore:
             # obstore panics if it has to put such a value into a header.
             if re.search("access_key|token$|region", name.lower()) and not value.isprintable():
                 raise ValueError(f"{name} contains a line break or another control character")
-        client: dict[str, object] = {
+        client_options: dict[str, object] = {
             "timeout": timedelta(days=1),
             "read_timeout": timedelta(
                 seconds=SILENCE_SECONDS_MAX + upload_bytes / UPLOAD_BYTES_PER_SECOND_MIN
@@ -278,13 +292,13 @@ class ObjectStore:
         if not all(map(_ENDPOINT.fullmatch, endpoints)):
             raise ValueError("the endpoint must be a URL like https://HOST or http://HOST:PORT")
         if any(endpoint.startswith("http://") for endpoint in endpoints):
-            client["allow_http"] = True
-        kind = {"s3": obstore.S3Store, "gs": obstore.GCSStore, "az": obstore.AzureStore}
-        return kind[self._scheme](
+            client_options["allow_http"] = True
+        store_classes = {"s3": obstore.S3Store, "gs": obstore.GCSStore, "az": obstore.AzureStore}
+        return store_classes[self._scheme](
             self._bucket,
             prefix=self._prefix or None,
             config=options,
-            client_options=client,
+            client_options=client_options,
             retry_config={"max_retries": RETRIES_MAX},
         )
 
@@ -297,6 +311,11 @@ class ObjectStore:
     def _translate(
         self, error: BaseException, action: str, key: str, *, is_open: bool
     ) -> FlowactorError:
+        """Classify an error of obstore as a missing object, a wrong configuration or an outage.
+
+        ``is_open`` is False if the client could not be created, which counts as a wrong
+        configuration.
+        """
         reason = self._reason(str(error))
         if isinstance(error, FileNotFoundError) and action == "read" and _NO_OBJECT.search(reason):
             return missing(self, key)
@@ -330,6 +349,7 @@ class ObjectStore:
         for secret in sorted(secrets, key=len, reverse=True):
             if len(secret) >= _SECRET_CHARACTERS_MIN:
                 message = message.replace(secret, "***").replace(quote(secret, safe=""), "***")
+        # Remove the credentials and the query of any URL.
         message = re.sub(r"(?<=://)[^/\s]*@|\?\S+", "", message)
         return " ".join(message.split())[:300]
 
@@ -346,13 +366,16 @@ def _whole_listing(client: Any, prefix: str | None) -> list[Any]:
     maintenance page. So this asks for the end again, which must be the same last key. Some servers
     cannot start a listing at a key. There, two whole listings must end with the same key.
     """
-    earlier = None
+    previous_last_key = None
     for _ in range(LISTING_ROUNDS_MAX):
-        found = sorted(client.list(prefix).collect(), key=lambda each: each["path"])
-        last = found[-1]["path"] if found else ""
-        after = client.list(prefix, offset=found[-2]["path"]).collect() if len(found) > 1 else ()
-        end = max((each["path"] for each in after), default="")
-        if (end and end == last) or (last == earlier and end <= last):
-            return found
-        earlier = last
+        objects = sorted(client.list(prefix).collect(), key=lambda each: each["path"])
+        last_key = objects[-1]["path"] if objects else ""
+        # A listing that starts after the second to last key must end with the last key.
+        tail = client.list(prefix, offset=objects[-2]["path"]).collect() if len(objects) > 1 else ()
+        tail_last_key = max((each["path"] for each in tail), default="")
+        is_confirmed = tail_last_key and tail_last_key == last_key
+        is_same_as_before = last_key == previous_last_key and tail_last_key <= last_key
+        if is_confirmed or is_same_as_before:
+            return objects
+        previous_last_key = last_key
     raise ValueError("the listing does not reach its end")

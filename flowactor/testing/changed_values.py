@@ -66,15 +66,19 @@ def _in_run(function: Callable[[], Any]) -> Any:
 
 
 def loss_at_continuation(definition: WorkflowDefinition, found: Differences) -> str:
-    """The loss that will park a run with these differences, if its code continues as new and has a
-    parameter of the class in question. Otherwise empty.
+    """Describe the loss of data that will park a run when it calls ``continue_as_new``.
+
+    ``found`` has the differences between the run's stored values and the new classes. The result is
+    empty unless a class that loses data occurs in the workflow's parameters, and one of the
+    workflow's methods mentions ``continue_as_new``.
     """
     # The tail is the encoded description of the classes in the workflow's parameters.
     tail = description_of((*definition.run.hints.values(),)).tail
+    # For each frozen class that lacks stored fields, the description of what would be lost.
     losses = found.kept.losses(frozen=True)
-    names = [name for name in losses if tail and name in stored_types(tail).by_name]
+    affected_classes = [name for name in losses if tail and name in stored_types(tail).by_name]
     members = (inspect.unwrap(each) for _, each in inspect.getmembers(definition.cls, callable))
     codes = (each.__code__ for each in members if inspect.isfunction(each))
-    if names and any("continue_as_new" in names_in(code) for code in codes):
-        return f"continue_as_new: {losses[names[0]]}"
+    if affected_classes and any("continue_as_new" in names_in(code) for code in codes):
+        return f"continue_as_new: {losses[affected_classes[0]]}"
     return ""

@@ -15,9 +15,11 @@ from flowactor.simulation.timeline.wording import length_text
 
 BOLD: Final = 1.1
 """Width of bold text relative to normal text."""
+# The smallest distance between two ticks of the ruler, in pixels.
 TICK_DISTANCE: Final = 92
 MARK_INSET: Final = 0.22
 """Part of a break that is left free on each side."""
+# The pixels between a break's strip and a label that follows it.
 AFTER_MARK: Final = 6
 TO_SCALE: Final = Axis()
 """An axis without breaks."""
@@ -26,6 +28,7 @@ SECOND_STEPS: Final = (
     *(1, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1200, 1800, 3600, 7200, 10800, 21600, 43200, 86400),
     *(172800, 432000, 864000, 2592000, 8640000, 31536000),
 )
+# ``UNITS[n]`` is the value in nanoseconds of the nth decimal of a second.
 UNITS: Final[tuple[int, ...]] = tuple(10**power for power in range(9, -1, -1))
 STEPS: Final[tuple[int, ...]] = (
     *(digit * unit for unit in reversed(UNITS[1:]) for digit in (1, 2, 5)),
@@ -100,6 +103,8 @@ class Scale:
 
     def x(self, at_ns: int) -> float:
         """Position of a time, also outside of the window."""
+        # ``axis.place`` converts a time to its distance along the axis, on which breaks are
+        # shortened.
         begin = self.axis.place(self.from_ns)
         share = (self.axis.place(at_ns) - begin) / (self.axis.place(self.to_ns) - begin)
         return self.left + share * (self.right - self.left)
@@ -129,18 +134,20 @@ class Scale:
 
     def room_after(self, x: float) -> float:
         """Width available for text from a position on."""
-        return next(self.rooms(x, self.right))[1] - x
+        _, end = next(self.rooms(x, self.right))
+        return end - x
 
     def ticks(self) -> Iterator[tuple[float, str]]:
         """(position, time) of each tick on the ruler."""
         step = self._step()
         for begin_ns, end_ns in self.axis.pieces(self.from_ns, self.to_ns):
-            at_ns = max(0, -(-begin_ns // step) * step)
+            at_ns = max(0, -(-begin_ns // step) * step)  # round up to a multiple of ``step``
             while at_ns <= end_ns:
                 yield self.x(at_ns), _clock(at_ns, step)
                 at_ns += step
 
     def _step(self) -> int:
+        """Return the shortest time between ticks that leaves room for their labels."""
         drawn_ns = self.axis.place(self.to_ns) - self.axis.place(self.from_ns)
         least = drawn_ns * TICK_DISTANCE / max(self.right - self.left, 1)
         return next((step for step in STEPS if step >= least), STEPS[-1])

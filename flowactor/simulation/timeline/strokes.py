@@ -22,11 +22,17 @@ from flowactor.simulation.timeline.scale import BOLD, Scale, text_width
 from flowactor.simulation.timeline.svg_writer import Ink, number
 from flowactor.simulation.timeline.wording import labels_of
 
+# These kinds of spans are stacked in rows. The other kinds share the main bar of their lane.
 IN_ROWS: Final = frozenset({"step", "operation"})
 COMBS: Final = {"committed": ("applied", 5, 10), "appended": ("durable", 3, 5)}
 """Kind of point -> (style, shortest tick, longest tick)"""
 BOLD_FORMS: Final = frozenset({"leader", "candidate", "down", "paused", ""})
 LABEL_LEAST: Final = 24
+"""The part of a role's bar before an absence must be wider than this to get the label."""
+MANY_ARROWS: Final = 220
+"""With more arrows than this, ordinary messages get the CSS class ``many``."""
+OFF_LEFT: Final = -9.0
+"""A position left of the picture. It is the end of the last bar or label in an empty row."""
 TOOTH: Final = 6
 TEETH: Final = 2.5
 """Length and depth of the teeth at a torn edge."""
@@ -46,8 +52,7 @@ class Strokes:
     def __init__(self, ink: Ink, scale: Scale, places: Sequence[LanePlace]) -> None:
         self._ink: Final = ink
         self._scale: Final = scale
-        # (lane, row, kind) -> the x at which its last label ends. Lookups default to -9, which is
-        # left of the picture.
+        # For each (lane, row, kind), the x at which its last label ends.
         self._written: Final[dict[tuple[LaneKey, int, str], float]] = {}
         # The periods in which a node is down or paused. The labels of its roles avoid them.
         self._absences: Final[defaultdict[LaneKey, list[Span]]] = defaultdict(list)
@@ -57,6 +62,7 @@ class Strokes:
 
     def band_between(self, bands: Iterable[Band]) -> None:
         """Shade the space between neighbouring lanes that a fault affects together."""
+        # The key of a lane is its kind and its number.
         nodes = [place for place in self._places.values() if place.lane.key[0] == NODE]
         for band in bands:
             x0, x1 = self._extent(band.begin_ns, band.end_ns)
@@ -68,7 +74,7 @@ class Strokes:
 
     def band_lanes(self, bands: Iterable[Band]) -> None:
         """Shade the lanes that faults affect, with names where there is space."""
-        taken: dict[int, float] = {}
+        label_ends: dict[int, float] = {}  # for each node, the x at which its last label ends
         for band in bands:
             x0, x1 = self._extent(band.begin_ns, band.end_ns)
             for node in band.nodes:
@@ -79,10 +85,10 @@ class Strokes:
                 self._ink.bar("band", x0, place.y, x1 - x0, place.height)
                 edge = f"{place.y}v{place.height}"
                 self._ink.path("band-edge", f"M{number(x0)} {edge}M{number(x1)} {edge}")
-                begin = max(x0, taken.get(node, self._scale.left)) + 5
+                begin = max(x0, label_ends.get(node, self._scale.left)) + 5
                 if text_width(band.kind, 10 * BOLD) <= self._room(begin, x1) - 3:
                     self._ink.write("band-name", begin, place.y + 4 + place.gutter / 2, band.kind)
-                    taken[node] = begin + text_width(band.kind, 10 * BOLD) + 4
+                    label_ends[node] = begin + text_width(band.kind, 10 * BOLD) + 4
                 self._ink.raw("</g>")
 
     def fault_bars(self, bands: Sequence[Band], place: LanePlace) -> None:
@@ -90,7 +96,7 @@ class Strokes:
         for position, band in enumerate(bands):
             x0, x1 = self._extent(band.begin_ns, band.end_ns)
             later = (other.begin_ns for other in bands[position + 1 :] if other.row == band.row)
-            after = next(map(self._scale.x, later), self._scale.right)
+            next_x = next(map(self._scale.x, later), self._scale.right)
             y = place.row_y(band.row)
             height = place.size.row - 3
             self._ink.raw(f'<g class="{band.family}">')
@@ -98,7 +104,7 @@ class Strokes:
             inside = max(x0, self._scale.left) + 6
             if within := _name_of(band, self._room(inside, x1) - 4):
                 self._ink.write("on-fault", inside, y + height / 2, within)
-            elif beside := _name_of(band, self._room(x1, after) - 8):
+            elif beside := _name_of(band, self._room(x1, next_x) - 8):
                 self._ink.write("on-fault", x1 + 4, y + height / 2, beside)
             self._ink.raw("</g>")
 
@@ -107,6 +113,7 @@ class Strokes:
         return min(end - begin, self._scale.room_after(begin))
 
     def _extent(self, begin_ns: int, end_ns: int, least: float = 2) -> tuple[float, float]:
+        """Return the left and right edge of a period's bar, which is at least ``least`` wide."""
         x0 = self._scale.within(begin_ns)
         return x0, max(self._scale.within(end_ns), x0 + least)
 
@@ -114,14 +121,16 @@ class Strokes:
 
     def arrows(self, arrows: Sequence[Arrow]) -> None:
         """Draw messages as arrows between lanes. Lost ones end in a cross."""
+        # All lines or heads with the same CSS class are joined into one SVG path.
         paths, heads = defaultdict[str, list[str]](list), defaultdict[str, list[str]](list)
         crosses = []
-        many = " many" if len(arrows) > 220 else ""
+        many = " many" if len(arrows) > MANY_ARROWS else ""
         for arrow in arrows:
             x0, y0, x1, y1 = self._ends(arrow)
             lost = arrow.fate == "lost"
             vote = " vote" if "vote" in arrow.what.lower() else ""
             if lost:
+                # Draw only the first part of the way.
                 share = min(0.6, LOST_LENGTH / abs(y1 - y0))
                 x1 = x0 + (x1 - x0) * share
                 y1 = y0 + (y1 - y0) * share
@@ -138,6 +147,7 @@ class Strokes:
         self._ink.path("cross", "".join(crosses))
 
     def _ends(self, arrow: Arrow) -> tuple[float, float, float, float]:
+        """Return ``(x0, y0, x1, y1)`` for an arrow between the facing edges of two lanes."""
         sender, receiver = self._places[NODE, arrow.sender], self._places[NODE, arrow.receiver]
         x0, x1 = self._scale.x(arrow.sent_ns), self._scale.x(arrow.received_ns)
         if sender.y < receiver.y:
@@ -152,7 +162,8 @@ class Strokes:
         for arrow in arrows:
             column = int(self._scale.x(arrow.sent_ns) // width)
             sent[arrow.sender, column] += 1
-            lost[arrow.sender, column] += arrow.fate == "lost"
+            if arrow.fate == "lost":
+                lost[arrow.sender, column] += 1
         most = max(sent.values(), default=1)
         for look, counts in (("density", sent), ("density lost", lost)):
             bars = []
@@ -169,28 +180,29 @@ class Strokes:
         """Draw spans as bars. If several fall on the same pixel, only the first is drawn. In a
         shared row, labels never overlap.
         """
-        ends: dict[tuple[LaneKey, int, str], float] = {}
-        drawn = sorted(spans, key=covers)
+        bar_ends: dict[tuple[LaneKey, int, str], float] = {}
+        drawn = sorted(spans, key=covers)  # absences come last, so they are drawn over the roles
         for span in drawn:
             if span.kind == "absence":
                 self._absences[span.lane].append(span)
         # Walk backwards to find when the next span of each row begins, which limits a label.
         following: dict[tuple[LaneKey, int, str], int] = {}
-        nexts: list[int | None] = []
+        next_begins: list[int | None] = []
         for span in reversed(drawn):
             row = (span.lane, span.row, span.kind)
-            nexts.append(following.get(row))
+            next_begins.append(following.get(row))
             following[row] = span.begin_ns
-        for span, next_ns in zip(drawn, reversed(nexts), strict=True):
+        for span, next_ns in zip(drawn, reversed(next_begins), strict=True):
             x0, x1 = self._extent(span.begin_ns, span.end_ns, 1.5)
             row = (span.lane, span.row, span.kind)
-            if x1 - ends.get(row, -9.0) >= 1:
-                ends[row] = x1
+            if x1 - bar_ends.get(row, OFF_LEFT) >= 1:
+                bar_ends[row] = x1
                 self._span(span, self._places[span.lane], x0, x1)
                 if span.kind in IN_ROWS:
                     self._beside(span, x0, x1, next_ns)
 
     def _span(self, span: Span, place: LanePlace, x0: float, x1: float) -> None:
+        """Draw the bar of a span, with the longest label that fits inside it."""
         in_row = span.kind in IN_ROWS
         y = place.row_y(span.row) if in_row else place.bar_y
         height = place.size.row - 3 if in_row else place.size.bar
@@ -200,6 +212,8 @@ class Strokes:
         self._ink.bar(look, x0, y, x1 - x0, height, min(3, (x1 - x0) / 3))
         if span.kind == "step":
             self._step_marks(style, x0, x1, y, height)
+        # Find the room for the label. An owner's bar begins with a symbol, and the bar of a step
+        # that has not completed may end with one.
         begin = max(x0, self._scale.left) + (11 if span.kind == "owner" else 6)
         end = x1
         if span.kind == "role":
@@ -209,7 +223,7 @@ class Strokes:
         labels = labels_of(span.kind, span.form, span.details)
         begin, label = self._place_of(labels, begin, end, size)
         row = (span.lane, span.row, span.kind)
-        if label and begin > self._written.get(row, -9.0):
+        if label and begin > self._written.get(row, OFF_LEFT):
             self._written[row] = begin + text_width(label, size)
             self._ink.write(_ink_on(span.kind, style), begin, y + height / 2 + 0.5, label)
         self._ink.raw("</g>")
@@ -229,16 +243,18 @@ class Strokes:
         """Write the name of a short span behind it, if there is space before the next one."""
         row = (span.lane, span.row, span.kind)
         place = self._places[span.lane]
-        shortest = [*labels_of(span.kind, span.form, span.details)][-1:]
+        labels = list(labels_of(span.kind, span.form, span.details))
         limit = self._scale.right if next_ns is None else self._scale.x(next_ns) - 4
         limit = min(limit, x1 + self._scale.room_after(x1))
-        if not shortest or self._written.get(row, -9.0) > x0 or x1 < self._scale.left:
+        has_label_here = self._written.get(row, OFF_LEFT) > x0
+        if not labels or has_label_here or x1 < self._scale.left:
             return
-        end = x1 + 4 + text_width(shortest[0])
+        shortest = labels[-1]
+        end = x1 + 4 + text_width(shortest)
         if end <= limit:
             self._written[row] = end
             y = place.row_y(span.row) + (place.size.row - 3) / 2 + 0.5
-            self._ink.write("beside", x1 + 4, y, shortest[0])
+            self._ink.write("beside", x1 + 4, y, shortest)
 
     def _clear_of_absences(self, lane: LaneKey, begin: float, end: float) -> tuple[float, float]:
         """The first range of a role bar that no absence covers."""
@@ -252,6 +268,7 @@ class Strokes:
         return begin, end
 
     def _step_marks(self, style: str, x0: float, x1: float, y: float, height: float) -> None:
+        """Draw a step's left edge, and a cross if it has failed or a zigzag if it was cut off."""
         self._ink.bar("step-edge", x0, y, min(2.5, (x1 - x0) / 3), height)
         x = x1 - 8
         middle = y + height / 2
@@ -279,11 +296,12 @@ class Strokes:
     def _comb(self, points: Sequence[Point], kind: str, place: LanePlace) -> None:
         """Draw frequent events as a row of ticks. Close ones merge into a taller tick."""
         look, shortest, longest = COMBS[kind]
-        ticks: list[tuple[float, int]] = []
+        ticks: list[tuple[float, int]] = []  # (x, number of merged points)
         for point in points:
             x = self._scale.x(point.at_ns)
             if ticks and x - ticks[-1][0] < TOGETHER:
-                ticks[-1] = (ticks[-1][0], ticks[-1][1] + 1)
+                tick_x, merged = ticks[-1]
+                ticks[-1] = (tick_x, merged + 1)
             else:
                 ticks.append((x, 1))
         lines = (
@@ -295,6 +313,7 @@ class Strokes:
         self._ink.raw("</g>")
 
     def _marks(self, points: Sequence[Point], place: LanePlace, apart: float) -> None:
+        """Draw a symbol for each point, skipping any within ``apart`` pixels of the last."""
         last = float("-inf")
         for point in points:
             x = self._scale.x(point.at_ns)
@@ -303,6 +322,7 @@ class Strokes:
                 self._mark(point, x, place)
 
     def _mark(self, point: Point, x: float, place: LanePlace) -> None:
+        """Draw a diamond for an effect or a move, a triangle for a node's start, or a dot."""
         ink = self._ink
         colour = f"c{point.node}"
         at = number(x)
@@ -328,6 +348,7 @@ class Strokes:
                 return
 
     def _closed(self, status: str, x: float, y: float) -> None:
+        """Draw the end of a run: a check mark if it has completed, and otherwise a cross."""
         self._ink.dot("closed", x, y, 6.5)
         if status == "completed":
             self._ink.path("closed-mark", f"M{number(x - 3)} {number(y)}l2.2 2.4l4 -4.6")
@@ -349,6 +370,7 @@ class Strokes:
 
 
 def _name_of(band: Band, room: float) -> str:
+    """Return the longest name of the fault that fits into ``room``, or an empty string."""
     names = (band.source, band.kind)
     return next((name for name in names if text_width(name, 11 * BOLD) <= room), "")
 
@@ -371,6 +393,7 @@ def _torn(x: float, top: int, bottom: int) -> list[str]:
 def _head(x0: float, y0: float, x1: float, y1: float) -> str:
     """Return the SVG path of an arrowhead at (x1, y1)."""
     length = hypot(x1 - x0, y1 - y0) or 1
+    # (ux, uy) is the arrow's direction, and (bx, by) is the middle of the head's base.
     ux = (x1 - x0) / length
     uy = (y1 - y0) / length
     bx = x1 - ux * 6

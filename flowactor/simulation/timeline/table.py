@@ -90,6 +90,7 @@ def _numbers(nodes: int) -> str:
 
 
 def _laid_out(row: TimelineRow, width: int, column: int) -> Iterator[str]:
+    """Yield the wrapped lines of a row. ``column`` is the width of the time column."""
     start = f"{MARKS[row.mark]} {row.time:>{column}}  {row.signs}  "
     text = textwrap.wrap(printable(row.text), max(width - len(start), 20)) or [""]
     rule = "\N{BOX DRAWINGS HEAVY HORIZONTAL}" * width
@@ -128,25 +129,27 @@ class _Usual:
     def between(self, from_ns: int, until_ns: int) -> str:
         """A summary in one sentence; empty if there was nothing."""
         first, end = self.messages(from_ns, until_ns)
-        said = [_messages(self.timeline, first, end)] if first < end else []
+        parts = [_messages(self.timeline, first, end)] if first < end else []
         begin = bisect_left(self.applied, (from_ns,))
         entries = self.applied[begin : bisect_left(self.applied, (until_ns,))]
         latest = {node: index for _, node, index in entries}
         if latest:
             reached = ", ".join(f"node {node} to {latest[node]}" for node in sorted(latest))
-            said.append(f"applied: {reached}")
-        return "; ".join(said)
+            parts.append(f"applied: {reached}")
+        return "; ".join(parts)
 
 
 def _messages(timeline: Timeline, first: int, end: int) -> str:
+    """Summarize the messages from index ``first`` up to ``end``, most frequent kinds first."""
     arrows = timeline.arrows[first:end]
     kinds = sorted(Counter(arrow.what for arrow in arrows).items(), key=lambda k: (-k[1], k[0]))
     named = [f"{times} {what}" for what, times in kinds[:KINDS_MAX]]
     if len(kinds) > KINDS_MAX:
         named.append(f"{sum(times for _, times in kinds[KINDS_MAX:])} others")
     lost = sum(arrow.fate == "lost" for arrow in arrows)
-    said = f"{len(arrows)} message{'s' * (len(arrows) != 1)}: {', '.join(named)}"
-    return said + (f"; {lost} lost" if lost else "")
+    noun = "message" if len(arrows) == 1 else "messages"
+    summary = f"{len(arrows)} {noun}: {', '.join(named)}"
+    return summary + (f"; {lost} lost" if lost else "")
 
 
 class _TableBuilder:
@@ -155,16 +158,19 @@ class _TableBuilder:
     def __init__(self, timeline: Timeline) -> None:
         self._usual: Final = _Usual.of(timeline)
         self._moments: Final = moments_of(timeline)
-        self._taken = 0
+        self._taken = 0  # how many moments have been applied to ``_roles`` and ``_states``
         self._end_ns: Final = timeline.end_ns
+        # Each node has a Raft role (``UP`` if it is unknown) and a state (``UP``, ``DOWN`` or
+        # ``PAUSED``). They are separate because a node keeps its role during a pause.
         self._roles: Final = dict.fromkeys(range(1, timeline.nodes + 1), UP)
         self._states: Final = dict.fromkeys(range(1, timeline.nodes + 1), UP)
 
     def rows(self) -> Iterator[TimelineRow]:
-        since_ns = 0
+        since_ns = 0  # the routine events before this time have been summarized
         for group in _together(self._moments):
             at_ns = group[0].at_ns
-            if any(moment.mark or moment.state for moment in group) or self._busy(since_ns, at_ns):
+            is_notable = any(moment.mark or moment.state for moment in group)
+            if is_notable or self._busy(since_ns, at_ns):
                 yield from self._as_usual(since_ns, at_ns)
                 since_ns = at_ns
             self._take_until(group[-1].at_ns)
@@ -177,6 +183,7 @@ class _TableBuilder:
         return end - first >= MESSAGES_MAX
 
     def _as_usual(self, since_ns: int, until_ns: int) -> Iterator[TimelineRow]:
+        """Yield a row that summarizes the routine events of a period, if there were any."""
         if usual := self._usual.between(since_ns, until_ns):
             said = f"\N{HORIZONTAL ELLIPSIS} since {seconds_text(since_ns)}: {usual}"
             yield TimelineRow("", self._signs(), said, "")

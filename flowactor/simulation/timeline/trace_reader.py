@@ -31,7 +31,7 @@ class TraceReading:
         self.world: Final = WorldReader(nodes, faults)
         self.messages: Final = MessageReader()
         self._nodes: Final = {node: NodeReader(node) for node in range(1, nodes + 1)}
-        self._lanes = nodes
+        self._lanes = nodes  # the number of the last lane of a node or a worker
         self._runs: Final[dict[str, RunReader]] = {}
         self._clients: Final[dict[str, ClientReader]] = {}
         self.lines = 0
@@ -56,6 +56,7 @@ class TraceReading:
         elif node in self._nodes:
             self._nodes[node].take(at_ns, kind, details)
         elif kind == Kind.WORKER and details:
+            # A worker starts for the first time. It gets the next lane, and is read like a node.
             self._lanes += 1
             self.world.workers[str(details[0])] = self._lanes
             self._nodes[node] = NodeReader(self._lanes, str(details[0]))
@@ -71,16 +72,16 @@ class TraceReading:
 
     def spans(self, bands: Sequence[Band]) -> tuple[Span, ...]:
         """All spans sorted by their beginning. Call ``lanes`` first."""
-        told = chain.from_iterable(reader.spans for reader in self._readers())
+        recorded = chain.from_iterable(reader.spans for reader in self._readers())
         paused = (span for band in bands if band.kind == "pause" for span in pauses(band))
         return tuple(
-            sorted(chain(told, paused), key=lambda span: (span.begin_ns, span.lane, span.row))
+            sorted(chain(recorded, paused), key=lambda span: (span.begin_ns, span.lane, span.row))
         )
 
     def points(self) -> tuple[Point, ...]:
         """All points in order of time."""
-        told = chain.from_iterable(reader.points for reader in self._readers())
-        return tuple(sorted(told, key=lambda point: (point.at_ns, point.lane)))
+        recorded = chain.from_iterable(reader.points for reader in self._readers())
+        return tuple(sorted(recorded, key=lambda point: (point.at_ns, point.lane)))
 
     def _readers(self) -> tuple[NodeReader | RunReader | ClientReader, ...]:
         return (*self._nodes.values(), *self._runs.values(), *self._clients.values())

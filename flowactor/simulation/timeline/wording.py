@@ -69,11 +69,11 @@ WORDING: Final[Mapping[str, Wording]] = MappingProxyType(
 
 def labels_of(kind: str, form: str, details: tuple[Value, ...]) -> Iterator[str]:
     """Possible labels, from the longest to the shortest. Skips labels with missing details."""
-    there = {str(number) for number, value in enumerate(details) if value != ""} | {"form"}
+    available = {str(number) for number, value in enumerate(details) if value != ""} | {"form"}
     return (
         fill(template, form, details)
         for template in WORDING[kind].labels
-        if there.issuperset(PLACE.findall(template))
+        if available.issuperset(PLACE.findall(template))
     )
 
 
@@ -121,7 +121,8 @@ def virtual_text(length_ns: int) -> str:
 
 def counted(number: int, noun: str) -> str:
     """``1 fault``, ``1,234 faults``."""
-    return f"{number:,} {noun}{'s' * (number != 1)}"
+    suffix = "" if number == 1 else "s"
+    return f"{number:,} {noun}{suffix}"
 
 
 def printable(text: str) -> str:

@@ -87,7 +87,7 @@ class FleetPlan:
 
 @frozen
 class FleetSite:
-    """The interface that each depth provides to the workers.
+    """What the workers need from a simulation, whether it runs whole nodes or only their cores.
 
     Attributes:
         network: connects workers and nodes.
@@ -119,6 +119,8 @@ class _Machine:
     """The machine of a worker.
 
     Attributes:
+        life: its current process, or None while the worker is down.
+        lives: how many processes it has started. Each gets its own random numbers.
         held: the number of faults that keep its process from starting.
         cut: the nodes that it cannot reach, once for each partition.
     """
@@ -223,7 +225,7 @@ class Fleet:
                     self._site.network.end(Block(node, machine.number, fault.at))
 
     def disturbed(self) -> None:
-        """Some fault, also of a node, has begun or ended."""
+        """Tell the checker's records that a fault of any worker or node has begun or ended."""
         for machine in self.machines.values():
             if machine.life is not None:
                 machine.life.watched.disturbed()
@@ -234,6 +236,7 @@ class Fleet:
     # -- processes --------------------------------------------------------------------------------
 
     def _start(self, machine: _Machine) -> None:
+        """Start a process on the machine, unless it has one or must stay down."""
         if machine.life is not None or machine.held or not self._is_open:
             return
         runtime = self._runtime
@@ -273,21 +276,23 @@ class Fleet:
                 self._runtime.fail(error)
 
     def _kill(self, machine: _Machine, why: str) -> None:
+        """End the machine's process, if any, without any cleanup. ``why`` goes into the trace."""
         life = machine.life
         machine.life = None
         if life is None:
             return
         life.alive = False
         self._site.network.kill(machine.number)
-        self._checkers.marks["worker killed in a step"] += self._is_open and bool(
-            life.watched.running()
-        )
+        # Marks count the rare situations that simulations reach. The final shutdown is not one.
+        was_in_step = self._is_open and bool(life.watched.running())
+        self._checkers.marks["worker killed in a step"] += 1 if was_in_step else 0
         self._checkers.write(machine.number, Kind.STOPPED, why)
         life.scope.cancel()
         unshield(life.scope)  # a killed process cannot clean up
         self._runtime.processes.thaw(machine.number)
 
     def _exited(self, machine: _Machine, _: RunId) -> None:
+        """Kill a process whose step has called ``end_process``, and restart it after a delay."""
         time = self._runtime.time
         self._kill(machine, "a step ended it")
         time.at(time.now_ns + RESTART_NS, partial(self._start, machine))
@@ -326,6 +331,7 @@ class Fleet:
                 self._checkers.runs.books.steps.workers.look(machine.life.watched, nodes)
 
     def _check_known(self, pool: WorkerPool) -> None:
+        """Raise an error if a step is waiting for a worker, but no simulated worker can run it."""
         for label, step, *_ in waiting_in(pool):
             if step not in self._steps.get(label, ()):
                 raise ConfigurationError(

@@ -50,12 +50,12 @@ def steps_for_workers(app: App, worker_app: App | None = None) -> LabelledSteps:
             "worker_app (--worker-app) must be an App that lists steps with a label, as in"
             " fa.App([render])"
         )
-    found: dict[str, dict[str, Step[..., Any]]] = {}
+    by_label: dict[str, dict[str, Step[..., Any]]] = {}
     for each in (app,) if worker_app is None else (app, worker_app):
         for step in _labelled(each):
             if step.on is not None and step.on not in app.executors:
-                found.setdefault(step.on, {})[step.name] = step
-    return {label: dict(sorted(found[label].items())) for label in sorted(found)}
+                by_label.setdefault(step.on, {})[step.name] = step
+    return {label: dict(sorted(by_label[label].items())) for label in sorted(by_label)}
 
 
 def worker_names(app: App, worker_app: App | None = None) -> dict[str, str]:
@@ -91,6 +91,7 @@ def _reachable_steps(app: App) -> Iterator[Step[..., Any]]:
 
 
 def _referents(value: Any) -> Iterator[object]:
+    """Yield the objects through which ``value`` may lead to a step."""
     kind = type(value)
     if kind is FunctionType:
         yield from _used_by(value)
@@ -108,6 +109,8 @@ def _used_by(function: FunctionType) -> Iterator[object]:
     module = str(function.__globals__.get("__name__"))
     if _is_standard(module) or module.startswith("flowactor."):
         return
+    # For ``tasks.render``, the code only lists the names "tasks" and "render". So every name is
+    # looked up in the globals, and in each module that is found that way.
     names = dict.fromkeys(names_in(function.__code__))
     scopes = [function.__globals__]
     seen = {module}

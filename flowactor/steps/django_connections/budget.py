@@ -129,7 +129,11 @@ class _Claim:
 
     @property
     def is_cancelled(self) -> bool:
-        return self.may_cancel and ((job := self.job()) is None or job.is_given_up)
+        """True if the step should stop waiting, because its attempt has ended."""
+        if not self.may_cancel:
+            return False
+        job = self.job()
+        return job is None or job.is_given_up
 
 
 class _Budget:
@@ -137,8 +141,9 @@ class _Budget:
 
     Attributes:
         pool_size: the size of Django's pool, or 0 without one.
-        holders: by the id of Django's object for the connection.
-        waiters: by step. The steps take turns, so a fan-out does not delay the outbox.
+        holders: the admitted claims, by the id of Django's object for the connection.
+        waiters: the lines, by the name of their step or ``_FURTHER``. Empty lines are removed. The
+            lines take turns, so a thousand calls of one step do not delay the other steps.
     """
 
     def __init__(self) -> None:
@@ -146,8 +151,10 @@ class _Budget:
         self.spares: Final = Spares()
         self.holders: Final[dict[int, _Claim]] = {}
         self.waiters: Final[dict[str, deque[_Claim]]] = {}
+        # The last reading, and when the latest reading or probe began.
         self._usage = Usage(_USUAL_LIMIT, 0, 0)
         self._read_at = -math.inf
+        # Held by the one waiter that is in ``_poll``. The others wait without a timeout.
         self._polling: Final = Lock()
         self._lock: Final = Lock()
 
@@ -159,7 +166,9 @@ class _Budget:
         """
         key = id(connection)
         weak = ref(connection, lambda _: self.holders.pop(key, None))
-        claim = _Claim(weak, ref(job), job.call.name, monotonic(), not job.is_given_up)
+        claim = _Claim(
+            weak, ref(job), job.call.name, since=monotonic(), may_cancel=not job.is_given_up
+        )
         while True:
             try:
                 self._wait(claim, job)
@@ -175,15 +184,21 @@ class _Budget:
 
     def _wait(self, claim: _Claim, job: Job) -> None:
         """Queue the claim, and block until it is admitted or cancelled."""
-        line = _FURTHER if job in [each.job() for each in _all_holders()] else claim.step
+        holds_connection = job in [each.job() for each in _all_holders()]
+        line = _FURTHER if holds_connection else claim.step
         if self.waiters:
             job.set_waiting(True)
         with self._lock:
-            if not (self.holders or self.waiters) and self._reading_age() > _READING_SECONDS:
+            is_idle = not (self.holders or self.waiters)
+            if is_idle and self._reading_age() > _READING_SECONDS:
+                # The reading is stale, so start again from the smallest allowance.
                 self._usage = Usage(_USUAL_LIMIT, 0, 0)
             claim.is_admitted = False
             queue = self.waiters.setdefault(line, deque())
-            (queue.appendleft if claim.is_probe else queue.append)(claim)
+            if claim.is_probe:
+                queue.appendleft(claim)
+            else:
+                queue.append(claim)
             self._admit()
         while not (claim.is_admitted or claim.is_cancelled):
             job.set_waiting(True)
@@ -201,33 +216,45 @@ class _Budget:
             raise Cancelled("the attempt ended while it waited for a database connection")
 
     def _poll(self, claim: _Claim) -> None:
-        """One waiter looks after all others, since hundreds of timers would crowd the GIL. Attempts
-        are cancelled, connections age, and other clients disconnect.
+        """Wait for news, and if none comes in time, re-examine all waiting claims.
+
+        Nothing wakes a waiter when its attempt is cancelled, connections age, or other clients
+        disconnect. One waiter polls for all, since hundreds of timers would compete for the GIL.
+        The caller has acquired ``_polling``, and this method releases it.
         """
         try:
             with suppress(Empty):
                 claim.news.get(timeout=_POLL_SECONDS)
                 return
             with self._lock:
-                for step, queue in list(self.waiters.items()):
-                    for each in [each for each in queue if each.is_cancelled]:
-                        queue.remove(each)
-                        each.news.put(None)
-                    if not queue:
-                        del self.waiters[step]
+                self._drop_cancelled()
                 self._admit()
-                if self.waiters and not self.pool_size and self._reading_age() > _PROBE_SECONDS:
-                    self._read_at = monotonic()
-                    line = _FURTHER if _FURTHER in self.waiters else next(iter(self.waiters))
-                    self._grant(line, self.waiters[line][0], is_probe=True)
+                self._probe_if_due()
         finally:
             self._polling.release()
+
+    def _drop_cancelled(self) -> None:
+        """Remove the cancelled claims from their lines, and wake their threads. Needs the lock."""
+        for line, queue in list(self.waiters.items()):
+            cancelled = [claim for claim in queue if claim.is_cancelled]
+            for claim in cancelled:
+                queue.remove(claim)
+                claim.news.put(None)
+            if not queue:
+                del self.waiters[line]
+
+    def _probe_if_due(self) -> None:
+        """Admit one claim without room, since a new reading needs a connection. Needs the lock."""
+        if self.waiters and not self.pool_size and self._reading_age() > _PROBE_SECONDS:
+            self._read_at = monotonic()
+            line = _FURTHER if _FURTHER in self.waiters else next(iter(self.waiters))
+            self._grant(line, self.waiters[line][0], is_probe=True)
 
     def _reading_age(self) -> float:
         return monotonic() - self._read_at
 
     def release(self, connection: Any) -> None:
-        """The connection is closed, or could not be opened."""
+        """Free the room of a connection that was closed, or could not be opened."""
         with self._lock:
             self.holders.pop(id(connection), None)
             self._admit()
@@ -244,15 +271,20 @@ class _Budget:
                 self.spares.close()
 
     def _count_open(self) -> int:
-        used = [getattr(x.connection(), "connection", None) for x in list(self.holders.values())]
-        return len(used) - used.count(None) + len(self.spares.idle)
+        """Count the open connections, including spares. A holder may not have connected yet."""
+        # Django's object has the driver's connection in its attribute ``connection``.
+        drivers = [
+            getattr(claim.connection(), "connection", None) for claim in list(self.holders.values())
+        ]
+        return len(drivers) - drivers.count(None) + len(self.spares.idle)
 
     def _read_if_due(self, connection: Any, claim: _Claim) -> None:
         """Ask the server for its usage over the connection that a step has just got."""
-        is_new = claim.session is None or claim.session.idle_since is None
+        is_new = claim.session is None or claim.session.idle_since is None  # not a reused spare
         with self._lock:
             count = len(self.holders)
             now = monotonic()
+            # The last reading allowed more connections, and the steps have now taken them all.
             may_rise = is_new and count >= self._allowed() > self._usage.own
             is_due = claim.is_probe or may_rise or now - self._read_at > _READING_SECONDS
             if self.pool_size or count < CONNECTIONS_MIN or not is_due:
@@ -266,10 +298,13 @@ class _Budget:
             self._admit()
 
     def _allowed(self) -> int:
+        """Return how many connections the steps may hold right now."""
         holders = list(self.holders.values())
         long_ago = monotonic() - CONNECTIONS_LONG_SECONDS
         long_held = sum([each.since < long_ago for each in holders])
         if self.pool_size:
+            # Leave one connection to the rest of the program, unless all holders have had theirs
+            # for long. They may be waiting for a step that needs the last one.
             return self.pool_size if long_held == len(holders) else max(1, self.pool_size - 1)
         return allowed_connections(self._usage, long_held)
 
@@ -277,20 +312,24 @@ class _Budget:
         """Admit waiting claims, beginning with steps that already hold a connection."""
         for claim in list(self.waiters.get(_FURTHER, ())):
             has_room = len(self.holders) < self._allowed()
-            extras = [each.job() for each in _all_holders() if each.is_extra]
-            if has_room or not extras or claim.job() in extras:
+            # To prevent a deadlock, one job at a time may exceed the limit, across all databases.
+            jobs_over_limit = [each.job() for each in _all_holders() if each.is_extra]
+            if has_room or not jobs_over_limit or claim.job() in jobs_over_limit:
                 self._grant(_FURTHER, claim, is_extra=not has_room)
         while self.waiters and len(self.holders) < self._allowed():
-            # The databases may share a server, so a step's new attempts wait for its earlier ones.
+            # Skip a step while an earlier attempt of it waits for a second connection, to any
+            # database. The databases may share a server, where a new attempt would take its room.
             lines = [list(each.waiters.get(_FURTHER, ())) for each in list(_BUDGETS.values())]
             stuck = {claim.step for line in lines for claim in line}
-            if (step := next((x for x in self.waiters if x not in stuck), None)) is None:
+            step = next((name for name in self.waiters if name not in stuck), None)
+            if step is None:
                 return
             self._grant(step, self.waiters[step][0])
 
     def _grant(
         self, line: str, claim: _Claim, *, is_probe: bool = False, is_extra: bool = False
     ) -> None:
+        """Take a claim out of its line, admit it unless it is cancelled, and wake its thread."""
         # Reinserting the line moves it to the end, so that the lines take turns.
         queue = self.waiters.pop(line)
         queue.remove(claim)
@@ -319,11 +358,15 @@ def _read_usage(connection: Any) -> tuple[int, int]:
             cursor.execute(query)
             limit, used = cursor.fetchone()
             if connection.vendor == "mysql":
+                # The first column was only the name of the status variable. A user's limit of 0
+                # means that there is none.
                 cursor.execute("SELECT @@max_connections, @@max_user_connections")
-                limit, of_user = cursor.fetchone()
-                if 0 < of_user < limit - int(used):
-                    return of_user, 0
+                limit, user_limit = cursor.fetchone()
+                if 0 < user_limit < limit - int(used):
+                    return user_limit, 0
             elif limit - used > _USUAL_LIMIT:
+                # A pooler such as PgBouncer gives its clients a process id that is not the
+                # server's.
                 cursor.execute("SELECT pg_backend_pid()")
                 if cursor.fetchone()[0] != connection.connection.info.backend_pid:
                     return _USUAL_LIMIT, 0  # a pooler has a limit of its own
@@ -356,7 +399,7 @@ def pass_on(connection: Any) -> None:
 
 
 def close_spare_connections() -> None:
-    """A node or a worker ends."""
+    """Close the idle connections of all databases, when a node or a worker ends."""
     for budget in list(_BUDGETS.values()):
         budget.spares.close()
     forget_spare_caches()
@@ -370,6 +413,8 @@ def connection_waits() -> list[float]:
 
 
 def _waiting(connect: Callable[[Any], None]) -> Callable[[Any], None]:
+    """Wrap Django's ``connect``, so that a step first waits for room in the database's budget."""
+
     @wraps(connect)
     def connect_in_turn(connection: Any) -> None:
         info = current_step()

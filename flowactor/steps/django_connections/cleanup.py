@@ -22,6 +22,7 @@ def invoke_like_a_request(call: StepCall) -> bytes:
             return call.invoke_plainly()
         finally:
             leave_django_connections()  # the step itself may have set up Django
+    # A transaction that is already open belongs to the caller, such as a test, and must survive.
     foreign = [each for each in _used_connections() if each.in_atomic_block]
     try:
         with django_surroundings():
@@ -43,7 +44,9 @@ def leave_django_connections(foreign: Collection[object] = (), *, may_reuse: boo
 
 
 def _give_up(connection: Any, *, may_reuse: bool) -> None:
-    """Also forget Django's object, which may hold the step's tenant or its ``atomic`` block."""
+    """Close a connection or pass it on. Also forget Django's object for it, which may hold the
+    step's tenant or its ``atomic`` block.
+    """
     db = sys.modules["django.db"]
     connection.queries_log.clear()
     with suppress(db.Error):  # the connection is gone either way, and the step has ended
@@ -65,6 +68,7 @@ def _give_up(connection: Any, *, may_reuse: bool) -> None:
 
 
 def _used_connections() -> list[Any]:
+    """Return this thread's connection objects, without importing or configuring Django."""
     db = sys.modules.get("django.db")
     if db is None or not hasattr(db, "close_old_connections"):  # it may be importing right now
         return []

@@ -47,7 +47,13 @@ _SUCCEEDED: Final = (1, 2)
 
 
 class Session:
-    """A driver's connection, and the state in which Django's backend has created it."""
+    """A driver's connection, and the state in which Django's backend has created it.
+
+    Attributes:
+        settings: the parameters that it was opened with. It is reused only for equal ones.
+        expires: the monotonic time at which it reaches ``CONN_MAX_AGE``.
+        idle_since: when it was last reset. None while its first step is using it.
+    """
 
     def __init__(self, connection: Any, driver: Any, settings: object) -> None:
         age = connection.settings_dict["CONN_MAX_AGE"]
@@ -68,7 +74,8 @@ class Session:
     def reset(self, connection: Any) -> bool:
         """Undo all that a step has done with the connection. False if that is impossible."""
         driver = self.driver
-        # The garbage collector could close an unfinished iterator's cursor during another step.
+        # ``_named_cursor_idx`` counts the server-side cursors of ``QuerySet.iterator``. The garbage
+        # collector could close an unfinished iterator's cursor during another step.
         is_in_use = connection.in_atomic_block or getattr(connection, "_named_cursor_idx", True)
         if is_in_use or driver is not connection.connection or monotonic() >= self.expires:
             return False
@@ -83,6 +90,7 @@ class Session:
         return False
 
     def _restore(self) -> None:
+        """Restore the driver's Python attributes. Containers are refilled in place."""
         for name, value in self._state.items():
             if (current := getattr(self.driver, name)) == value:
                 continue
@@ -95,7 +103,11 @@ class Session:
             self.driver._adapters = type(self._adapters)(self._adapters)  # noqa: SLF001
 
     def is_usable(self) -> bool:
-        """A task is not retried, so it must not get a session that the server has ended."""
+        """Return False if the session has expired or the server has ended it.
+
+        This is checked in advance, because a step that fails on a dead connection may have no
+        retries.
+        """
         now = monotonic()
         with suppress(self.driver.Error):
             if now > (self.idle_since or 0) + CONNECTIONS_IDLE_SECONDS:
@@ -114,7 +126,7 @@ class Spares:
     def __init__(self) -> None:
         self.idle: Final[list[Session]] = []
         self._lock: Final = Lock()
-        self._is_watched = False
+        self._is_watched = False  # a thread is running ``_watch``
 
     def connect(self, connection: Any, connect: Callable[[Any], None]) -> Session | None:
         """Let Django connect, with a spare session if there is one. Returns the session if it may
@@ -133,6 +145,7 @@ class Spares:
         if connection.vendor != "postgresql" or connection.settings_dict["CONN_MAX_AGE"] == 0:
             connect(connection)
             return None
+        # Override the method on this object only, for the duration of ``connect``.
         connection.get_new_connection = take_or_open
         try:
             connect(connection)
@@ -141,6 +154,9 @@ class Spares:
         return sessions[0]
 
     def _take(self, settings: object) -> Session | None:
+        """Return a usable spare with these settings, if any. Unsuitable spares on the way are
+        closed.
+        """
         while True:
             with self._lock:
                 if not self.idle:
@@ -207,6 +223,7 @@ def _end_transaction(driver: Any) -> bool:
     """Roll back, and turn on autocommit. Returns False if a statement is still running."""
     if (status := driver.info.transaction_status) == _RUNNING:
         return False
+    # The status is 0 outside a transaction.
     if status or not driver.autocommit:
         driver.rollback()
         driver.autocommit = True
@@ -214,6 +231,9 @@ def _end_transaction(driver: Any) -> bool:
 
 
 def _reset(driver: Any, statements: str, **settings: str | None) -> bool:
+    """Execute ``statements`` and apply the non-empty ``settings``, in one round trip. Return True
+    on success.
+    """
     if statements is _RESET_SESSION and hasattr(driver, "_prepared"):
         driver._prepared.clear()  # noqa: SLF001  # psycopg 3 lists what it has prepared
     for name, value in settings.items():

@@ -23,6 +23,7 @@ LockKind = Literal["", "expiring", "permanent"]
 _STEP_KEY: Final = "fa.step_info().idempotency_key"
 
 
+# Matches the description of an email, or of a mocked call such as ``send_mail()``.
 _MAIL: Final = re.compile(
     rf"(?i){EMAIL}|.*(mail(er|_admins|_managers)?|emailmessage\S*)(\.send\w*)?\(\)"
 )
@@ -105,8 +106,11 @@ class Advice:
     def for_repetition(self, effect: Effect) -> tuple[str, ...]:
         """For a message that is sent too often."""
         what = effect.what
-        lose = [f"if losing it is better than repeating it, {self.at_most_once}"]
-        lose *= bool(self.at_most_once)
+        # ``for_loss`` recognizes this fix by its first two words.
+        accept_loss = f"if losing it is better than repeating it, {self.at_most_once}"
+        lose = [accept_loss] if self.at_most_once else []
+        # A message that was repeated despite a key must have had different keys. A tuple is the
+        # path of a PUT or DELETE request, or of an object in S3.
         if isinstance(effect.key, tuple):
             return f"its path differs in each attempt. Derive it from {self.key}", may_repeat(what)
         if effect.key is not None:
@@ -115,8 +119,12 @@ class Advice:
             return *lose, may_repeat(what)
         if what.endswith((".delay()", ".apply_async()", ".enqueue()", "send_task()")):
             return f"make the task that it enqueues idempotent. Then, {may_repeat(what)}", *lose
-        where = "as idempotency_key=" if what.endswith("()") else "as its id"
-        where = "in the header Idempotency-Key" if what.startswith(("POST", "PATCH")) else where
+        if what.startswith(("POST", "PATCH")):
+            where = "in the header Idempotency-Key"
+        elif what.endswith("()"):  # the call of a mock or a fake
+            where = "as idempotency_key="
+        else:
+            where = "as its id"
         return f"if the receiver supports it, send {self.key} {where}", *lose, may_repeat(what)
 
     def for_half_file(self) -> tuple[str, ...]:
@@ -145,7 +153,9 @@ class Advice:
                 f"{self.once}do all writes in one transaction that stores {self.key} in a unique"
                 " column"
             )
-        return fix, ignore([f"{name}.{x}" for x in columns]) if columns else may_repeat(name)
+        if columns:
+            return fix, ignore([f"{name}.{column}" for column in columns])
+        return fix, may_repeat(name)
 
 
 STEP: Final = Advice(

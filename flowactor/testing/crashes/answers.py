@@ -57,6 +57,7 @@ def duplicate(value: Any) -> Any:
         return {key: duplicate(item) for key, item in value.items()}
     if kind in (list, tuple):
         return kind(map(duplicate, value))
+    # These attributes identify the models of Django and of Pydantic.
     is_model = hasattr(kind, "_meta") or hasattr(kind, "model_fields")
     is_stream = kind in (io.BytesIO, io.StringIO) and not value.closed
     return copy.copy(value) if is_model or is_stream or kind is set else value
@@ -89,6 +90,7 @@ class StandInCall:
     has_effects: bool = field(default=False, init=False)
     is_open: bool = field(default=False, init=False)
     earlier: "StandInCall | None" = field(default=None, init=False)
+    # True once a call of a later attempt has this call as its ``earlier``.
     _was_repeated: bool = field(default=False, init=False)
     values: list[Any] = field(factory=list, init=False)
     _error: Exception | None = field(default=None, init=False)
@@ -135,9 +137,11 @@ class StandInCall:
         finally:
             deadline = monotonic() + IN_FLIGHT_SECONDS
             while self.attempt.is_dead and self._has_open_siblings() and monotonic() < deadline:
-                await (trio if sniffio.current_async_library() == "trio" else asyncio).sleep(0)
+                library = trio if sniffio.current_async_library() == "trio" else asyncio
+                await library.sleep(0)
 
     def _has_open_siblings(self) -> bool:
+        """Return True if the attempt has calls in progress besides those that enclose this code."""
         return any(each.is_open and each not in ENCLOSING.get() for each in self.attempt.calls)
 
     @contextmanager
@@ -157,6 +161,9 @@ class StandInCall:
             ENCLOSING.reset(token)
 
     def _save_answer(self, value: Any) -> Any:
+        """Return ``value``, and save a copy if a retry may need it. A coroutine is not saved,
+        because it can be awaited only once.
+        """
         may_repeat = (self.attempt.keeps_answers or self.earlier) and self.source != "service"
         if may_repeat and not inspect.iscoroutine(value):
             with covered():
@@ -174,6 +181,11 @@ def answered_by(*, is_fixed: bool) -> None:
     """Note that the innermost open call has reached a stand-in, and not a real service. This
     happens if an HTTP client is observed, and the test has mocked the transport below it.
     """
-    for call in ENCLOSING.get()[-1:]:
-        if call.source == "service" or not is_fixed:
-            call.source = "fixed" if is_fixed else "live"
+    open_calls = ENCLOSING.get()
+    if not open_calls:
+        return
+    call = open_calls[-1]
+    if not is_fixed:
+        call.source = "live"
+    elif call.source == "service":  # a call that has reached live code stays live
+        call.source = "fixed"

@@ -54,6 +54,7 @@ from flowactor.workflow.engine.signatures import looks_async
 from flowactor.workflow.steps.calls import current_step
 from flowactor.workflow.steps.definition import Step
 
+# The attempt that is enqueuing a task right now. None again inside the body of that task.
 _ENQUEUED_BY: Final[ContextVar[ObservedAttempt | None]] = ContextVar(
     "enqueuing attempt", default=None
 )
@@ -64,15 +65,27 @@ def _trial() -> Trial | None:
     because it is part of a step, a workflow or a simulation.
     """
     trial = PROBES.active
+    # A wide fixture has a wider scope than the test, and so is not repeated with it.
     if not isinstance(trial, Trial) or trial.is_in_wide_fixture or current_attempt() is not None:
         return None
-    is_in_step = current_step() is not None and not is_in_step_attempt()
-    is_part = ACTIVE.scheduler is not None or is_in_step or IS_COVERED.get()
-    return trial if _ENQUEUED_BY.get() or not is_part else None
+    if _ENQUEUED_BY.get():
+        return trial  # an eager task has its own attempts
+    is_in_step_of_node = current_step() is not None and not is_in_step_attempt()
+    is_in_workflow = ACTIVE.scheduler is not None
+    is_inside_observer = IS_COVERED.get()
+    return None if is_in_step_of_node or is_in_workflow or is_inside_observer else trial
 
 
 class _DirectCall:
-    """The attempts of one call."""
+    """The attempts of one call. The caller enters ``attempt`` in a loop until ``has_ended``.
+
+    ``effects.begins_step`` recognizes the frames of the wrappers below by this class's name.
+
+    Attributes:
+        current: the attempt that was entered last.
+        has_ended: an attempt has returned or raised without a simulated crash.
+        result: the function's return value, which the caller stores here inside the block.
+    """
 
     current: ObservedAttempt
 
@@ -83,16 +96,23 @@ class _DirectCall:
         self._function: Final = function
         self._attempts: Final = trial.direct_attempts(name, function, advice)
         self._has_step_info: Final = advice in (STEP, AT_MOST_ONCE, DJANGO_TASK)
+        # The contexts that provide ``fa.step_info()``. They stay open until the call has ended.
         self._contexts: Final = ExitStack()
 
     @contextmanager
     def attempt(self, args: Any, kwargs: Any) -> Iterator[tuple[Any, Any]]:
-        """Surround the next attempt. A retry gets its arguments as they were at the start."""
+        """Surround the next attempt, and yield the ``(args, kwargs)`` to call the function with.
+
+        An attempt that may crash gets copies, so that its retry sees the arguments as they were at
+        the start. The error of a crashed (*dead*) attempt is swallowed, and the caller's loop
+        continues with the retry.
+        """
         __tracebackhide__ = True
         attempt = next(self._attempts)
         error = None
         self.current = attempt
         attempt.parent = _ENQUEUED_BY.get()
+        # ``as_argument`` wraps any fakes among the arguments, so that their calls are observed.
         args = map(as_argument, args)
         kwargs = {x: as_argument(kwargs[x]) for x in kwargs}
         token = _ENQUEUED_BY.set(None)
@@ -110,6 +130,7 @@ class _DirectCall:
         finally:
             _ENQUEUED_BY.reset(token)
         if error is None:
+            # An attempt without any effect has its crash point here, so this may kill it.
             self._trial.reach_end(attempt, self._function)
         if not attempt.is_dead:
             self._end(attempt, f"returns {mock_effects.plain(self.result)!r:.200}")
@@ -124,42 +145,49 @@ class _DirectCall:
             if not is_in_step_attempt():
                 key = f"{Random().getrandbits(128):032x}"
                 self._contexts.enter_context(step_attempt(idempotency_key=key))
+            # ``attempt`` enters this context after the crash, if there is one.
             self._retry = next_attempt()
 
     def _end(self, attempt: ObservedAttempt, outcome: str) -> None:
+        """End the call, and store its outcome for comparison with other executions of the test."""
         self.has_ended = True
         self._contexts.close()
         self._trial.outcomes[attempt.place._replace(attempt=0)] = steady(outcome)
 
 
 def _is_repeatable(function: Any) -> bool:
+    """Return True if the function's calls are already crash-tested.
+
+    The mark refers to the function itself, because ``functools.wraps`` would copy a plain flag to
+    other wrappers.
+    """
     return getattr(function, "flowactor_repeatable", None) is function
 
 
 def repeatable(function: Any, name: str, advice: Advice | Callable[[], Advice]) -> Any:
     """Wrap a function, so that the calls of a test are crash-tested."""
-    advised = advice if callable(advice) else lambda: advice
+    get_advice = advice if callable(advice) else lambda: advice
 
     def plain(*args: Any, **kwargs: Any) -> Any:
         __tracebackhide__ = True
         if (trial := _trial()) is None:
             return function(*args, **kwargs)
-        call = _DirectCall(trial, name, function, advised())
+        call = _DirectCall(trial, name, function, get_advice())
         while not call.has_ended:
-            with call.attempt(args, kwargs) as (given, named):
-                call.result = function(*given, **named)
+            with call.attempt(args, kwargs) as (attempt_args, attempt_kwargs):
+                call.result = function(*attempt_args, **attempt_kwargs)
         return call.result
 
     async def awaited(*args: Any, **kwargs: Any) -> Any:
         __tracebackhide__ = True
         if (trial := _trial()) is None:
             return await function(*args, **kwargs)
-        call = _DirectCall(trial, name, function, advised())
+        call = _DirectCall(trial, name, function, get_advice())
         while not call.has_ended:
-            with call.attempt(args, kwargs) as (given, named):
+            with call.attempt(args, kwargs) as (attempt_args, attempt_kwargs):
                 call.current.is_awaited = True
                 await await_all(call.current.before_body)
-                call.result = await function(*given, **named)
+                call.result = await function(*attempt_args, **attempt_kwargs)
             if call.current.is_dead:
                 await await_all(call.current.before_retry)
         return call.result
@@ -179,13 +207,14 @@ def _observe_steps() -> None:
     """Patch ``Step.function`` so that a test's direct calls get a crash-tested wrapper. The engine
     still gets the plain function, because ``Trial.wrap`` observes its attempts.
     """
-    usual: Any = vars(Step)["function"]
+    original_property: Any = vars(Step)["function"]
     wrap = functools.cache(repeatable)
 
     def get(step: Any) -> Any:
-        function, plan = usual.fget(step), step._plan  # noqa: SLF001
+        function, plan = original_property.fget(step), step._plan  # noqa: SLF001
         caller = str(sys._getframe(1).f_globals.get("__name__"))  # noqa: SLF001
         is_internal = caller.startswith("flowactor.") and caller != Step.__module__
+        # False for a step of a library, and for a function that the test has patched in.
         is_users = function is step._declared[0] and not _is_built_in(function)  # noqa: SLF001
         if is_internal or not is_users:
             return function
@@ -194,9 +223,9 @@ def _observe_steps() -> None:
         return wrap(function, step.name, AT_MOST_ONCE if plan.retry.at_most_once else STEP)
 
     def put(step: Any, function: Any) -> None:
-        usual.fset(step, function.__wrapped__ if _is_repeatable(function) else function)
+        original_property.fset(step, function.__wrapped__ if _is_repeatable(function) else function)
 
-    Step.function = property(get, put, doc=usual.__doc__)  # type: ignore[method-assign, assignment]
+    Step.function = property(get, put, doc=original_property.__doc__)  # type: ignore[method-assign, assignment]
 
 
 def _is_built_in(function: Any) -> bool:
@@ -208,14 +237,15 @@ def _is_built_in(function: Any) -> bool:
 
 def _make_repeatable(function: Any, name: str, advice: Advice | Callable[[], Advice]) -> None:
     """Crash-test the calls of a function through any reference. It keeps its identity."""
-    is_lazy = inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
-    is_other = is_lazy or _is_built_in(function) or _is_repeatable(function)
-    if type(function) is FunctionType and not is_other:
+    is_generator = inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+    is_excluded = is_generator or _is_built_in(function) or _is_repeatable(function)
+    if type(function) is FunctionType and not is_excluded:
         redirect(function, repeatable(copy_of(function), name, advice))
         vars(function)["flowactor_repeatable"] = function
 
 
 def _celery_advice(app: Any, full_name: str, acks_late: object) -> Advice:
+    """Choose the fixes that reports suggest for a Celery task, according to its settings."""
     if not acks_late:
         return EARLY_CELERY_TASK
     scheduled = (entry.get("task") for entry in (app.conf.beat_schedule or {}).values())
@@ -266,6 +296,8 @@ def _declaring_celery_task(declare: Callable[..., Any]) -> Callable[..., Any]:
             _make_repeatable(function, name.rpartition(".")[2], lambda: advice(function))
             return function
 
+        # A bare ``@app.task`` gets the function at once, whereas ``@app.task(...)`` returns a
+        # decorator.
         if args and args[-1] is not app:
             return declare(*args[:-1], noted(args[-1]), **options)
         decorate = declare(*args, **options)
@@ -275,6 +307,8 @@ def _declaring_celery_task(declare: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _creating_django_task(check: Callable[[Any], None]) -> Callable[[Any], None]:
+    """Wrap Django's ``Task.__post_init__``, so that each new task's function is crash-tested."""
+
     def created(task: Any) -> None:
         check(task)
         _make_repeatable(task.func, task.func.__name__, DJANGO_TASK)
@@ -284,6 +318,7 @@ def _creating_django_task(check: Callable[[Any], None]) -> Callable[[Any], None]
 
 @contextmanager
 def _enqueuing(attempt: ObservedAttempt, name: str) -> Iterator[None]:
+    """Surround the eager execution of a task, which is one effect of the enqueuing attempt."""
     token = _ENQUEUED_BY.set(attempt)
     try:
         with attempt.happening(Effect(f"enqueuing {name.rpartition('.')[2]}")):
@@ -303,9 +338,12 @@ def _of_django(attempt: ObservedAttempt, _: Any, result: Any) -> AbstractContext
 
 
 def _observe_function(target: str, module: Any) -> None:
+    """Crash-test the function that ``--crash-function MODULE:PATH`` names."""
     path = target.partition(":")[2]
-    found = functools.reduce(lambda x, name: getattr(x, name, None), path.split("."), module)
-    function = found.__func__ if inspect.ismethod(found) else found
+    value = module
+    for name in path.split("."):
+        value = getattr(value, name, None)
+    function = value.__func__ if inspect.ismethod(value) else value
     _make_repeatable(function, path, FUNCTION)
     if type(function) is not FunctionType:
         raise InvalidInput(

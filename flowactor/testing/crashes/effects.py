@@ -89,7 +89,9 @@ class Patch(Effect):
 
 
 class Recorder(Protocol):
-    """The trial that an attempt belongs to.
+    """The *trial* that an attempt belongs to: one execution of the test, with or without a crash.
+
+    A *stand-in* is a mock or a fake that replaces a service. It is *live* if it runs code.
 
     Attributes:
         real_code: the names of supposed stand-ins that have turned out to have effects inside.
@@ -155,6 +157,7 @@ class ObservedAttempt:
         self.locks: Final[list[Callable[[bool], bool]]] = []
         self.before_body: Final[list[Callable[[], Awaitable[object]]]] = []
         self.before_retry: Final[list[Callable[[], Awaitable[object]]]] = []
+        # The effect of ``lasts_until_next`` and its source line, until the effect is recorded.
         self._unfinished: tuple[Effect, str] | None = None
         self._kept: Final[dict[Hashable, Any]] = {}
 
@@ -173,9 +176,14 @@ class ObservedAttempt:
         return found
 
     def here(self) -> str:
-        """Note a write. Returns the user's line that is executing, or the latest write's line."""
+        """Return the user's line that is executing, or else the line of the latest write.
+
+        Call this only for a write. It also marks the enclosing calls of mocks and fakes as having
+        real effects, so that a retry executes them again.
+        """
         for call in ENCLOSING.get():
-            call.has_effects |= call.attempt is self
+            if call.attempt is self:
+                call.has_effects = True
         self.line = user_line() or LINE.get() or self.line
         return self.line or f"in step {self.step}"
 
@@ -234,6 +242,7 @@ class ObservedAttempt:
 
 
 def _call_all(functions: list[Callable[[], object]]) -> None:
+    """Remove and call the functions, last one first, without observing what they do."""
     with covered():
         while functions:
             with suppress(Exception):  # the step may have closed the resource itself
@@ -265,6 +274,8 @@ def current_attempt() -> ObservedAttempt | None:
     attempt = ATTEMPT.get()
     if attempt is None or not attempt.has_ended:
         return attempt
+    # This code has outlived the body. Only the user's tasks of a dead attempt are still observed,
+    # so that they crash at their next effect.
     try:
         return attempt if attempt.is_dead and is_users_task(asyncio.current_task()) else None
     except RuntimeError:  # there is no event loop
@@ -316,6 +327,7 @@ def callers() -> Iterator[FrameType]:
 def begins_step(frame: FrameType) -> bool:
     """True for a frame of flowactor that calls the body of a step."""
     module = frame.f_globals.get("__name__")
+    # The wrappers in ``direct.repeatable`` are the functions that use the name ``_DirectCall``.
     return module == "flowactor.workflow.steps.calls" or "_DirectCall" in frame.f_code.co_names
 
 

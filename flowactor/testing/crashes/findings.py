@@ -25,6 +25,8 @@ NOTE: Final = "note"
 """A finding that cannot happen with the project's settings, and so does not fail a test."""
 KINDS: Final = (LOST, REPEATED, UNTESTED, NOTE)
 _HEADER: Final = "# Known findings of flowactor's crash test. Update them with --crash-record.\n"
+# The parts of a key: the kind and place of the crash, the tables of the commit that it follows (if
+# any), and the subject that was damaged, such as a table.
 _KEY: Final = re.compile(
     r"(?P<crash>\w+: .*?)(?: after the commit to (?P<tables>[^:]*))?: (?P<subject>.*)"
 )
@@ -47,10 +49,16 @@ class Finding:
         now, then = _KEY.fullmatch(key), _KEY.fullmatch(recorded)
         if not (now and then) or now["crash"] != then["crash"]:
             return key == recorded
-        tables_now, tables_then = (set((x["tables"] or "").split(", ")) for x in (now, then))
+        tables_now = set((now["tables"] or "").split(", "))
+        tables_then = set((then["tables"] or "").split(", "))
+        if not tables_then <= tables_now:
+            return False
+        if now["subject"] == then["subject"]:
+            return True
+        # Damage to another table is the same finding if that table is only ever committed together
+        # with the recorded one.
         commits = [tables for tables in self.transactions if now["subject"] in tables]
-        is_same_write = bool(commits) and all(then["subject"] in tables for tables in commits)
-        return tables_then <= tables_now and (now["subject"] == then["subject"] or is_same_write)
+        return bool(commits) and all(then["subject"] in tables for tables in commits)
 
 
 def key_of(kind: str, what: str) -> str:
@@ -97,6 +105,7 @@ class KnownFindings:
         """Replace the file, but keep the entries of other tests. Returns the number of entries."""
         for key in gone:
             del self._tests[key]
+        # If several tests show a key, the alphabetically first is stored last, and so is kept.
         for each in sorted(found, key=lambda x: x.test, reverse=True):
             self._tests.update(dict.fromkeys(each.keys, each.test))
         lines = (f"{key}\t{test}\n" for key, test in sorted(self._tests.items()))
@@ -110,6 +119,8 @@ def ranked(found: Iterable[Finding]) -> Iterator[Finding]:
     """
     seen: set[str] = set()
     for each in sorted(found, key=lambda x: (KINDS.index(x.kind), x.test)):
-        if not seen.issuperset(keys := each.keys or [each.title.partition(". ")[0]]):
+        # A finding without keys is identified by the first sentence of its title.
+        keys = each.keys or [each.title.partition(". ")[0]]
+        if not seen.issuperset(keys):
             seen.update(keys)
             yield each

@@ -40,7 +40,8 @@ class _Hosts:
         names = [name] if name else sorted(self.names.get(host, ()))
         if any(each in self.allowed for each in (host, *names)):
             return
-        self.remote.add(name := next(iter(names), host))
+        name = names[0] if names else host
+        self.remote.add(name)
         if self.is_repetition:
             raise ConnectionRefusedError(f"the crash test does not repeat effects on {name}")
 
@@ -65,7 +66,7 @@ def is_local(host: str) -> bool:
 
 def _audit(event: str, args: tuple[Any, ...]) -> None:
     if event in ("socket.connect", "socket.sendto", "socket.sendmsg"):
-        HOSTS.contact_address(args[1])
+        HOSTS.contact_address(args[1])  # the arguments are the socket and the address
 
 
 def _remembering(resolve: Callable[..., Any]) -> Callable[..., Any]:
@@ -74,12 +75,12 @@ def _remembering(resolve: Callable[..., Any]) -> Callable[..., Any]:
     """
 
     def getaddrinfo(host: Any, *args: Any, **kwargs: Any) -> Any:
-        found = resolve(host, *args, **kwargs)
+        results = resolve(host, *args, **kwargs)
         name = host.decode() if isinstance(host, bytes) else host
-        for *_, address in found:
+        for *_, address in results:
             if name and name != address[0]:
                 HOSTS.names.setdefault(address[0], set()).add(name)
-        return found
+        return results
 
     return getaddrinfo
 

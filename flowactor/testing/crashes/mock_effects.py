@@ -49,10 +49,13 @@ from flowactor.testing.crashes.sources import called_name, is_users_file
 
 Kind = Literal["reads", "adds", "overwrites", "changes", "unknown"]
 
+# Verbs whose repetition does the work twice.
 _ADDS: Final = (
     "(re)?send|sendmail|publish|create|insert|append|increment|incr|decrement|decr|enqueue|notify|submit"
     "|pay|deliver|dispatch|emit|produce|withdraw|deposit|push|post"
 )
+# More such verbs, unless one of ``_PROPERTIES`` follows: ``charge_card`` adds something, but
+# ``charge_status`` probably does not.
 _ALSO_NOUNS: Final = (
     "charge|refund|capture|transfer|payout|debit|credit|bill|email|mail|sms|book|reserve|ship"
 )
@@ -60,6 +63,7 @@ _PROPERTIES: Final = (
     "status|state|url|id|key|name|amount|total|count|rate|cost|price|fee|limit|date|address|body"
     "|subject|template|exists|enabled|allowed|info|details|data|payload|for|of|service|provider"
 )
+# Things that are often harmless to create twice, as in ``create_client``.
 _RESOURCES: Final = (
     "client|connection|engine|session|context|pool|task|bucket|table|queue|topic|index|directory"
     "|token|signature|url|path|hash|(multipart_)?upload"
@@ -88,7 +92,9 @@ _KINDS: Final[dict[Kind, str]] = {
 """Patterns for the last part of a name, in snake case. The first one that matches decides."""
 _CONSOLE: Final = re.compile(r"(?i)((.*console(\(\))?|rich|builtins)\.)?_?(fake_|mock_)?print")
 _METRICS: Final = re.compile(r"(?i)statsd|metric")
+# The names of arguments that certainly hold an idempotency key.
 _KEY: Final = re.compile(r"(?i)idempoten|dedup|^client_?(request_?)?token$|^request_?id$")
+# These arguments are assumed to hold one, and the user gets a note about the assumption.
 _POSSIBLE_KEYS: Final = ("key", "reference")
 _DEPTH_MAX: Final = 6
 
@@ -102,6 +108,7 @@ def kind_of(name: str) -> Kind:
     is_rpc = owner.lower().removesuffix("()").endswith("stub")
     if (last[:1].isupper() and not is_rpc) or _CONSOLE.fullmatch(name):
         return "reads"
+    # Convert to snake case and drop meaningless prefixes: ``fakeSendMail`` becomes ``send_mail``.
     words = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", last).lower()
     words = re.sub(r"^((fake|mock|mocked|stub|async|bulk|batch(?!_get)|do)_)+", "", words)
     for kind, pattern in _KINDS.items():
@@ -131,7 +138,7 @@ def plain(value: Any, depth: int = 0) -> Any:
     fields = getattr(value, "__dict__", {})
     if dataclasses.is_dataclass(kind):
         fields = {each.name: getattr(value, each.name, None) for each in dataclasses.fields(kind)}
-    elif not hasattr(kind, "model_fields"):
+    elif not hasattr(kind, "model_fields"):  # a Pydantic model keeps all its fields
         fields = {"class": kind.__name__, "id": fields.get("id")}
     return plain(dict(fields), depth)
 
@@ -150,11 +157,11 @@ def arguments_of(
     """The arguments of a call by their names, or else by their positions."""
     names: list[str] = []
     with suppress(TypeError, ValueError):
-        given = signature().parameters.values()
-        names = [each.name for each in given if each.kind <= each.POSITIONAL_OR_KEYWORD]
-    by_place = {names[n] if n < len(names) else str(n): each for n, each in enumerate(args)}
-    found = {**by_place, **kwargs}.items()
-    return {name: plain(value) for name, value in found if name not in ("self", "cls")}
+        parameters = signature().parameters.values()
+        names = [each.name for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD]
+    positional = {names[n] if n < len(names) else str(n): each for n, each in enumerate(args)}
+    arguments = {**positional, **kwargs}.items()
+    return {name: plain(value) for name, value in arguments if name not in ("self", "cls")}
 
 
 def _request_in(name: str, arguments: dict[str, Any]) -> tuple[str, str] | None:
@@ -169,6 +176,7 @@ def _request_in(name: str, arguments: dict[str, Any]) -> tuple[str, str] | None:
 
 
 def _effect_of(what: str, kind: Kind, arguments: dict[str, Any]) -> Effect | None:
+    """Describe a call according to the table at the top of this file. Return None for a read."""
     if kind == "reads":
         return None
     text = repr(arguments)
@@ -178,13 +186,18 @@ def _effect_of(what: str, kind: Kind, arguments: dict[str, Any]) -> Effect | Non
         return Effect(what, is_message=True, key=key, content=arguments)
     if kind == "overwrites" and {"Bucket", "Key"} <= arguments.keys():  # S3
         return Effect(what, is_message=True, key=(arguments["Bucket"], arguments["Key"]))
+    # Overwriting twice with the same arguments is harmless, so the arguments serve as the key.
     key = key or (text if kind == "overwrites" else None)
     return Uncertain(what, is_message=True, key=key, is_write=kind != "unknown")
 
 
 def _caller() -> FrameType:
-    inner = (f"{__package__}.", "unittest.mock", "mock.mock", "botocore.", "None")
-    return next(x for x in callers() if not str(x.f_globals.get("__name__")).startswith(inner))
+    """Return the frame that has called the stand-in, skipping the crash test and mock libraries."""
+    # "None" matches generated code, whose globals have no ``__name__``.
+    skipped_modules = (f"{__package__}.", "unittest.mock", "mock.mock", "botocore.", "None")
+    return next(
+        x for x in callers() if not str(x.f_globals.get("__name__")).startswith(skipped_modules)
+    )
 
 
 def begin(
@@ -201,23 +214,22 @@ def begin(
     Args:
         name: the stand-in's own name. The name in the calling code is used where it says more.
         arguments: see ``arguments_of``.
-        is_fixed: see ``answers``.
+        is_fixed: it only has answers that the test has prepared, and runs no code.
         is_spy: it passes the call on to the real code.
         owner: tells stand-ins with the same name apart.
     """
     if (attempt := current_attempt()) is None:
+        # An outer observer, such as the one for an HTTP client, may be handling this call.
         if not is_spy:
             answered_by(is_fixed=is_fixed)
         return None
     if any(each.is_atomic for each in ENCLOSING.get()):
-        return None
+        return None  # it is part of another stand-in's call, which counts as a single effect
     with covered():
         caller = _caller()
         is_direct = is_users_file(caller.f_code.co_filename)
-        written = called_name(caller) if is_direct else ""
-        is_same = name.rpartition(".")[2].endswith(written.rpartition(".")[2])
-        if written and not hasattr(builtins, written) and (is_same or kind_of(name) == "unknown"):
-            name = written.removeprefix("self.")
+        if is_direct:
+            name = _better_name(name, called_name(caller))
         kind = kind_of(name)
         given = arguments()
         effect = _effect_of(f"{name}()", kind, given)
@@ -228,11 +240,29 @@ def begin(
     if kind == "unknown" and any(each.source == "live" for each in ENCLOSING.get()):
         return None  # a helper of a fake
     if effect is not None:
-        attempt.check()
-    call = _call_of(attempt, (name, owner), given, None if is_spy else effect, is_fixed=is_fixed)
-    call.is_atomic &= kind != "unknown"
-    call.source = "service" if is_spy else call.source
-    return call, _recorded(call, None if is_spy else effect, is_direct=is_direct)
+        attempt.check()  # raises ``Crash`` if the attempt has already crashed
+    if is_spy:
+        effect = None  # the effects of the real code are observed instead
+    call = _call_of(attempt, (name, owner), given, effect, is_fixed=is_fixed)
+    if kind == "unknown":
+        call.is_atomic = False  # the stand-ins that it calls may have more telling names
+    if is_spy:
+        call.source = "service"  # its answers are never replayed
+    return call, _recorded(call, effect, is_direct=is_direct)
+
+
+def _better_name(own_name: str, name_in_source: str) -> str:
+    """Choose between a stand-in's own name and the name by which the user's code calls it.
+
+    The user's name wins if both agree, as ``self.mailer.send`` and ``fake_send`` do, or if the
+    stand-in's name does not reveal what it does.
+    """
+    if not name_in_source or hasattr(builtins, name_in_source):
+        return own_name
+    names_agree = own_name.rpartition(".")[2].endswith(name_in_source.rpartition(".")[2])
+    if names_agree or kind_of(own_name) == "unknown":
+        return name_in_source.removeprefix("self.")
+    return own_name
 
 
 def _call_of(
@@ -244,19 +274,27 @@ def _call_of(
     is_fixed: bool,
 ) -> StandInCall:
     """Create the ``StandInCall``, and decide whether a real service would recognize it as a
-    repetition.
+    repetition. If so, a retry gets the earlier answer without reaching the stand-in.
+
+    A retry's call is paired with the crashed attempt's call by ``name`` and the idempotency key.
+    Without a key, the arguments (``given``) are compared, with ids and times masked by ``steady``.
     """
     source: Any = "fixed" if is_fixed else "live"
     if effect is None:
         return StandInCall(attempt, (name, steady(repr(given))), source, is_read=True)
     key = _key_in(given) or http.own_key(repr(given))
     call = StandInCall(attempt, (name, key or steady(repr(given))), source, is_atomic=True)
-    # A retry that reads from a fake must find there what it has written again.
     earlier = attempt.recorder.earlier_calls(attempt)
-    is_blind = not any(each.is_read and each.source == "live" for each in earlier)
+    reads_from_fake = any(each.is_read and each.source == "live" for each in earlier)
     is_harmless = attempt.recorder.is_harmless(effect.what)
-    call.is_recognized = bool(key or is_harmless or (effect.key is not None and is_blind))
-    if call.earlier and effect.content and isinstance(effect.key, str) and not (key or is_harmless):
+    if key or is_harmless:
+        call.is_recognized = True
+        return call
+    # Any key of the effect was only inferred by ``_effect_of``. A recognized repetition does not
+    # reach the fake, but a retry that reads from a fake must find there what it has written again.
+    call.is_recognized = effect.key is not None and not reads_from_fake
+    has_assumed_key = effect.content and isinstance(effect.key, str)  # see ``_POSSIBLE_KEYS``
+    if call.earlier and has_assumed_key:
         attempt.recorder.note(
             f"{attempt.line}: step `{attempt.step}` repeats {effect.what} after a crash, and"
             " its argument `key` or `reference` is assumed to be an idempotency key"
@@ -278,9 +316,10 @@ def _recorded(call: StandInCall, effect: Effect | None, *, is_direct: bool) -> I
     if effect is not None and call.has_effects:
         attempt.recorder.real_code.add(effect.what)
     elif effect is not None:
-        if attempt.recorder.record(
-            attempt, Effect(effect.what) if error else effect, attempt.here()
-        ):
+        # A call that has raised is still a crash point, but it does not count as a message.
+        actual_effect = Effect(effect.what) if error else effect
+        is_crash_point = attempt.recorder.record(attempt, actual_effect, attempt.here())
+        if is_crash_point:
             attempt.die()
         if attempt.is_dead and is_direct:
             raise Crash

@@ -21,6 +21,7 @@ _METHODS: Final = ("executemany", "fetch", "fetchrow", "fetchval", "fetchmany")
 
 
 def _read(host: str, port: Any, given: Any) -> dict[str, Any]:
+    """Read all tables over a new connection, with the ``given`` connection parameters."""
     options = {name: getattr(given, name) for name in ("user", "password", "database")}
 
     def read() -> dict[str, Any]:
@@ -40,6 +41,7 @@ def _read(host: str, port: Any, given: Any) -> dict[str, Any]:
 def _store(db: Any, _is_private: bool) -> Store:
     """Describe the connection's database. asyncpg has its address only in private attributes."""
     address, given = db._addr, db._params  # noqa: SLF001
+    # The address of a Unix socket is the string ``DIRECTORY/.s.PGSQL.PORT``.
     host, port = address.split("/.s.PGSQL.") if isinstance(address, str) else address
     return Store(postgres.identity(host, port, given.database), partial(_read, host, port, given))
 
@@ -64,12 +66,17 @@ def _observing(describe: Callable[..., tuple[Any, str]]) -> Callable[[Any], Any]
             catch_up = partial(_execute_all, db, undone)
             # If the body never gets to roll back, the connection dies with it, unless a test
             # may still need it.
-            end: Any = catch_up if attempt.is_awaited else lambda: undone and db.terminate()
-            ends: Any = attempt.before_retry if attempt.is_awaited else attempt.after_death
-            attempt.kept(("end", id(db)), lambda: ends.append(end))
+            cleanup: Any = catch_up if attempt.is_awaited else lambda: undone and db.terminate()
+            cleanups: Any = attempt.before_retry if attempt.is_awaited else attempt.after_death
+            # ``kept`` calls its function once for each key, so the cleanup is registered only once.
+            attempt.kept(("end", id(db)), lambda: cleanups.append(cleanup))
             in_transaction = lambda: not db.is_closed() and db.is_in_transaction()  # noqa: E731
             connection = sql.DriverConnection(
-                db, in_transaction, bool, undone.append, partial(_store, db)
+                raw=db,
+                in_transaction=in_transaction,
+                autocommits=bool,  # true for every statement that is not empty
+                undo=undone.append,
+                store=partial(_store, db),
             )
             try:
                 with sql.statements(attempt, connection, text):

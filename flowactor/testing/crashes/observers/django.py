@@ -34,9 +34,13 @@ def _sending(attempt: ObservedAttempt, _backend: Any, *args: Any, **kwargs: Any)
     observed anyway, such as SMTP traffic or a row in a queue, only those count.
     """
     attempt.check()
-    with (call := StandInCall(attempt, None, "service")).opened():
+    # This call object only serves to detect the effects that happen inside the backend.
+    call = StandInCall(attempt, None, "service")
+    with call.opened():
         yield
-    for effect in () if call.has_effects else _emails(*args, *kwargs.values()):
+    if call.has_effects:
+        return
+    for effect in _emails(*args, *kwargs.values()):
         if attempt.recorder.record(attempt, effect, attempt.here()):
             attempt.die()
 
@@ -56,6 +60,7 @@ def _keeping(attempt: ObservedAttempt, _backend: Any, *args: Any, **kwargs: Any)
         before = len(outbox)
         yield
         if attempt.recorder.is_harmless(EMAIL):
+            # ``call.earlier`` is set if the crashed attempt has already sent the same email.
             sent = zip(outbox[before:], calls, strict=False)
             outbox[before:] = [email for email, call in sent if call.earlier is None]
 
@@ -87,10 +92,10 @@ def _is_in_test_case(connection: Any) -> bool:
 @contextmanager
 def _using(attempt: ObservedAttempt, connection: Any) -> Iterator[None]:
     """Tell the SQL observer if this connection is inside the transaction of a ``TestCase``."""
-    raw = id(connection.connection)
-    if raw not in sql.IN_TEST_CASE and _is_in_test_case(connection):
-        sql.IN_TEST_CASE.add(raw)
-        attempt.at_end.append(partial(sql.IN_TEST_CASE.discard, raw))
+    driver_id = id(connection.connection)
+    if driver_id not in sql.IN_TEST_CASE and _is_in_test_case(connection):
+        sql.IN_TEST_CASE.add(driver_id)
+        attempt.at_end.append(partial(sql.IN_TEST_CASE.discard, driver_id))
     yield
 
 
@@ -99,24 +104,28 @@ def _entering(attempt: ObservedAttempt, block: Any) -> Iterator[None]:
     """Make an ``atomic`` block in a ``TestCase`` use a savepoint, without which it could neither be
     seen nor be rolled back. Also arrange for the block to be closed after a crash.
     """
-    wanted = block.savepoint
+    original_savepoint = block.savepoint
     connection = import_module("django.db.transaction").get_connection(block.using)
     block.savepoint |= _is_in_test_case(connection)
     leave = partial(_leave, block, connection, [*connection.atomic_blocks], _depth(connection))
     try:
         yield
     finally:
-        block.savepoint = wanted
+        block.savepoint = original_savepoint
     if attempt.may_repeat and attempt.thread == threading.get_ident():
         attempt.after_death.append(leave)
 
 
 def _depth(connection: Any) -> int:
+    """Return the number of open ``atomic`` blocks on the connection."""
     return len(connection.savepoint_ids) + bool(connection.in_atomic_block)
 
 
 def _leave(block: Any, connection: Any, outer: list[Any], depth: int) -> None:
-    """Close what a dead attempt has left open, wherever it has stopped."""
+    """Roll back an ``atomic`` block that a dead attempt has left open, wherever it has stopped.
+
+    ``outer`` and ``depth`` are the connection's blocks and its ``_depth`` from before that block.
+    """
     while _depth(connection) > depth:
         connection.atomic_blocks[:] = [*outer, block]
         block.__exit__(Crash, Crash(), None)
@@ -128,9 +137,11 @@ def _adding(
     attempt: ObservedAttempt, cache: Any, key: Any, *args: Any, **kwargs: Any
 ) -> Iterator[None]:
     """A key that is added only if it does not exist counts as a lock."""
+    # The signature is ``add(key, value, timeout, version)``.
     version = kwargs.get("version", args[2] if args[2:] else None)
 
     def release(only_expiring: bool) -> bool:
+        """Delete the lock. With ``only_expiring``, keep a permanent one and return False."""
         if only_expiring and cache._expire_info.get(cache.make_key(key, version), 0) is None:  # noqa: SLF001
             return False
         cache.delete(key, version)

@@ -31,6 +31,7 @@ _PROTOCOLS: Final = ("__call__", "__enter__", "__exit__", "__aenter__", "__aexit
 """Other special methods are left alone, because ``repr`` and ``==`` use them."""
 _NOT_FAKES: Final = (DEFINITION, "_meta", "__table__", "model_fields", "acks_late", "subTest")
 """The marks of workflows, models, Celery tasks and test cases."""
+# ``find_fakes`` does not search instances of the classes of these modules, except for small dicts.
 _OPAQUE: Final = ("builtins", "flowactor.", "unittest.", "mock.", "logging", "functools", "typing")
 _SEARCH_DEPTH: Final = 3
 _REGISTRY_SIZE_MAX: Final = 50
@@ -44,7 +45,9 @@ def _is_special(name: str) -> bool:
 
 
 def _file_of(function: Any) -> str:
-    """Where a function is defined, regardless of the decorators of libraries. Else ``"<>"``."""
+    """Return the user's file that defines a function, looking through the decorators of libraries.
+    Return ``"<>"``, which names no file, for any other value.
+    """
     function = function.func if type(function) is functools.partial else function
     while type(function) in (FunctionType, MethodType):
         file = str(getattr(getattr(function, "__code__", 0), "co_filename", "<"))
@@ -58,20 +61,24 @@ def _file_of(function: Any) -> str:
 
 
 def _calling_mock(original: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap the ``__call__`` that all mocks share."""
+
     def called(mock: Any, /, *args: Any, **kwargs: Any) -> Any:
         __tracebackhide__ = True
         name = mock._extract_mock_name()  # noqa: SLF001  # mocks have no public name
         if _is_special(name.rpartition(".")[2]):
             return original(mock, *args, **kwargs)
-        effect = mock.side_effect
-        is_code = callable(effect) and not isinstance(effect, type)
+        side_effect = mock.side_effect
+        is_code = callable(side_effect) and not isinstance(side_effect, type)
         inner: Any = None  # the code that the mock runs, if it has more than prepared answers
         if is_code:
-            inner = effect
-        elif effect is None:
+            inner = side_effect
+        elif side_effect is None:
             inner = mock._mock_wraps  # noqa: SLF001
         file = _file_of(inner)
         signature = lambda: mock._spec_signature or inspect.signature(inner)  # noqa: E731, SLF001
+        # Reading a property calls its mock without arguments, and the name "get" makes that a read.
+        # A mock that passes the call on to the app's real code is a *spy*.
         begun = mock_effects.begin(
             "get" if "PropertyMock" in type(mock).__name__ and not args else name,
             lambda: mock_effects.arguments_of(signature, args, kwargs),
@@ -81,16 +88,17 @@ def _calling_mock(original: Callable[..., Any]) -> Callable[..., Any]:
         )
         if begun is None:
             return original(mock, *args, **kwargs)
-        call, around = begun
+        call, recording = begun
         is_async = inspect.iscoroutinefunction(mock._execute_mock_call)  # noqa: SLF001
         function = functools.partial(original, mock, *args, **kwargs)
+        # The crashed attempt has made the same call, and ``assert_called_once`` must still pass.
         if call.earlier is not None and inner is not None:
             uncounted = _uncounted_async if is_async else _uncounted
             function = functools.partial(uncounted, mock, functools.partial(inner, *args, **kwargs))
         if not is_async:
-            return call.make(around, function)
+            return call.make(recording, function)
         coroutine = None if call.is_answered else function()  # the mock counts the call now
-        return call.make_async(around, lambda: coroutine or function())
+        return call.make_async(recording, lambda: coroutine or function())
 
     return called
 
@@ -112,6 +120,8 @@ async def _uncounted_async(mock: Any, function: Callable[[], Any]) -> Any:
 
 
 def _observed(function: Any, name: str) -> Any:
+    """Return a wrapper that passes each call of a fake through ``mock_effects.begin``."""
+
     def begin(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         signature = functools.partial(inspect.signature, function)
         arguments = functools.partial(mock_effects.arguments_of, signature, args, kwargs)
@@ -122,12 +132,12 @@ def _observed(function: Any, name: str) -> Any:
         if (begun := begin(args, kwargs)) is None:
             return function(*args, **kwargs)
         calls = getattr(function, "calls", None)  # such as pretend.call_recorder
-        call, around = begun
+        call, recording = begun
         if call.earlier is None or type(calls) is not list:
-            return call.make(around, lambda: function(*args, **kwargs))
+            return call.make(recording, lambda: function(*args, **kwargs))
         count = len(calls)  # the test's assertions must not see the repeated call
         try:
-            return call.make(around, lambda: function(*args, **kwargs))
+            return call.make(recording, lambda: function(*args, **kwargs))
         finally:
             del calls[count:]
 
@@ -135,8 +145,8 @@ def _observed(function: Any, name: str) -> Any:
         __tracebackhide__ = True
         if (begun := begin(args, kwargs)) is None:
             return await function(*args, **kwargs)
-        call, around = begun
-        return await call.make_async(around, lambda: function(*args, **kwargs))
+        call, recording = begun
+        return await call.make_async(recording, lambda: function(*args, **kwargs))
 
     wrapper: Any = awaited if inspect.iscoroutinefunction(function) else plain
     if not isinstance(function, FunctionType):  # in a class, it must not become a method
@@ -147,7 +157,9 @@ def _observed(function: Any, name: str) -> Any:
 
 
 def _wrapped(value: Any, name: str) -> Any:
-    """An observed version of a function of the tests, or of a method such as ``sent.append``."""
+    """Return an observed version of a function of the tests, or of a method such as
+    ``sent.append``. Any other value is returned as it is, and so is one that is already observed.
+    """
     if type(value) in (staticmethod, classmethod):
         inner = _wrapped(value.__func__, name)
         return value if inner is value.__func__ else type(value)(inner)
@@ -159,6 +171,10 @@ def _wrapped(value: Any, name: str) -> Any:
 
 
 def _replace(owner: Any, name: str, value: Any, prefix: str = "") -> bool:
+    """If ``value`` is a fake, set the attribute to its observed version and return True.
+
+    The attributes of flowactor's own objects, such as the function of a step, are left alone.
+    """
     is_step = type(owner).__module__.startswith("flowactor.")
     if is_step or (wrapper := _wrapped(value, prefix + name)) is value:
         return False
@@ -177,47 +193,55 @@ def _wrap_class(cls: type) -> bool:
     _SEEN_CLASSES[id(cls)] = cls  # a metaclass may have made it unhashable
     if any(name in vars(base) for base in cls.__mro__ for name in _NOT_FAKES):
         return False
-    found = False
-    for base in cls.__mro__[:-1]:
+    has_wrapped = False
+    for base in cls.__mro__[:-1]:  # all but ``object``
         module = sys.modules.get(str(vars(base).get("__module__")))
         if module is not None and not is_test_file(_file_of_module(module)):
             continue
         for name, value in list(vars(base).items()):
             is_method = type(value) in (FunctionType, staticmethod, classmethod)
+            # "__e" and "__a" stand for the methods of sync and async context managers.
             if is_method and not name.startswith(("test", "setup", "teardown", "__e", "__a")):
                 prefix = f"{base.__name__[:1].lower()}{base.__name__[1:]}."
-                found |= _replace(base, name, value, prefix)
-    return found
+                has_wrapped |= _replace(base, name, value, prefix)
+    return has_wrapped
 
 
 def find_fake_classes() -> bool:
     """Wrap the classes of the test modules that are new, and those that tests have defined in
     functions. True if there were any.
     """
-    found: list[Any] = []
+    classes: list[Any] = []
     if len(sys.modules) != len(_SEEN_MODULES):
         for name in sys.modules.keys() - _SEEN_MODULES:
             if is_test_file(_file_of_module(module := sys.modules.get(name))):
-                found += (each for each in vars(module).values() if issubclass(type(each), type))
+                classes += (each for each in vars(module).values() if issubclass(type(each), type))
         _SEEN_MODULES.clear()
         _SEEN_MODULES.update(sys.modules)
     # Subclasses are listed in the order of their creation, so the new ones are at the end.
-    found += takewhile(lambda x: id(x) not in _SEEN_CLASSES, reversed(object.__subclasses__()))
-    return sum(map(_wrap_class, found)) > 0
+    classes += takewhile(lambda x: id(x) not in _SEEN_CLASSES, reversed(object.__subclasses__()))
+    were_wrapped = [_wrap_class(cls) for cls in classes]
+    return any(were_wrapped)
 
 
 def _is_registry(value: Any) -> bool:
+    """Return True for a small dict that may hold fakes, unless it is the globals of a module."""
     return type(value) is dict and len(value) <= _REGISTRY_SIZE_MAX and "__name__" not in value
 
 
 def find_fakes(values: Iterable[Any], depth: int = _SEARCH_DEPTH) -> None:
-    """Wrap the fakes that these objects are or hold, as in ``SimpleNamespace(send=f)``. The
-    functions of a test module itself are its helpers.
+    """Wrap the fakes that these objects are or hold, as in ``SimpleNamespace(send=f)``.
+
+    Attributes are followed for ``depth`` levels. The app's modules are searched, but test modules
+    are not, because their functions are helpers of the tests.
     """
-    for value in values if depth else ():
+    if not depth:
+        return
+    for value in values:
         kind = type(value)
         if issubclass(kind, ModuleType):
-            if not is_users_file(file := _file_of_module(value)) or is_test_file(file):
+            file = _file_of_module(value)
+            if not is_users_file(file) or is_test_file(file):
                 continue
         elif issubclass(kind, type):
             _wrap_class(value)
@@ -226,7 +250,7 @@ def find_fakes(values: Iterable[Any], depth: int = _SEARCH_DEPTH) -> None:
             continue
         _wrap_class(kind)
         with suppress(AttributeError):
-            # A lazy proxy stays lazy.
+            # Ordinary attribute access could make a lazy proxy load its target.
             fields = value if kind is dict else object.__getattribute__(value, "__dict__")
             for name, item in list(fields.items()):
                 if (wrapper := _wrapped(item, str(name))) is not item:
@@ -241,6 +265,8 @@ def as_argument(value: Any) -> Any:
 
 
 def _patching(enter: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap the start of a ``mock.patch``, to observe the fakes that it installs."""
+
     def entered(patch: Any) -> Any:
         result = enter(patch)
         _replace(patch.target, patch.attribute, patch.new)
@@ -251,6 +277,8 @@ def _patching(enter: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _monkeypatching(set_attribute: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap pytest's ``monkeypatch.setattr``, to observe the fakes that it installs."""
+
     def patched(monkeypatch: Any, /, *args: Any, **kwargs: Any) -> None:
         __tracebackhide__ = True
         set_attribute(monkeypatch, *args, **kwargs)

@@ -57,6 +57,7 @@ _CREATIONS: Final = {
     "os.link": "linking a file to",
     "os.symlink": "linking a file to",
 }
+# Splits the description of an effect of this module into its verb and the name of the file.
 _EFFECT: Final = re.compile(r"(opening|writing|removing|creating|truncating|\w+ a file to) (.*)")
 _TEMPORARY: Final[dict[Path, ObservedAttempt]] = {}
 """The files and directories that ``tempfile`` has created, and the attempts that asked for them."""
@@ -77,10 +78,10 @@ def is_leftover(table: str, expected: Mapping[str, Any]) -> bool:
 
 
 def removals(effects: Sequence[str]) -> Counter[str]:
-    """The tables of the files that these effects remove, but have not made."""
-    found = [each.groups() for each in map(_EFFECT.fullmatch, effects) if each]
-    made = {name for verb, name in found if verb != "removing"}
-    return Counter(_PREFIX + name for _, name in found if name not in made)
+    """Count, by table, the removals of files that these effects do not touch in any other way."""
+    verbs_and_names = [each.groups() for each in map(_EFFECT.fullmatch, effects) if each]
+    written_names = {name for verb, name in verbs_and_names if verb != "removing"}
+    return Counter(_PREFIX + name for _, name in verbs_and_names if name not in written_names)
 
 
 def without_name(effect: str) -> str:
@@ -92,7 +93,9 @@ class GeneratedFiles:
     """Learns from trials without faults which names of files, and which lines, are generated."""
 
     def __init__(self) -> None:
+        # The tables whose names are the same in all trials. None until a file's name has differed.
         self._steady_names: set[str] | None = None
+        # For each file that has generated lines, the lines that the compared trials have in common.
         self._steady_lines: Final[dict[str, frozenset[str]]] = {}
 
     def learn_names(self, one: states.State, other: states.State) -> None:
@@ -138,9 +141,11 @@ def _read(path: Path) -> dict[str, list[dict[str, Any]]]:
     archives and images often contain timestamps.
     """
     rows: list[dict[str, Any]] = []
-    makers = (_TEMPORARY[each] for each in (path, *path.parents) if each in _TEMPORARY)
-    if path.is_file() and not any(maker.is_dead for maker in makers):  # litter does no harm
+    # The temporary files that a crashed attempt leaves behind do no harm, so they get no rows.
+    creators = (_TEMPORARY[each] for each in (path, *path.parents) if each in _TEMPORARY)
+    if path.is_file() and not any(creator.is_dead for creator in creators):
         size = path.stat().st_size
+        # The null character makes an empty or very large file count as binary.
         text = path.read_text("utf-8", "replace") if 0 < size <= _TEXT_BYTES_MAX else "\0"
         is_text = "\0" not in text and "\ufffd" not in text
         lines = states.without_frames(text).splitlines()
@@ -149,6 +154,9 @@ def _read(path: Path) -> dict[str, list[dict[str, Any]]]:
 
 
 def _effect(verb: str, given: Any) -> Effect | None:
+    """Describe an operation on the path ``given``. Return None for a file descriptor, a file such
+    as ``/dev/null``, or an operation of an ignored module.
+    """
     if isinstance(given, int) or _is_in_ignored_module():
         return None
     path = Path(os.fsdecode(given)).absolute()
@@ -162,6 +170,9 @@ def _store(path: Path) -> Store:
 
 
 def _is_in_ignored_module() -> bool:
+    """Return True if the step got here through one of ``_IGNORED_MODULES``, or through the test
+    with which ``tempfile`` finds a writable directory.
+    """
     for frame in callers():
         module = f"{frame.f_globals.get('__name__')}."
         if begins_step(frame):
@@ -172,32 +183,67 @@ def _is_in_ignored_module() -> bool:
 
 
 def _audit(event: str, args: tuple[Any, ...]) -> None:
+    """Handle an audit event. Python raises it just before it performs the operation."""
     if not event.startswith(_EVENTS) or (attempt := current_attempt()) is None:
         return
     if event in ("fcntl.flock", "fcntl.lockf", "fcntl.fcntl"):
+        descriptor = args[0]
         with suppress(OSError):
-            attempt.after_death.append(partial(_unlock, args[0], os.fstat(args[0])))
+            attempt.after_death.append(partial(_unlock, descriptor, os.fstat(descriptor)))
     elif event in ("tempfile.mkstemp", "tempfile.mkdtemp"):
         _TEMPORARY[Path(os.fsdecode(args[0])).absolute()] = attempt
-    elif event == "open" and args[2] & (os.O_WRONLY | os.O_RDWR):
-        is_folder = not isinstance(args[0], int) and Path(os.fsdecode(args[0])).is_dir()
-        if not is_folder and (effect := _effect("opening", args[0])):
-            attempt.happens(effect)
-            attempt.lasts_until_next(Effect(effect.what.replace("opening", "writing", 1)))
+    elif event == "open":
+        _before_open(attempt, file=args[0], flags=args[2])
     elif event in _CREATIONS:
-        if effect := _effect(_CREATIONS[event], args[1]):
-            attempt.happens(effect)
-            source, target = (Path(os.fsdecode(each)).absolute() for each in args[:2])
-            for path in source.rglob("*") if source.is_dir() else ():
-                attempt.recorder.watch(attempt, _store(target / path.relative_to(source)))
-    elif event in _VERBS and (effect := _effect(_VERBS[event], args[0])):
-        is_in_other_folder = event != "os.truncate" and args[-1] != -1  # as in shutil.rmtree
-        # Creating a directory that exists, or removing a path that does not, changes nothing.
-        is_idle = not is_in_other_folder and os.path.lexists(args[0]) == (event == "os.mkdir")
-        if not is_idle:
-            attempt.happens(Effect(effect.what) if is_in_other_folder else effect)
-            if event == "os.mkdir":
-                _CREATED.add(Path(os.fsdecode(args[0])).absolute())
+        _before_rename_or_link(attempt, event, source=args[0], target=args[1])
+    elif event in _VERBS:
+        _before_path_change(attempt, event, args)
+
+
+def _before_open(attempt: ObservedAttempt, file: Any, flags: int) -> None:
+    """Report both crash points if a file, given by path or descriptor, is opened for writing."""
+    if not flags & (os.O_WRONLY | os.O_RDWR):
+        return
+    # ``tempfile`` opens a directory to create a file without a name.
+    is_folder = not isinstance(file, int) and Path(os.fsdecode(file)).is_dir()
+    if not is_folder and (effect := _effect("opening", file)):
+        attempt.happens(effect)
+        attempt.lasts_until_next(Effect(effect.what.replace("opening", "writing", 1)))
+
+
+def _before_rename_or_link(attempt: ObservedAttempt, event: str, source: Any, target: Any) -> None:
+    """Report the new name. For a directory, also have its files compared under their new paths."""
+    effect = _effect(_CREATIONS[event], target)
+    if effect is None:
+        return
+    attempt.happens(effect)
+    old_path = Path(os.fsdecode(source)).absolute()
+    new_path = Path(os.fsdecode(target)).absolute()
+    if old_path.is_dir():
+        for path in old_path.rglob("*"):
+            attempt.recorder.watch(attempt, _store(new_path / path.relative_to(old_path)))
+
+
+def _before_path_change(attempt: ObservedAttempt, event: str, args: tuple[Any, ...]) -> None:
+    """Report that a path is removed or truncated, or that a directory is created."""
+    path = args[0]
+    effect = _effect(_VERBS[event], path)
+    if effect is None:
+        return
+    is_mkdir = event == "os.mkdir"
+    # The other events end with ``dir_fd``, which is -1 unless the path is relative to an open
+    # directory, as in ``shutil.rmtree``.
+    has_dir_fd = event != "os.truncate" and args[-1] != -1
+    if has_dir_fd:
+        attempt.happens(Effect(effect.what))  # the full path is unknown, so nothing is compared
+    else:
+        exists = os.path.lexists(path)
+        changes_nothing = exists if is_mkdir else not exists
+        if changes_nothing:
+            return
+        attempt.happens(effect)
+    if is_mkdir:
+        _CREATED.add(Path(os.fsdecode(path)).absolute())
 
 
 def _unlock(descriptor: int, status: os.stat_result) -> None:
@@ -219,12 +265,15 @@ def _silence(reference: Callable[[], Any]) -> None:
 
 
 def _opening(original: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap ``open`` to get hold of the file object, which the audit event does not provide."""
+
     def observed(*args: Any, **kwargs: Any) -> Any:
         file = original(*args, **kwargs)
         attempt = current_attempt()
         if attempt is not None and file.writable() and _effect("opening", file.name):
             attempt.on_death.append(partial(_silence, ref(file)))
             if attempt.is_dead:
+                # Opening was the crash point. Run ``on_death`` again, to silence this file too.
                 attempt.die()
         elif attempt is None and file.writable() and _is_users_own(file):
             _OPEN[file] = Path(os.fsdecode(file.name)).absolute()
@@ -235,8 +284,10 @@ def _opening(original: Callable[..., Any]) -> Callable[..., Any]:
 
 def _is_users_own(file: Any) -> bool:
     """True for a regular file that the user's code is opening by its name."""
-    own = (__name__, "pathlib")
-    frames = (x for x in callers() if not str(x.f_globals.get("__name__")).startswith(own))
+    skipped_modules = (__name__, "pathlib")
+    frames = (
+        x for x in callers() if not str(x.f_globals.get("__name__")).startswith(skipped_modules)
+    )
     is_users = any(is_users_file(frame.f_code.co_filename) for frame in islice(frames, 1))
     return is_users and file.seekable() and not isinstance(file.name, int)
 
@@ -245,12 +296,13 @@ def _watch_open_files(attempt: ObservedAttempt) -> None:
     """Writes to a file that is already open are not crash points, but its contents are compared."""
 
     def measure() -> dict[Path, tuple[int, int]]:
-        found = {}
+        sizes_and_times = {}
         for file, path in list(_OPEN.items()):
             with suppress(OSError, ValueError):  # it is closed
                 file.flush()
-                found[path] = (status := os.fstat(file.fileno())).st_size, status.st_mtime_ns
-        return found
+                status = os.fstat(file.fileno())
+                sizes_and_times[path] = status.st_size, status.st_mtime_ns
+        return sizes_and_times
 
     def compare(before: dict[Path, tuple[int, int]]) -> None:
         for path, _ in measure().items() - before.items():

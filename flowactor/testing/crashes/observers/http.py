@@ -36,14 +36,15 @@ def request(method: Any, url: Any, headers: Any, body: Any) -> Effect | None:
         return Effect(f"POST {path}", unchecked=f"sends POST {path}, which is assumed to only read")
     if method not in ("POST", "PATCH"):
         is_message = method in ("PUT", "DELETE")
-        return Effect(f"{method} {path}", is_message, tuple(parts), content=content)
+        return Effect(f"{method} {path}", is_message, key=tuple(parts), content=content)
     pairs: Iterable[Any] = headers.items() if isinstance(headers, Mapping) else headers or ()
-    fields = {_text(name): _text(value) for name, value in pairs}
-    key = next((value for name, value in fields.items() if _KEY_HEADER.search(name)), None)
-    key = key or own_key(f"{_text(url)} {' '.join(fields.values())} {_text(body)}")
+    header_values = {_text(name): _text(value) for name, value in pairs}
+    key = next((value for name, value in header_values.items() if _KEY_HEADER.search(name)), None)
+    key = key or own_key(f"{_text(url)} {' '.join(header_values.values())} {_text(body)}")
+    # A repeated PATCH may be harmless if it is identical, which a streamed body cannot show.
     if method == "PATCH" and key is None and isinstance(body, str | bytes | dict | list | None):
-        whole = _text(url), repr(body)
-        return Patch(f"PATCH {path}", is_message=True, content=content, request=whole)
+        url_and_body = _text(url), repr(body)
+        return Patch(f"PATCH {path}", is_message=True, content=content, request=url_and_body)
     return Effect(f"{method} {path}", is_message=True, key=key, content=content)
 
 
@@ -66,7 +67,11 @@ def _only_reads(path: str, content: Mapping[str, Any]) -> bool:
 
 
 def own_key(text: str) -> str | None:
-    """Many APIs take the key in a field. Return the value that contains the step's own key."""
+    """Find the current step's idempotency key in ``text``, since many APIs take it in a field.
+
+    The result includes any suffix that the step has added, as in ``KEY:refund``. It is None outside
+    a step, or if the key does not occur.
+    """
     if (step := current_step()) is None:
         return None
     for form in (text, unquote_plus(text)):

@@ -70,7 +70,9 @@ def _begin(attempt: ObservedAttempt, request: Request) -> tuple[StandInCall, Any
     effect = http.request(*request)
     has_key = effect is not None and isinstance(effect.key, str)
     text = repr(body) if isinstance(body, str | bytes) else ""
-    identity = method, steady(str(url)), effect.key if effect and has_key else steady(text)
+    # ``steady`` masks generated ids and times, which differ between attempts.
+    key_or_body = effect.key if effect and has_key else steady(text)
+    identity = method, steady(str(url)), key_or_body
     call = StandInCall(attempt, identity, "service", is_read=effect is None, keep=_duplicate)
     if effect is None:
         return call, covered()
@@ -80,6 +82,8 @@ def _begin(attempt: ObservedAttempt, request: Request) -> tuple[StandInCall, Any
 
 
 def _sending(describe: Callable[..., Request], send: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a client's ``send`` method. ``describe`` extracts the request from its arguments."""
+
     def plain(*args: Any, **kwargs: Any) -> Any:
         if (attempt := current_attempt()) is None:
             return send(*args, **kwargs)
@@ -122,7 +126,8 @@ def _choosing(choose: Callable[..., Any]) -> Callable[..., Any]:
     """
 
     def chosen(*args: Any, **kwargs: Any) -> Any:
-        code = getattr(callback := choose(*args, **kwargs), "__code__", None)
+        callback = choose(*args, **kwargs)
+        code = getattr(callback, "__code__", None)
         answered_by(is_fixed=code is not None and not is_users_file(code.co_filename))
         return callback
 
@@ -139,6 +144,7 @@ def install() -> None:
     for module in ("httpx", "httpx2"):
         replace(f"{module}:Client.send", partial(_sending, _of_httpx))
         replace(f"{module}:AsyncClient.send", partial(_sending, _of_httpx))
+        # The function passed to ``answering`` returns whether the response is fixed.
         answering(f"{module}:MockTransport.handle_request", lambda *_: False)
         answering(f"{module}:MockTransport.handle_async_request", lambda *_: False)
     observe("aiohttp.client:ClientSession._request", _of_aiohttp)

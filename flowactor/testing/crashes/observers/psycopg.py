@@ -32,6 +32,9 @@ def _read(dsn: str, password: str) -> dict[str, Any]:
 
 
 def _store(db: Any, is_private: bool) -> Store:
+    """Describe how to read the connection's database. If ``is_private``, the writes are in the
+    test's open transaction, so only this connection can see them.
+    """
     identity = postgres.identity(db.info.host, db.info.port, db.info.dbname)
     if is_private:
         return Store(
@@ -41,14 +44,16 @@ def _store(db: Any, is_private: bool) -> Store:
 
 
 def _observed(attempt: ObservedAttempt, db: Any, text: Any) -> AbstractContextManager[None]:
+    """Return a context manager that follows one statement on the connection ``db``."""
     if not isinstance(text, str | bytes):
-        text = text.as_string(db) if hasattr(text, "as_string") else "?".join(text.strings)  # t""
+        # It is either composed with ``psycopg.sql``, or a template string (``t"..."``).
+        text = text.as_string(db) if hasattr(text, "as_string") else "?".join(text.strings)
     connection = sql.DriverConnection(
-        db,
-        lambda: not db.closed and db.info.transaction_status != 0,
-        lambda _: bool(db.autocommit),
-        lambda undo: db.pgconn.exec_(undo.encode()),
-        partial(_store, db),
+        raw=db,
+        in_transaction=lambda: not db.closed and db.info.transaction_status != 0,  # 0 is idle
+        autocommits=lambda _: bool(db.autocommit),
+        undo=lambda statement: db.pgconn.exec_(statement.encode()),
+        store=partial(_store, db),
     )
     return sql.statements(attempt, connection, text if isinstance(text, str) else text.decode())
 
@@ -73,6 +78,8 @@ def _commanding(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _contacting(cursor: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap ``Connection.cursor``, so that effects are not repeated on a remote server."""
+
     def observed(db: Any, *args: Any, **kwargs: Any) -> Any:
         if not db.closed:  # libpq connects without Python's sockets
             HOSTS.contact(db.info.hostaddr or db.info.host, db.info.host)

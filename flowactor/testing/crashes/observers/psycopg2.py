@@ -30,6 +30,9 @@ def _read(parameters: dict[str, Any]) -> dict[str, Any]:
 
 
 def _store(db: Any, is_private: bool) -> Store:
+    """Describe how to read the connection's database. If ``is_private``, the writes are in the
+    test's open transaction, so only this connection can see them.
+    """
     identity = postgres.identity(db.info.host, db.info.port, db.info.dbname)
     if is_private:
         return Store(
@@ -52,11 +55,11 @@ def _observed(db: Any, text: Any) -> AbstractContextManager[None]:
     if not isinstance(text, str):
         text = text.decode(errors="replace") if isinstance(text, bytes) else text.as_string(db)
     connection = sql.DriverConnection(
-        db,
-        lambda: not db.closed and db.info.transaction_status != 0,
-        lambda _: db.autocommit and not db.is_in_block,
-        partial(_undo, db),
-        partial(_store, db),
+        raw=db,
+        in_transaction=lambda: not db.closed and db.info.transaction_status != 0,  # 0 is idle
+        autocommits=lambda _: db.autocommit and not db.is_in_block,
+        undo=partial(_undo, db),
+        store=partial(_store, db),
     )
     return sql.statements(attempt, connection, text)
 
@@ -73,6 +76,7 @@ def _connection_class() -> type:
 
         return method
 
+    # For each method of a cursor, a function that derives the SQL from its arguments.
     texts: dict[str, Callable[..., Any]] = {
         "execute": lambda query, *_, **__: query,
         "executemany": lambda query, *_, **__: query,
@@ -80,7 +84,8 @@ def _connection_class() -> type:
         "copy_from": lambda file, table, *_, **__: f"COPY {table} FROM STDIN",  # noqa: ARG005
         "callproc": lambda procname, *_, **__: f"CALL {procname}",
     }
-    cursor: Any = type("cursor", (extensions.cursor,), {x: executing(x, texts[x]) for x in texts})
+    methods = {name: executing(name, text_of) for name, text_of in texts.items()}
+    cursor: Any = type("cursor", (extensions.cursor,), methods)
 
     class Connection(extensions.connection):  # type: ignore[misc]
         is_in_block = False  # ``with connection`` begins a transaction even in autocommit mode
@@ -91,7 +96,8 @@ def _connection_class() -> type:
             if not self.closed:  # libpq connects without Python's sockets
                 HOSTS.contact(self.info.host)
             factory = cursor_factory or self.cursor_factory
-            if factory is None and type(self).__bases__ != (extensions.connection,):
+            has_users_subclass = type(self).__bases__ != (extensions.connection,)
+            if factory is None and has_users_subclass:
                 with closing(super().cursor()) as usual:  # as chosen by the user's own subclass
                     factory = type(usual)
             kw["cursor_factory"] = sql.mixed(cursor, factory or extensions.cursor)

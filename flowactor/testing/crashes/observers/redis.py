@@ -37,7 +37,7 @@ def _commands(client: Any, commands: Sequence[Sequence[Any]]) -> Effect | None:
     what = f"Redis {', '.join(dict.fromkeys(writes))}"
     return Effect(
         what,
-        "PUBLISH" in writes,
+        is_message="PUBLISH" in writes,
         store=Store(("redis", place), partial(_read, pool)),
         tables=("Redis",),
     )
@@ -58,11 +58,18 @@ def _connect(pool: Any) -> Any:
 @contextmanager
 def _locking(attempt: ObservedAttempt, client: Any, *args: Any, **_: Any) -> Iterator[None]:
     """A key that is set only if it does not exist counts as a lock."""
-    if attempt.may_repeat and (args[0] == "SETNX" or (args[0] == "SET" and "NX" in args[3:])):
-        with covered(), suppress(Exception), _connect(client.connection_pool) as own:
-            if not own.exists(args[1]):
-                attempt.locks.append(partial(_release, client.connection_pool, args[1]))
+    if attempt.may_repeat and _sets_if_missing(args):
+        with covered(), suppress(Exception), _connect(client.connection_pool) as separate_client:
+            key = args[1]
+            if not separate_client.exists(key):  # otherwise the attempt will not get the lock
+                attempt.locks.append(partial(_release, client.connection_pool, key))
     yield
+
+
+def _sets_if_missing(command: Sequence[Any]) -> bool:
+    """Return True for ``SETNX key value`` and ``SET key value ... NX``."""
+    name, options = command[0], command[3:]
+    return bool(name == "SETNX" or (name == "SET" and "NX" in options))
 
 
 def _release(pool: Any, key: Any, only_expiring: bool) -> bool:
@@ -103,6 +110,9 @@ def _rows(client: Any, key: bytes) -> list[dict[str, Any]]:
 
 
 def _plain(value: Any) -> Any:
+    """Decode a stored value for comparison. ``b"3"`` becomes 3, and the hash field ``b"stock=3"``
+    becomes ``{"stock": 3}``.
+    """
     if isinstance(value, dict):
         return {_plain(name): _plain(item) for name, item in value.items()}
     if isinstance(value, list | tuple):

@@ -43,7 +43,9 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
 
 
 def _background_library() -> str:
-    """The library that is sending, if no code of the user or of flowactor has called it."""
+    """Return the outermost third-party package on the stack, or an empty string if the user's code
+    or a package in ``_ACCOUNTED_FOR`` is involved.
+    """
     library = ""
     for frame in callers():
         module = str(frame.f_globals.get("__name__"))
@@ -62,6 +64,8 @@ def _peer_of(own: socket.socket, args: tuple[Any, ...]) -> Any:
     """The destination of a write. It is empty for the socket pair that wakes an event loop."""
     with suppress(OSError):
         return own.getpeername()
+    # The socket is not connected, so ``sendto`` or ``sendmsg`` gets the address as its last
+    # argument.
     return args[-1] if args and isinstance(args[-1], tuple | str) else None
 
 

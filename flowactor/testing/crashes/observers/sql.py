@@ -4,6 +4,9 @@ The crash test crashes a step after each *effect*. For a database, that is a com
 write outside a transaction. A driver's observer runs each statement inside ``statements``, which
 classifies it by its text. When the attempt dies, its uncommitted work is rolled back.
 
+A crashed (*dead*) attempt keeps running until it is stopped, for example by ``attempt.check()``,
+which raises ``Crash``. Code inside ``covered()`` is hidden from all observers.
+
 Many tests wrap everything in a transaction that they roll back at the end, so the step never really
 commits. Such a transaction is *inherited*. In Django's ``TestCase``, for example:
 
@@ -31,14 +34,17 @@ from attrs import frozen
 
 from flowactor.testing.crashes.effects import Crash, Effect, ObservedAttempt, Store, covered
 
+# Comments and string literals, whose words and semicolons must not be mistaken for SQL.
 _COMMENTS: Final = re.compile(r"/\*.*?\*/|--[^\n]*|'(?:[^']|'')*'", re.DOTALL)
 _WRITES: Final = frozenset(
     {"insert", "update", "delete", "replace", "merge", "truncate", "create", "drop", "alter"}
     | {"call", "do", "notify", "refresh"}
 )
+# A write inside a ``WITH`` statement.
 _NESTED_WRITE: Final = re.compile(
     r"(?is)\b((insert|replace|merge)\s+(or\s+\w+\s+)?into|delete\s+from|update\s.+\sset)\b"
 )
+# Captures ``f`` in ``SELECT f(1)`` and ``SELECT * FROM f(1)``, but not in ``SELECT f(x) FROM t``.
 _FUNCTION: Final = re.compile(
     r'(?is)select\s+(?:.*\sfrom\s+)?(?:"?\w+"?\.)?"?(\w+)"?\s*\((?!.*\sfrom\s)'
 )
@@ -114,11 +120,16 @@ class _Transaction:
 
     Attributes:
         is_inherited: the transaction was open before the attempt began to use the connection.
-        savepoints: those that the attempt has in an inherited transaction.
-        tables: the tables that it has written to.
-        has_own_savepoint: the observer has set a savepoint before those writes.
-        has_released: the release of a savepoint has been counted as a commit.
-        has_real_savepoints: no release counts as a commit. ``inner`` names these savepoints.
+        savepoints: the attempt's open savepoints, if the outermost of them stands for ``BEGIN``.
+            That one comes first, and releasing it counts as a commit.
+        tables: an ordered set of the tables with uncommitted writes. An empty name stands for a
+            write whose table was not recognized.
+        has_own_savepoint: the observer has set ``_OWN_SAVEPOINT`` before those writes.
+        has_released: the release of a savepoint has been counted as a commit. That was a mistake
+            if a real commit follows.
+        has_real_savepoints: an earlier execution of the test has revealed that mistake, so
+            releasing the attempt's savepoints does not count as a commit.
+        inner: the names of the open savepoints in that case. ``savepoints`` does not have them.
     """
 
     def __init__(self, attempt: ObservedAttempt, connection: DriverConnection) -> None:
@@ -127,6 +138,7 @@ class _Transaction:
         self.savepoints: Final[list[str]] = []
         self.tables: Final[dict[str, None]] = {}
         self.has_own_savepoint = self.has_released = False
+        # Without its attempt number, ``place`` identifies the call of the step.
         self.has_real_savepoints: Final = (
             self.is_inherited
             and id(connection.raw) not in IN_TEST_CASE
@@ -135,9 +147,12 @@ class _Transaction:
         self.inner: Final[set[str]] = set()
         self.thread: Final = threading.get_ident()  # aiosqlite has one of its own
         attempt.after_death.append(self.abort)
+        # ``attempt.kept(key, create)`` returns the value that the attempt stores under a key, and
+        # creates it on first use. This list has the attempt's work on all of its connections.
         attempt.kept(_Transaction, list[_Transaction]).append(self)
 
     def forget(self) -> None:
+        """Note that the whole transaction is being rolled back, even if the test had begun it."""
         self.is_inherited = False
         self.savepoints.clear()
         self.tables.clear()
@@ -164,12 +179,17 @@ def mixed(ours: type, theirs: Any) -> Any:
 
 @contextmanager
 def statements(attempt: ObservedAttempt, connection: DriverConnection, text: str) -> Iterator[None]:
-    """Surround the execution of one or more statements."""
+    """Surround the execution of one or more statements, and report an effect if they commit.
+
+    Several statements in one string are judged by the first that writes, or else by the last.
+    """
     parts = [each.strip() for each in _COMMENTS.sub(" ", text).split(";") if each.strip()] or [""]
     writes = [each for each in parts if _is_write(each, connection)]
-    sql = writes[0] if writes and len(parts) > 1 else parts[-1]
+    sql = writes[0] if writes else parts[-1]
     work = attempt.kept(id(connection.raw), lambda: _Transaction(attempt, connection))
-    if _SESSION_LOCK.search(text):  # it ends with the session, after the rollback
+    if _SESSION_LOCK.search(text):
+        # A real crash would end the session and free its locks. ``after_death`` is run from its
+        # end, so this happens after the rollback.
         attempt.after_death.insert(0, lambda: connection.undo("SELECT pg_advisory_unlock_all()"))
     if _is_write(sql, connection):
         commits = _write(attempt, work, sql) or parts[-1].lower() == "commit"
@@ -179,6 +199,7 @@ def statements(attempt: ObservedAttempt, connection: DriverConnection, text: str
         with covered():
             yield
             if connection.has_functions and not work.is_inherited:  # any statement may write
+                # Have the database compared at the end of the test. ``kept`` calls this only once.
                 watch = lambda: attempt.recorder.watch(attempt, connection.store(False))  # noqa: E731
                 attempt.kept(("watched", id(connection.raw)), watch)
         return
@@ -200,22 +221,24 @@ def before_orm_commit(attempt: ObservedAttempt) -> None:
 
 
 def _check_savepoints(attempt: ObservedAttempt, work: _Transaction) -> None:
-    """Call this at a commit. The savepoints that were released before it were real ones."""
+    """At a commit, tell the recorder if an earlier release was wrongly counted as a commit."""
     if work.has_released:
         attempt.recorder.real_savepoints.add(attempt.place._replace(attempt=0))
 
 
 def commit_in_test(attempt: ObservedAttempt) -> None:
-    """An ORM has committed, but sent nothing, because the transaction belongs to the test."""
+    """Report an ORM's commit that sent no ``COMMIT``, because the test owns the transaction."""
     for work in attempt.kept(_Transaction, list[_Transaction]):
         work.has_released = False  # that was the ORM's way to commit
-        if not work.is_inherited or not work.tables or work.savepoints:
+        has_unreported_writes = work.is_inherited and work.tables and not work.savepoints
+        if not has_unreported_writes:
             continue
         if work.thread == threading.get_ident():
             with _committing(attempt, work):
                 pass
         else:
             work.tables.clear()
+            # Only the connection's own thread could read the rows.
             unchecked = "commits in a transaction of the test, so its rows were not compared"
             attempt.happens(Effect("a commit", unchecked=unchecked))
 
@@ -247,17 +270,21 @@ def _committing(attempt: ObservedAttempt, work: _Transaction) -> Iterator[None]:
 
 
 def _read_at_end(attempt: ObservedAttempt, work: _Transaction) -> Store:
+    """Return a store whose snapshot is taken when the attempt ends, instead of at each commit."""
     store = work.connection.store(True)
     if isinstance(snapshot := store.read, DatabaseSnapshot):
         attempt.at_end.append(lambda: None if attempt.is_dead else snapshot.take())
-        attempt.after_death.insert(0, snapshot.take)  # after the rollback
+        # This list is run from its end, so the snapshot is taken after the rollback.
+        attempt.after_death.insert(0, snapshot.take)
     return store
 
 
 def _is_write(sql: str, connection: DriverConnection) -> bool:
+    """Return True if a single statement may change data, judging by its text."""
     verb = sql.split(None, 1)[0].lower() if sql else ""
     if verb == "select" and connection.has_functions:
-        return bool((found := _FUNCTION.match(sql)) and not _BUILT_IN.fullmatch(found[1]))
+        function_call = _FUNCTION.match(sql)
+        return function_call is not None and not _BUILT_IN.fullmatch(function_call[1])
     if verb == "copy":
         return bool(re.search(r"\bfrom\s+stdin\b", sql, re.IGNORECASE))
     return verb in _WRITES or (verb == "with" and bool(_NESTED_WRITE.search(sql)))
@@ -268,27 +295,34 @@ def _write(attempt: ObservedAttempt, work: _Transaction, sql: str) -> bool:
     commit.
     """
     nested = _NESTED_WRITE.search(sql) if sql[:4].lower() == "with" else None
-    found = _TABLE.search(sql, nested.start() if nested else 0)
+    table_match = _TABLE.search(sql, nested.start() if nested else 0)
     connection = work.connection
-    table = found[1] if found else ""
-    is_shared = id(connection.raw) in IN_TEST_CASE
-    if work.tables or is_shared:  # a second attempt would wait for locks, or share this connection
+    table = table_match[1] if table_match else ""
+    is_in_test_case = id(connection.raw) in IN_TEST_CASE
+    if work.tables or is_in_test_case:
+        # Skip ``before_write``, which may pause this attempt so that a second one overtakes it. The
+        # second attempt would wait for this one's locks, or share its connection.
         attempt.check()
         attempt.here()
     else:
         attempt.before_write(f"the write to {table}" if table else "a write")
-    is_first = not work.tables
+    is_first_write = not work.tables
     work.tables[table] = None
-    if connection.in_transaction():
-        if work.is_inherited and not work.savepoints and not is_shared and is_first:
-            if not work.inner:
-                _set_own_savepoint(attempt, work)
-            attempt.at_end.append(lambda: _note_uncommitted(attempt, work))
-        return is_shared and not work.savepoints
-    return connection.autocommits(sql)
+    if not connection.in_transaction():
+        return connection.autocommits(sql)
+    if work.savepoints:
+        return False  # the release of the outermost savepoint will count as the commit
+    if is_in_test_case:
+        return True  # in production, the connection would be in autocommit mode
+    if work.is_inherited and is_first_write:
+        if not work.inner:  # otherwise ``_is_real_savepoint`` has taken care of it
+            _set_own_savepoint(attempt, work)
+        attempt.at_end.append(lambda: _note_uncommitted(attempt, work))
+    return False
 
 
 def _set_own_savepoint(attempt: ObservedAttempt, work: _Transaction) -> None:
+    """If the attempt may crash, make it possible to roll back its writes without the test's."""
     if attempt.may_repeat:
         with covered():
             work.connection.undo(_OWN_SAVEPOINT)
@@ -300,7 +334,8 @@ def _is_real_savepoint(attempt: ObservedAttempt, work: _Transaction, verb: str, 
     if not (work.is_inherited and work.has_real_savepoints):
         return False
     if verb == "savepoint":
-        if not (work.tables or work.inner):  # a later one would be released with this one
+        # The observer's savepoint must come first, or it would be released with the step's.
+        if not (work.tables or work.inner):
             _set_own_savepoint(attempt, work)
         work.inner.add(name)
         return True
@@ -324,33 +359,58 @@ def _control(attempt: ObservedAttempt, work: _Transaction, sql: str) -> bool:
     True if it commits writes.
     """
     words = sql.lower().split() or [""]
+    verb = words[0]
+    # A statement that refers to a savepoint ends with its name.
     name = sql.rsplit(maxsplit=1)[-1] if sql else ""
-    if _is_real_savepoint(attempt, work, words[0], name):
+    if _is_real_savepoint(attempt, work, verb, name):
         return False
-    if words[0] in ("commit", "end"):
+    if verb in ("commit", "end"):
         _check_savepoints(attempt, work)
         work.is_inherited = False
         work.savepoints.clear()
-    elif words[0] == "savepoint":
+        return _follow_commit(attempt, work)
+    if verb == "release":
+        return _follow_release(attempt, work, name)
+    if verb == "savepoint":
+        # In SQLite, a savepoint outside a transaction begins one.
         begins = not work.connection.in_transaction() and work.connection.autocommits(sql)
         if work.is_inherited or work.savepoints or begins:
             work.savepoints.append(name)
-        return False
-    elif words[0] in ("rollback", "abort"):
-        if "to" not in words:
+    elif verb in ("rollback", "abort"):
+        if "to" in words:
+            _follow_rollback_to(work, name)
+        else:
             work.forget()
-        elif work.savepoints[:1] == [name] or (work.is_inherited and name not in work.savepoints):
-            work.tables.clear()
-        return False
-    elif words[0] != "release":
-        return False
-    elif name not in work.savepoints:  # a session that the test has used before the step commits
-        if not work.is_inherited:
-            return False
-    elif (depth := work.savepoints.index(name)) or not work.tables:
-        del work.savepoints[depth:]
-        return False
-    # This is a commit, or a release that stands for one. A dead attempt rolls back instead.
+    return False
+
+
+def _follow_rollback_to(work: _Transaction, name: str) -> None:
+    """Forget the attempt's writes if rolling back to this savepoint undoes all of them."""
+    is_outermost = work.savepoints[:1] == [name]
+    was_set_by_test = work.is_inherited and name not in work.savepoints
+    if is_outermost or was_set_by_test:
+        work.tables.clear()
+
+
+def _follow_release(attempt: ObservedAttempt, work: _Transaction, name: str) -> bool:
+    """Follow the release of a savepoint. Return True if it counts as a commit of writes."""
+    if name not in work.savepoints:
+        # In an inherited transaction, the step is committing a session that the test has used
+        # before. Otherwise this is an ordinary savepoint, and the real commit is still to come.
+        return work.is_inherited and _follow_commit(attempt, work)
+    depth = work.savepoints.index(name)
+    if depth == 0 and work.tables:
+        return _follow_commit(attempt, work)
+    del work.savepoints[depth:]
+    return False
+
+
+def _follow_commit(attempt: ObservedAttempt, work: _Transaction) -> bool:
+    """Follow a commit, or a release that stands for one. Return True if there are writes to commit.
+
+    Raises:
+        Crash: the attempt is dead. Its work has been rolled back instead.
+    """
     try:
         attempt.check()
     except Crash:
@@ -358,5 +418,6 @@ def _control(attempt: ObservedAttempt, work: _Transaction, sql: str) -> bool:
             work.abort()
         raise
     work.savepoints.clear()
-    work.has_released |= work.is_inherited and id(work.connection.raw) not in IN_TEST_CASE
+    if work.is_inherited and id(work.connection.raw) not in IN_TEST_CASE:
+        work.has_released = True
     return bool(work.tables)

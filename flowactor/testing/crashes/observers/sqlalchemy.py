@@ -25,6 +25,8 @@ def _keep_connection(context: Any) -> None:
 
 
 def _committing(commit: Callable[..., None]) -> Callable[..., None]:
+    """Wrap a session's commit, which may not reach the driver inside a test's transaction."""
+
     def committed(transaction: Any, *args: Any, **kwargs: Any) -> None:
         if (attempt := current_attempt()) is None or transaction.parent is not None:
             return commit(transaction, *args, **kwargs)
@@ -37,6 +39,8 @@ def _committing(commit: Callable[..., None]) -> Callable[..., None]:
 
 
 def _rolling_back(rollback: Callable[..., None]) -> Callable[..., None]:
+    """Wrap a session's rollback, so that a crashed attempt cannot roll back the test's work."""
+
     def rolled_back(transaction: Any, *args: Any, **kwargs: Any) -> None:
         attempt = current_attempt()
         if attempt is None or not attempt.is_dead or transaction.parent is not None:
@@ -56,6 +60,7 @@ def _share_sessions(attempt: ObservedAttempt) -> None:
     if not (attempt.is_direct and attempt.may_repeat):
         return
     registry = getattr(sys.modules.get("sqlalchemy.orm.session"), "_sessions", {})
+    # Returns the ``AsyncSession`` that wraps a session, or None for a synchronous session.
     proxy_of = getattr(sys.modules.get("sqlalchemy.ext.asyncio"), "async_session", lambda _: None)
     for session in list(registry.values()):
         if (proxy := proxy_of(session)) is not None:
@@ -79,9 +84,11 @@ def _forget_changes(session: Any, *, reloads: bool = False) -> None:
     """
     for each in list(session.new):
         session.expunge(each)
-    session.add_all(list(session.deleted))
+    session.add_all(list(session.deleted))  # adding an object cancels its pending deletion
     session.expire_all()
-    for each in list(session) if reloads else ():
+    if not reloads:
+        return
+    for each in list(session):
         try:
             session.refresh(each)
         except sys.modules["sqlalchemy.exc"].InvalidRequestError:  # its row was rolled back
