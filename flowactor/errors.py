@@ -425,6 +425,7 @@ class RetryAfter(FlowactorError):
         if isinstance(given, timedelta):
             given = given.total_seconds()
         if given is None or isinstance(given, datetime):
+            # A naive datetime is taken as local time.
             self._delay = given and (given if given.tzinfo else given.astimezone(UTC))
         elif isinstance(given, int | float) and given is not True and not math.isnan(given):
             self._delay = max(0.0, float(given))
@@ -436,6 +437,7 @@ class RetryAfter(FlowactorError):
             )
 
     def __reduce__(self) -> tuple[Any, ...]:
+        # Copy and unpickle without ``__init__``, which would take the message for the delay.
         return type(self).__new__, (type(self), *self.args), vars(self)
 
 

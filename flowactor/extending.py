@@ -113,6 +113,7 @@ def require_code(find: Callable[[], T]) -> T | None:
     try:
         return call_as_ordinary_code(find)
     except LookupError as error:
+        # ``recorded`` is None unless the run is being replayed.
         if scheduler.recorded is None or scheduler.level >= TASKS:
             park(scheduler, f"{MISSING_CODE}: {error}")
         return None
@@ -257,8 +258,14 @@ async def report_outbox(client: "Client", name: str, report: OutboxReport, now: 
         recent = {k: v for k, v in (reports or {}).items() if now - v[0] < outboxes.FORGET_SECONDS}
         return {**recent, name: entry}
 
-    known = ((await variable.read()).value or {}).get(name)
-    if known is None or known[1:] != entry[1:] or now - known[0] > outboxes.REPORT_SECONDS:
+    # An entry is its time, followed by the report. An unchanged report is written again only after
+    # ``REPORT_SECONDS``, because each write costs a commit.
+    published = ((await variable.read()).value or {}).get(name)
+    if (
+        published is None
+        or published[1:] != entry[1:]
+        or now - published[0] > outboxes.REPORT_SECONDS
+    ):
         await variable.update(with_entry)
 
 

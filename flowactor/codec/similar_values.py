@@ -42,19 +42,24 @@ class CandidateValue(NamedTuple):
     is_delta: bool
 
     def shared_bytes(self, value: bytes, *, anywhere: bool) -> int:
-        """Estimate how much of it is in ``value``: anywhere, or close to where it was."""
-        found = 0
+        """Estimate how many bytes of this candidate also occur in ``value``.
+
+        Each sample is looked for near its old offset and, with ``anywhere``, in the whole value.
+        """
+        hits = 0
         for index, at in enumerate(_sample_offsets(self.size)):
             sample = self.samples[index * _SAMPLE_BYTES : (index + 1) * _SAMPLE_BYTES]
             is_near = value.find(sample, max(0, at - _NEAR_BYTES), at + _NEAR_BYTES) >= 0
-            found += is_near or (anywhere and sample in value)
-            # Give up after half of the samples have been missed.
-            if index - found >= _SAMPLES // 2 - 1:
+            if is_near or (anywhere and sample in value):
+                hits += 1
+            misses = index + 1 - hits
+            if misses >= _SAMPLES // 2:
                 break
-        return min(self.size, len(value)) * found // _SAMPLES
+        return min(self.size, len(value)) * hits // _SAMPLES
 
 
 def _sample_offsets(size: int) -> range:
+    """Divide a value into equal sections, and return an offset near the end of each."""
     step = size // _SAMPLES
     return range(step - 3 * _SAMPLE_BYTES, size, step)[:_SAMPLES]
 
@@ -70,16 +75,16 @@ def most_similar(value: bytes, candidates: Sequence[CandidateValue]) -> Candidat
     The candidates come oldest first. An older one must be clearly better to win. Otherwise the
     versions could split into two chains, and each chain would store all new data.
     """
-    fitting = [each for each in reversed(candidates) if each.size <= 2 * len(value)]
-    closest = sorted(fitting, key=lambda each: abs(each.size - len(value)))[:_SEARCHES_MAX]
+    newest_first = [each for each in reversed(candidates) if each.size <= 2 * len(value)]
+    closest = sorted(newest_first, key=lambda each: abs(each.size - len(value)))[:_SEARCHES_MAX]
     best = None
-    wanted = 0
-    for each in fitting:
-        if min(each.size, len(value)) > wanted:
-            shared = each.shared_bytes(value, anywhere=each is fitting[0] or each in closest)
-            if shared > wanted:
+    bytes_to_beat = 0
+    for each in newest_first:
+        if min(each.size, len(value)) > bytes_to_beat:
+            shared = each.shared_bytes(value, anywhere=each is newest_first[0] or each in closest)
+            if shared > bytes_to_beat:
                 best = each
-                wanted = shared + shared // (2 * _SAMPLES)
+                bytes_to_beat = shared + shared // (2 * _SAMPLES)
     return best
 
 
@@ -100,26 +105,25 @@ def split_at_parts(value: bytes, parts: Sequence[tuple[range, bytes]]) -> Iterat
     # that were not found since then, and ``place`` is the range that has yet to be yielded.
     done = 0
     skipped = 0
-    searches = _PART_SEARCHES_MAX
+    searches_left = _PART_SEARCHES_MAX
     place = range(0)
-    for own, part in parts:
+    for stored_range, part in parts:
         near = done + len(part) + _NEAR_PART_BYTES
-        at = (
-            done
-            if value.startswith(part, done)
-            else value.find(part, done + skipped, near + skipped)
-        )
+        if value.startswith(part, done):
+            at = done
+        else:  # the missing parts may have been replaced by data of a similar size
+            at = value.find(part, done + skipped, near + skipped)
         if at < 0:
-            searches -= 1
-            at = value.find(part, done, None if searches >= 0 else near)
+            searches_left -= 1
+            at = value.find(part, done, None if searches_left >= 0 else near)
         if at < 0:
             skipped += len(part)
             continue
-        if at == done and own.start == place.stop:
-            place = range(place.start, own.stop)
+        if at == done and stored_range.start == place.stop:
+            place = range(place.start, stored_range.stop)
         else:
             yield from filter(None, (place, value[done:at]))
-            place = own
+            place = stored_range
         done = at + len(part)
         skipped = 0
     yield from filter(None, (place, value[done:]))

@@ -28,10 +28,11 @@ def shortened(text: str, bytes_max: int) -> str:
 def shown(value: object) -> str:
     """The beginning of a value's ``repr``, for an error message."""
     try:
-        # Hiding keys shortens the text. A key that the slice cuts in two must stay out of view.
-        return (
-            f"{without_blob_keys(repr(_clipped(value, [80]) if CALL.work else value)[:1000]):.80}"
-        )
+        # ``CALL.work`` is set while a client's value is checked, which must stay cheap.
+        text = repr(_clipped(value, [80]) if CALL.work else value)
+        # Blob ids can contain secret keys. Hide them in a much longer slice than is shown: hiding
+        # shortens the text, and a key that the slice cuts in two must stay out of view.
+        return f"{without_blob_keys(text[:1000]):.80}"
     except ValueError:  # Python does not print integers of thousands of digits
         return f"a very large {type(value).__name__}"
 
@@ -44,7 +45,7 @@ def _clipped(value: Any, room: list[int]) -> Any:
     so that the recursive calls share it.
     """
     kind = type(value)
-    room[0] -= 2
+    room[0] -= 2  # each item takes at least a separator or a pair of brackets
     if kind in (str, bytes):
         return value[:1000]
     if kind in (list, tuple):

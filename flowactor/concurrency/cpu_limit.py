@@ -37,19 +37,21 @@ def _cgroups(root: Path) -> Iterator[Path]:
     """
     paths: dict[str, PurePosixPath] = {}
     for line in (root / "proc/self/cgroup").read_text().splitlines():
+        # For example, "4:cpu,cpuacct:/docker/abc" in v1, or "0::/docker/abc" in v2.
         _, controllers, path = line.split(":", 2)
         if not controllers or "cpu" in controllers.split(","):
             paths["cgroup" if controllers else "cgroup2"] = PurePosixPath(path)
     for line in (root / "proc/self/mountinfo").read_text(errors="replace").splitlines():
+        # For example, "35 24 0:30 /docker/abc /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu".
         mount, _, source = line.partition(" - ")
         kind = source.partition(" ")[0]
         options = source.rpartition(" ")[2].split(",")
         if kind in paths and (kind == "cgroup2" or "cpu" in options):
-            top, mount_point = mount.split()[3:5]
+            mounted_cgroup, mount_point = mount.split()[3:5]
             # A container often sees only its own cgroup, mounted at the top.
-            is_inside = paths[kind].is_relative_to(top)
-            own = paths[kind].relative_to(top) if is_inside else PurePosixPath()
-            for each in (own, *own.parents):
+            is_inside = paths[kind].is_relative_to(mounted_cgroup)
+            relative = paths[kind].relative_to(mounted_cgroup) if is_inside else PurePosixPath()
+            for each in (relative, *relative.parents):
                 yield root / mount_point.lstrip("/") / each
 
 
@@ -57,7 +59,8 @@ def _quota(directory: Path) -> int | None:
     """Return the quota of one cgroup in CPUs, or None if it has none."""
     for names in (("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us")):
         with suppress(OSError, ValueError):  # the other version, or "max"
-            quota, period = map(int, " ".join((directory / n).read_text() for n in names).split())
+            text = " ".join((directory / name).read_text() for name in names)
+            quota, period = map(int, text.split())
             if quota > 0 and period > 0:
                 return math.ceil(quota / period)
     return None

@@ -38,6 +38,7 @@ class Mailbox(Generic[M]):
         self._capacity: Final = capacity
         self._room = capacity  # 0 once closed, so that the fast path of a writer is one comparison
         self._queue: list[M] = []
+        # The reader's task while it is blocked, and its callback while it is inside ``serve``.
         self._reader: trio.lowlevel.Task | None = None
         self._handle: Callable[[list[M]], None] | None = None
         self._error: BaseException | None = None  # raised by ``_handle`` in another task's turn
@@ -129,6 +130,11 @@ class Mailbox(Generic[M]):
         return Overloaded(f"{self.name} has {self._capacity} messages waiting: try again later")
 
     def _wake_reader(self) -> None:
+        """Wake the blocked reader, or arrange to handle its messages without a task switch.
+
+        A *turn* is a ``with TURN`` block, which runs deferred calls before it ends. Within a turn,
+        the first message for an open mailbox in ``serve`` defers one call for the whole batch.
+        """
         if self._handle is None or not TURN.depth or not self._room:
             self._reschedule()
         elif len(self._queue) == 1:
@@ -140,6 +146,7 @@ class Mailbox(Generic[M]):
             self._reader = None
 
     def _serve_now(self) -> None:
+        """Handle the queued messages on the reader's behalf, or wake it if that is not possible."""
         if self._reader is None or self._handle is None or not TURN.depth:
             self._reschedule()
             return

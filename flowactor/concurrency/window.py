@@ -24,6 +24,7 @@ class Window:
 
     def __init__(self, size_max: int) -> None:
         self._size_max: Final = size_max
+        # Both map a key to the size of its work. Queued work also has its ``admitted`` callback.
         self._admitted: Final[dict[Hashable, int]] = {}
         self._waiting: Final[OrderedDict[Hashable, tuple[int, Callable[[], object]]]] = (
             OrderedDict()
@@ -70,7 +71,8 @@ class Window:
         if not self._waiting:
             return
         if queued := self._waiting.pop(key, None):
-            self.waiting_size -= queued[0]
+            queued_size, _ = queued
+            self.waiting_size -= queued_size
         while self._waiting:
             first, (size, admitted) = next(iter(self._waiting.items()))
             if self.size and self.size + size > self._size_max:

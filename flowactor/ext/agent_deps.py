@@ -53,6 +53,7 @@ def snapshot(value: Any, outer: tuple[int, ...] = ()) -> DepsSnapshot:
     """Copy the data in ``value``. ``outer`` has the ids of the objects that contain it."""
     cls = type(value)
     if cls in _ATOMS:
+        # NaN differs from itself, so it would always look like a change.
         return DepsSnapshot(cls, data=value if value == value else "NaN")  # noqa: PLR0124
     opaque = DepsSnapshot(cls, is_data=False)
     if id(value) in outer or len(outer) > _DEPTH_MAX or isinstance(value, _CODE):
@@ -61,11 +62,13 @@ def snapshot(value: Any, outer: tuple[int, ...] = ()) -> DepsSnapshot:
     if not is_declared:
         with suppress(fa.InvalidInput):
             return DepsSnapshot(cls, data=encode_value(value, None, "deps"))
-    if (found := _parts_of(value)) is None:
+    if (live_parts := _parts_of(value)) is None:
         return opaque
     parts = {}
-    for key, part in found.items():
+    for key, part in live_parts.items():
         parts[key] = snapshot(part, (*outer, id(value)))
+        # An ordinary object with a part that is not data, such as a client, is ignored as a whole.
+        # ``deps`` itself (where ``outer`` is empty) may mix data and clients.
         if outer and not is_declared and not parts[key].is_data:
             return opaque
     return DepsSnapshot(cls, parts, is_data=all(each.is_data for each in parts.values()))
@@ -76,6 +79,7 @@ def _has_fields(cls: type) -> bool:
 
 
 def _parts_of(value: Any) -> dict[Any, Any] | None:
+    """Return the items or attributes by key, index or name. None for an object without any."""
     if isinstance(value, dict):
         return dict(value)
     if isinstance(value, list):
@@ -98,8 +102,8 @@ def changes(
     if old is None or new is None or before.cls is not after.cls:
         yield from _assigned(after, value, path)
     elif isinstance(value, list) and len(old) != len(new):
-        is_longer = all(new.get(index) == part for index, part in old.items())
-        if is_longer:
+        has_only_grown = all(new.get(index) == part for index, part in old.items())
+        if has_only_grown:
             yield _stored("extend", path, (len(old), value[len(old) : len(new)]))
         else:
             yield _stored("set", path, value)
@@ -114,11 +118,13 @@ def changes(
 
 
 def _assigned(after: DepsSnapshot, value: Any, path: tuple[Any, ...]) -> Iterator[Change]:
+    """Yield the change that assigns ``value`` at ``path``, unless the value is opaque."""
     if after.is_data or after.parts is not None:  # otherwise it is a client, created on demand
         yield _stored("set", path, value)
 
 
 def _stored(kind: str, path: tuple[Any, ...], value: object) -> Change:
+    """Encode one change. It becomes ``"lost"`` if the value cannot be encoded and decoded."""
     try:
         data = encode_value(value, None, "deps")
         decode_value(data, None, "deps")
@@ -159,6 +165,7 @@ def apply_changes(deps: Any, encoded: bytes) -> None:
 
 
 def _apply(deps: Any, kind: str, path: tuple[Any, ...], value: Any) -> None:
+    """Apply one change. ``owner`` is the object that contains the last key of ``path``."""
     owner = deps
     for key in path[:-1]:
         owner = _part(owner, key)
@@ -168,8 +175,12 @@ def _apply(deps: Any, kind: str, path: tuple[Any, ...], value: Any) -> None:
         if target[start : start + len(items)] != items:  # the list may have outlived the attempt
             target.extend(items)
     elif not path:
+        # ``deps`` itself is a collection, and cannot be reassigned, so replace its contents.
         deps.clear()
-        (deps.update if isinstance(deps, set | dict) else deps.extend)(value)
+        if isinstance(deps, set | dict):
+            deps.update(value)
+        else:
+            deps.extend(value)
     elif isinstance(owner, dict | list):
         if kind == "set":
             owner[path[-1]] = value

@@ -104,8 +104,9 @@ def with_forced_index(statement: str, index_of_messages: str) -> str:
     found = _UPDATE.match(statement)
     if found is None:
         return statement
-    index = index_of_messages if found[1].startswith("message") else "PRIMARY"
-    return f"{found[0]}FORCE INDEX ({index}) {statement[found.end() :]}"
+    update_clause, table_suffix = found[0], found[1]
+    index = index_of_messages if table_suffix.startswith("message") else "PRIMARY"
+    return f"{update_clause}FORCE INDEX ({index}) {statement[found.end() :]}"
 
 
 @contextmanager
@@ -152,9 +153,12 @@ class SessionSettings:
         self._before = self._read(_TENANT_SETTINGS)
 
     def notice(self, statement: str, parameters: object) -> None:
-        """Call this for each statement of the step."""
+        """Note the settings that a statement may change beyond its transaction. Call this for each
+        statement of the step.
+        """
         for found in _LASTING_SETTING.finditer(statement):
             self.is_changed = True
+            # Group 1 is the name after SET, RESET or USE, and group 2 the name in set_config.
             names = [(found[1] or found[2] or "").replace('"', "")]
             if not names[0]:  # the name is a parameter
                 given = parameters.values() if isinstance(parameters, Mapping) else parameters
@@ -177,12 +181,11 @@ class SessionSettings:
         now = self._read([*self._before, "synchronous_commit"])
         # Set each one twice: the old value for the session, then the step's value for the rest of
         # this transaction.
-        changes = [
-            f"set_config({_literal(name)}, {_literal(value)}, {is_local})"
-            for name, old in reversed(self._before.items())
-            if now[name] not in (None, old)
-            for value, is_local in ((old, "false"), (now[name], "true"))
-        ]
+        changes = []
+        for name, old in reversed(self._before.items()):
+            if now[name] not in (None, old):
+                changes.append(f"set_config({_literal(name)}, {_literal(old)}, false)")
+                changes.append(f"set_config({_literal(name)}, {_literal(now[name])}, true)")
         if now["synchronous_commit"] == "off":
             changes.append("set_config('synchronous_commit', 'on', true)")
         if changes:
@@ -196,7 +199,9 @@ class SessionSettings:
 
 
 def _literal(text: str | None) -> str:
-    """Hexadecimal digits need no quoting, and no driver takes them for a placeholder."""
+    """Return a PostgreSQL expression for a string. It uses hexadecimal digits, which need no
+    quoting and which no driver takes for a placeholder.
+    """
     return (
         "NULL" if text is None else f"convert_from(decode('{text.encode().hex()}', 'hex'), 'UTF8')"
     )

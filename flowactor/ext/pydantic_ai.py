@@ -132,7 +132,10 @@ _STEP_LIMITS_ATTEMPTS: Final = ContextVar("step_limits_attempts", default=False)
 
 @dataclass
 class _Runs:
-    """The agent runs in one attempt of a step, or inside one call of ``fa.compute``."""
+    """The agent runs in one attempt of a step, or inside one call of ``fa.compute``.
+
+    ``started`` counts the run ids that were generated. ``active`` and ``failed`` have agent names.
+    """
 
     started: int = 0
     active: set[str] = field(default_factory=set)
@@ -161,7 +164,9 @@ class _Unit:
         self._body: Final = body
 
     async def execute(self, _prompt: object) -> Any:
-        """The prompt tells the runs of a loop apart when a step resumes from a heartbeat."""
+        """Run the body. The prompt is an argument only so that ``fa.compute`` sees it: it tells the
+        agent runs of a loop apart when a step resumes from a heartbeat.
+        """
         self.was_executed = True
         return await self._body()
 
@@ -177,10 +182,12 @@ class _ToolCalls:
     def __init__(self, context: RunContext[Any], response: ModelResponse | None) -> None:
         self._deps: Final = context.deps
         self._scope: Final = checkpoint_scope()
+        # Identifies the response, because a model may use a tool call id in several responses.
         self._id: Final = f"{context.run_step} {response and response.timestamp.isoformat()}"
         self._call_ids: Final = (
             [call.tool_call_id for call in response.tool_calls] if response else []
         )
+        # The state of ``deps`` that the next changes are compared with. None if it must be taken.
         self._before: DepsSnapshot | None = None
         self._running: Final[set[str]] = set()
         # The calls that raised after ``deps`` had changed.
@@ -188,6 +195,7 @@ class _ToolCalls:
         # The calls that were unfinished when a restored change was recorded. They may have made
         # part of it, so they must not run again.
         self._involved: Final[set[str]] = set()
+        # The number of the latest record of changes, by which ``_restore`` sorts the records.
         self._count = 0
         self._has_restored = False
 
@@ -198,7 +206,8 @@ class _ToolCalls:
         if self._has_restored or self._scope is None:
             return
         self._has_restored = True
-        results += tuple(one for each in self._call_ids for one in self._scope.upcoming(f":{each}"))
+        for call_id in self._call_ids:
+            results += tuple(self._scope.upcoming(f":{call_id}"))
         records = [each[_CHANGES] for each in results if _has_changes(each)]
         for record in sorted(records, key=lambda record: record["number"]):
             if record["response"] == self._id:
@@ -206,7 +215,8 @@ class _ToolCalls:
                 apply_changes(self._deps, record["changes"])
                 self._count = record["number"]
                 self._before = None
-                if before is not None and snapshot(self._deps) != before:  # or deps have lived on
+                # Nothing changes here if the ``deps`` object has outlived the earlier attempt.
+                if before is not None and snapshot(self._deps) != before:
                     self._involved.update(record["unfinished"])
 
     async def execute(self, name: str, body: Callable[[], Awaitable[object]]) -> object:
@@ -218,6 +228,7 @@ class _ToolCalls:
                 " unknown which changes a retry would make twice. Declare the tools that change"
                 " deps with sequential=True"
             )
+        # Keep the old snapshot while other calls may have made changes that are not recorded yet.
         if self._before is None or not (self._running or self._failed):
             self._before = snapshot(self._deps)
         self._running.add(name)
@@ -231,13 +242,14 @@ class _ToolCalls:
             self._running.discard(name)
         before = self._before
         self._before = snapshot(self._deps)
-        if not (found := list(changes(before, self._before, self._deps))):
+        new_changes = list(changes(before, self._before, self._deps))
+        if not new_changes:
             return result
         self._count += 1
         record = {
             "response": self._id,
             "number": self._count,
-            "changes": encode_changes(found),
+            "changes": encode_changes(new_changes),
             "unfinished": sorted(self._running | self._failed),
         }
         return {_CHANGES: record, "result": result}
@@ -257,6 +269,9 @@ _TOOL_CALLS: Final = ContextVar[dict[int, _ToolCalls]]("tool_calls")
 
 
 def _tool_calls(context: RunContext[Any] | None) -> _ToolCalls | None:
+    """Return the tracker for the model response that has asked for this tool call. None if the unit
+    is not a tool call, or if there are no ``deps`` to record.
+    """
     known = _TOOL_CALLS.get(None)
     if known is None or context is None or context.deps is None or not context.tool_call_id:
         return None
@@ -311,7 +326,8 @@ async def _send_text(
         async for event in events:
             if (text := _text_in(event)) and fa.in_step():
                 info = fa.step_info()  # its key names the model request
-                scope = ".".join(map(str, info.step[0]))
+                branch_path, _, _ = info.step
+                scope = ".".join(map(str, branch_path))
                 request = f"{scope}/{info.idempotency_key.partition('/')[2]}"
                 TEXT.send(Text(request, info.attempt, text))
             yield event
@@ -319,6 +335,7 @@ async def _send_text(
     passed = passing()
     if handler is not None:
         await handler(context, passed)
+    # Consume the events that the handler has left, so that all text is sent.
     async for _ in passed:
         pass
 
@@ -613,6 +630,7 @@ def _build(
         output, messages, calls = await _run_agent(
             agent, usage_limits, prompt, deps, messages, answers
         )
+        # Changed deps matter only if another step follows: after approvals, or in a chat.
         if (calls or idle_seconds) and before is not None and snapshot(deps) != before:
             stored = encode_value(deps, deps_hint, "the changed deps")
             calls.append((*_NEW_DEPS, {"deps": stored}))
@@ -629,7 +647,8 @@ def _build(
     cls = _workflow_class(step, notify, deps_hint)
     cls = _chat_class(cls, idle_seconds) if idle_seconds else cls
     cls.run.__annotations__["deps"] = deps_hint
-    (cls.say if idle_seconds else cls.run).__annotations__["return"] = output_hint
+    answering_method = cls.say if idle_seconds else cls.run
+    answering_method.__annotations__["return"] = output_hint
     if deps_hint not in (Any, type(None)):
         cls.run.__defaults__ = ("",)  # a start without dependencies is refused
     if idle_seconds:
@@ -642,6 +661,10 @@ def _workflow_class(
     notify: Callable[[Approval], Awaitable[object]] | None,
     deps_hint: Any,
 ) -> Any:
+    """Create the class behind ``AgentWorkflow``. ``turn`` is the step that runs the agent until it
+    has an output or needs approvals.
+    """
+
     class AgentRun:
         def __init__(self) -> None:
             self.conversation = ""
@@ -649,12 +672,14 @@ def _workflow_class(
 
         async def run(self, prompt: _Prompt, deps: Any = None, messages: str = "") -> Any:
             self.conversation = messages
-            return (await self._converse(prompt, deps))[0]
+            output, _ = await self._converse(prompt, deps)
+            return output
 
         async def _converse(self, prompt: _Prompt, deps: Any) -> tuple[Any, Any]:
             """Return the output and the new ``deps``."""
             output, self.conversation, calls = await turn(prompt, deps, self.conversation, {})
             while True:
+                # The last entry may carry changed deps instead of a call; see ``_NEW_DEPS``.
                 if calls and calls[-1][:2] == _NEW_DEPS:
                     deps = decode_value(calls.pop()[2]["deps"], deps_hint, "deps")
                 if not calls:
@@ -664,8 +689,8 @@ def _workflow_class(
                     if notify is not None:
                         await notify(approval)
                 answers = {
-                    call[0]: await promise.wait()
-                    for call, (promise, _) in zip(calls, self.asked, strict=True)
+                    call_id: await promise.wait()
+                    for (call_id, _, _), (promise, _) in zip(calls, self.asked, strict=True)
                 }
                 output, self.conversation, calls = await turn(
                     None, deps, self.conversation, answers
@@ -685,11 +710,14 @@ def _workflow_class(
 
 
 def _chat_class(agent_run: Any, idle_seconds: float) -> Any:
+    """Create the class behind ``ChatWorkflow``, as a subclass of ``_workflow_class``'s result."""
+
     class Chat(agent_run):  # type: ignore[misc]
         def __init__(self) -> None:
             super().__init__()
             self.deps: Any = None
             self.has_begun = False
+            # How many calls of ``say`` have begun, and how many have ended, even with an error.
             self.prompts = 0
             self.answers = 0
             self.one_at_a_time = fa.Lock()
@@ -725,7 +753,8 @@ def _chat_class(agent_run: Any, idle_seconds: float) -> Any:
 
 def _ask(call: _Call) -> tuple[fa.Promise[bool], Approval]:
     promise = fa.promise(bool)
-    return promise, Approval(promise.token, *call[1:])
+    _, tool, arguments = call
+    return promise, Approval(promise.token, tool, arguments)
 
 
 async def _run_agent(

@@ -1,7 +1,7 @@
-"""Types of functions and values, as far as they are known when a module is imported.
+"""Checks the type hints of a graph's or a flow's functions when their module is imported.
 
-A type checker compares them in full. The checks here find what certainly cannot work, for those who
-use none; whatever is uncertain passes.
+These checks help users who do not run a type checker. They reject only connections that certainly
+cannot work, such as passing a ``str`` to a function that takes an ``int``.
 """
 
 import collections.abc
@@ -184,12 +184,14 @@ def check_call(function: Any, given: Sequence[Any], where: str, names: Sequence[
     if signature is None:
         return
     try:
+        # Bind the positions instead of values, to learn which parameter gets which argument.
         bound = signature.bind(*range(len(given)))
     except TypeError as error:
         raise ConfigurationError(f"{where}: {name_of(function)}{signature}: {error}") from None
     hints = hints_of(inner)
     for parameter, index in bound.arguments.items():
         wanted = hints.get(parameter, Any)
+        # A ``*args`` parameter has a tuple of positions, and is not checked.
         if type(index) is int and not fits(given[index], wanted):
             raise ConfigurationError(
                 f"{where}: {name_of(function)} wants {parameter}: {shown(wanted)}, but "
@@ -228,7 +230,10 @@ def is_union(hint: Any) -> bool:
 
 
 def fits(given: Any, wanted: Any) -> bool:
-    """False if no value of type ``given`` is one of type ``wanted``."""
+    """False if a value of type ``given`` can never be used as a ``wanted``. True if in doubt.
+
+    For example, ``int | None`` fits ``int``, but ``list[str]`` does not fit ``list[int]``.
+    """
     if given is wanted:
         return True
     given, wanted = _bare(given), _bare(wanted)
@@ -238,16 +243,22 @@ def fits(given: Any, wanted: Any) -> bool:
         return any(fits(member, wanted) for member in typing.get_args(given))
     if is_union(wanted):
         return any(fits(given, member) for member in typing.get_args(wanted))
-    left = typing.get_origin(given) or given
-    right = typing.get_origin(wanted) or wanted
-    if not (isinstance(left, type) and isinstance(right, type)) or _is_structural(left, right):
+    given_class = typing.get_origin(given) or given
+    wanted_class = typing.get_origin(wanted) or wanted
+    if not (isinstance(given_class, type) and isinstance(wanted_class, type)):
         return True
-    if not _is_subclass(left, right):
-        return left in _WIDER.get(right, ())
-    mine, theirs = typing.get_args(given), typing.get_args(wanted)
-    if left is not right or len(mine) != len(theirs) or Ellipsis in (*mine, *theirs):
+    if _is_structural(given_class, wanted_class):
         return True
-    return all(fits(one, other) for one, other in zip(mine, theirs, strict=True))
+    if not _is_subclass(given_class, wanted_class):
+        return given_class in _WIDER.get(wanted_class, ())
+    given_args, wanted_args = typing.get_args(given), typing.get_args(wanted)
+    if (
+        given_class is not wanted_class
+        or len(given_args) != len(wanted_args)
+        or Ellipsis in (*given_args, *wanted_args)
+    ):
+        return True
+    return all(fits(one, other) for one, other in zip(given_args, wanted_args, strict=True))
 
 
 def _is_subclass(left: type, right: type) -> bool:
@@ -264,6 +275,7 @@ def _is_structural(left: type, right: type) -> bool:
 
 
 def _bare(hint: Any) -> Any:
+    """Strip ``NewType`` and ``Annotated`` from a hint. A type variable becomes ``Any``."""
     while True:
         if isinstance(hint, typing.NewType):
             hint = hint.__supertype__

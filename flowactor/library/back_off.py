@@ -57,6 +57,7 @@ class BackOff:
             growth = self.factor ** min(times - 1, _EXPONENT_MAX) if self.factor else times
             wait = initial * growth
         except OverflowError:
+            # Older runs got this error, so their replays must get it too.
             if not has_level(FAITHFUL_VALUES):
                 raise
             wait = maximum if initial else 0.0
@@ -136,14 +137,17 @@ def retry(
     @functools.wraps(function, updated=())
     async def call(*args: P.args, **kwargs: P.kwargs) -> R:
         failed = 0
-        unrepeatable = list[str]()
+        unrepeatable = list[str]()  # the at-most-once steps that ``function`` has called
         while True:
             try:
                 with noting_at_most_once(unrepeatable):
                     return await function(*isolated(args), **isolated(kwargs))
             except Exception as error:
                 failed += 1
-                if failed >= attempts or (unrepeatable if when is None else not when(error)):
+                if failed >= attempts:
+                    raise
+                may_retry = not unrepeatable if when is None else when(error)
+                if not may_retry:
                     raise
             await sleep(back_off.wait(failed, random().random() if back_off.jitter else 0.0))
 

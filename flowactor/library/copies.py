@@ -78,22 +78,23 @@ def _copy(value: Any, memo: dict[int, Any]) -> Any:
         return Log([_copy(item, memo) for item in value])
     if _is_shared(value):
         return value
-    if states := _state_dictionaries(kind):
-        made = memo[id(value)] = copy.copy(value)
-        for state in filter(None, (getattr(made, name, None) for name in states)):
+    # A model or a dataclass: copy it shallowly, and then replace its fields with copies.
+    if dict_names := _state_dictionaries(kind):
+        duplicate = memo[id(value)] = copy.copy(value)
+        for state in filter(None, (getattr(duplicate, name, None) for name in dict_names)):
             state.update({name: _copy(item, memo) for name, item in state.items()})
-        return made
+        return duplicate
     return _deep_copy(value, memo)
 
 
 def _deep_copy(value: Any, memo: dict[int, Any]) -> Any:
     """Use ``copy.deepcopy``. If it fails, try again and share the parts that cannot be copied."""
     parts = _mark_shared(value, memo)
-    known = len(memo)
+    size_before = len(memo)
     try:
         return copy.deepcopy(value, memo)
     except (TypeError, copy.Error):
-        while len(memo) > known:  # these copies are incomplete
+        while len(memo) > size_before:  # these copies are incomplete
             memo.popitem()
         memo.update((id(part), part) for part in parts if not _can_be_copied(part))
         return copy.deepcopy(value, memo)

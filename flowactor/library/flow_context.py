@@ -29,7 +29,7 @@ from flowactor.workflow import ISOLATED_NODES, has_level
 
 Position = tuple[int, ...]
 """The place of a piece of work if everything ran one after another: ``(step, branch, step, ...)``.
-What follows from it has a higher place, and branches are in the order of their values.
+Later work has a higher place, and branches are in the order of their values. See ``Places``.
 """
 
 Rule = Callable[[Any, Any], Any]
@@ -40,7 +40,7 @@ _CONTAINERS: Final = frozenset({list, dict, set})
 _NOTHING: Final = object()
 """The value of a ``NotRequired`` field before its first update."""
 _SETTLE_MIN: Final = 64
-"""Updates that a field keeps before it looks for those that nothing can precede any more."""
+"""A field collects at least this many updates before it tries to make them permanent."""
 
 
 @frozen
@@ -59,28 +59,36 @@ class Places:
     joins: int
 
     def child(self, parent: Position, number: int, count: int) -> Position:
-        """The place of the next piece of work, or of one of several branches."""
+        """The place of the work that follows ``parent``. If ``count`` is more than 1, the work
+        splits, and this is the place of the branch with the index ``number``.
+        """
         if count > 1:
             return (*parent, number, 0)
-        return (*parent[:-1], parent[-1] + self.joins + 1)  # what follows different joins differs
+        # The join's number stays part of the step, so the successors of different joins differ.
+        return (*parent[:-1], parent[-1] + self.joins + 1)
 
     def after_all(self, positions: Iterable[Position], join: int = 0) -> Position:
-        """The place of a join, by its number from 1, that needs the values of these branches."""
+        """Return the place of the join with the number ``join``, given the places of its values.
+
+        Only the lowest and the highest place matter, because all others share their common prefix.
+        """
         listed = list(positions)
         low = min(listed)
         high = max(listed)
-        # ``differ`` is the index at which the places part. Even indexes are steps, and odd ones are
-        # branches. A single value leaves its innermost branch.
+        # ``split`` is the first index at which the places differ. Even indexes are steps, and odd
+        # ones are branches. A single value leaves its innermost branch.
         if len(listed) == 1:
-            differ = max(1, len(low) - 2)
+            split = max(1, len(low) - 2)
         else:
             pairs = enumerate(zip(low, high, strict=False))
-            differ = next((n for n, (one, other) in pairs if one != other), len(low))
-        if differ % 2:  # different branches: the step after the one that they come from
-            return (*low[: differ - 1], self._next(low[differ - 1]) + join)
-        return (*high[:differ], self._next(high[differ]) + join)
+            split = next((n for n, (one, other) in pairs if one != other), len(low))
+        if split % 2:  # different branches: the step after the one that they come from
+            return (*low[: split - 1], self._next(low[split - 1]) + join)
+        # Different steps of one branch: the step after the latest.
+        return (*high[:split], self._next(high[split]) + join)
 
     def _next(self, step: int) -> int:
+        """The first ordinary step after this step or join."""
         room = self.joins + 1
         return (step // room + 1) * room
 
@@ -102,6 +110,8 @@ def in_log_order(rule: Rule) -> Any:
 
 @frozen
 class _Update:
+    """A node's update of one field. ``number`` orders the updates that have the same position."""
+
     node: str
     position: Position
     number: int
@@ -136,8 +146,8 @@ class _Logged(_Latest):
 class _Ordered:
     """A field whose updates are merged as if branches had run one after another.
 
-    Merging waits until somebody reads the field: an update that comes before others makes all
-    after it merge again.
+    Merging is put off until somebody reads the field, because an update that sorts before merged
+    ones forces all of ``_updates`` to be merged again.
     """
 
     def __init__(self, value: Any, rule: Rule) -> None:
@@ -150,8 +160,10 @@ class _Ordered:
         """The number of updates that the value includes."""
         self._updates: list[_Update] = []
         self._settles_at = _SETTLE_MIN
+        """The number of updates at which ``settle`` is worth calling."""
 
     def add(self, update: _Update) -> None:
+        """Insert an update at its place. If later updates were merged already, start over."""
         updates = self._updates
         if not updates or update.position >= updates[-1].position:
             updates.append(update)
@@ -174,8 +186,8 @@ class _Ordered:
         return len(self._updates) >= self._settles_at
 
     def settle(self, first: Position | None) -> None:
-        """Permanently merge everything before ``first``, the lowest place that is being worked
-        on.
+        """Permanently merge all updates before ``first``, the lowest place of any unfinished work.
+        None means that no work is left.
         """
         count = sum(first is None or update.position < first for update in self._updates)
         self._base = _merge(self._base, self._updates[:count], self._rule)
@@ -186,6 +198,7 @@ class _Ordered:
 
 
 def _merge(value: Any, updates: list[_Update], rule: Rule) -> Any:
+    """Apply the updates in order. A field without a value takes its first update as it is."""
     if value is _NOTHING and updates:
         value = _copied(updates[0].value)
         updates = updates[1:]
@@ -219,6 +232,7 @@ class SharedContext:
             for name, value in initial.items()
         }
         self._count = 0
+        # The rules of the declared fields without an initial value, which an update creates.
         self._optional: Final = {
             name: rules.get(name) for name in hints_of(kind) if name not in initial
         }
@@ -244,7 +258,9 @@ class SharedContext:
             field.add(_Update(node, position, self._count, isolated(value)))
 
     def settle(self, places: Callable[[], Iterable[Position]]) -> None:
-        """Free updates whose order is final. ``places`` returns what is still being worked on."""
+        """Free the updates whose order is final. ``places`` returns the places of unfinished work,
+        and is called only if some field has collected many updates.
+        """
         long = [f for f in self._fields.values() if isinstance(f, _Ordered) and f.is_long]
         if long:
             first = min(places(), default=None)
@@ -253,6 +269,7 @@ class SharedContext:
 
 
 def _field(rule: Any, value: Any) -> _Latest | _Ordered:
+    """Choose how a field merges. Sorting its updates is needed only if their order matters."""
     if rule is None:
         return _Latest(value)
     if isinstance(rule, _InLogOrder):

@@ -118,6 +118,7 @@ def batch(
     call = call_each(function, limit)
 
     async def body(values: list[A]) -> Transition[list[B]]:
+        # The first argument receives progress notes, which only graphs show.
         return Next(await call(lambda _: None, values))
 
     takes = parameter_type(inner, 0)
@@ -193,6 +194,7 @@ def receive(
         while times is None or received < times:
             value = await _next_signal(name, timeout)
             received += 1
+            # A single value continues this branch, whereas ``pass_on`` starts a new one.
             if received == times == 1:
                 return Next(value)
             pass_on(Next(value))
@@ -227,14 +229,14 @@ def react(
     timetable = every(interval)
 
     async def body(value: A) -> Transition[B]:
-        seen: list[B] = []
+        seen: list[B] = []  # the last result, in a list because None is a valid result
         changes = 0
         while times is None or changes < times:
-            found = await function(value)
-            if [found] != seen:
-                seen = [isolated(found)]
+            result = await function(value)
+            if [result] != seen:
+                seen = [isolated(result)]
                 changes = changes + 1
-                pass_on(Next(found))
+                pass_on(Next(result))
             if changes != times:
                 due = timetable.next_after(now())
                 assert due is not None, "intervals never end"

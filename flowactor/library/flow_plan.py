@@ -52,10 +52,10 @@ class FlowNode:
     """A node of a flow.
 
     Attributes:
-        edges: all but the one for errors, as declared.
+        edges: its outgoing edges in the order of declaration, without the fallback.
         fallback: the node that gets its errors.
         joins_reached: names of the joins that its values may reach, in topological order.
-        joins_below: those that they may reach without closing a cycle.
+        joins_below: the joins that its values may reach without following a back edge.
         after: names of the nodes before it.
         uses_context: its function gets the context.
     """
@@ -131,18 +131,19 @@ class FlowPlan:
     @property
     def signals(self) -> dict[str, Any]:
         """The types of the signals for which nodes wait, by name."""
-        found: dict[str, Any] = {}
+        signal_types: dict[str, Any] = {}
         for node in self.nodes.values():
             function = node.function
             if isinstance(function, NodeFunction):
-                found.update(function.signals)
+                signal_types.update(function.signals)
         for node in self.nodes.values():
-            add_signals(found, getattr(node.function, "inner", None), self.name)
-        return found
+            add_signals(signal_types, getattr(node.function, "inner", None), self.name)
+        return signal_types
 
     # -- building -------------------------------------------------------------------------------
 
     def _node(self, function: Callable[..., Any]) -> FlowNode:
+        """Return the node of a function, and create it at its first mention."""
         name = name_of(function)
         node = self.nodes.get(name)
         if node is None:
@@ -200,26 +201,26 @@ class FlowPlan:
 
     def _check_reached(self) -> None:
         reached = {self.start.name}
-        found = [self.start]
-        for node in found:
+        to_visit = [self.start]
+        for node in to_visit:
             for target in (*(way.target for way in node.edges), *node.forward()):
                 if target.name not in reached:
                     reached.add(target.name)
-                    found.append(target)
-        lost = [name for name in self.nodes if name not in reached]
-        if lost:
+                    to_visit.append(target)
+        unreachable = [name for name in self.nodes if name not in reached]
+        if unreachable:
             raise ConfigurationError(
-                f"{self.name}: no edges lead from {self.start.name} to {', '.join(lost)}"
+                f"{self.name}: no edges lead from {self.start.name} to {', '.join(unreachable)}"
             )
 
     def _sorted(self) -> list[FlowNode]:
-        """All nodes, each after those that lead to it without closing a cycle."""
-        missing = Counter(target.name for node in self.nodes.values() for target in node.forward())
-        order = [node for node in self.nodes.values() if not missing[node.name]]
+        """Sort the nodes topologically, ignoring back edges. Raise if a cycle remains."""
+        incoming = Counter(target.name for node in self.nodes.values() for target in node.forward())
+        order = [node for node in self.nodes.values() if not incoming[node.name]]
         for node in order:
             for target in node.forward():
-                missing[target.name] -= 1
-                if not missing[target.name]:
+                incoming[target.name] -= 1
+                if not incoming[target.name]:
                     order.append(target)  # the loop will visit it too
         if len(order) < len(self.nodes):
             done = {node.name for node in order}
@@ -230,19 +231,23 @@ class FlowPlan:
         return order
 
     def _cycle(self, done: set[str]) -> str:
-        """The names of a cycle among the nodes that are not ``done``."""
-        before = {
+        """Describe a cycle among the nodes that ``_sorted`` could not place, as in "a -> b -> a".
+
+        Each of them has a predecessor that is not ``done``, so walking backwards must repeat a
+        node.
+        """
+        predecessor = {
             target.name: node
             for node in self.nodes.values()
             if node.name not in done
             for target in node.forward()
         }
         node = next(node for node in self.nodes.values() if node.name not in done)
-        way = [node.name]
-        while way.count(node.name) < 2:
-            node = before[node.name]
-            way.append(node.name)
-        return " -> ".join(reversed(way[way.index(node.name) :]))
+        path = [node.name]
+        while path.count(node.name) < 2:
+            node = predecessor[node.name]
+            path.append(node.name)
+        return " -> ".join(reversed(path[path.index(node.name) :]))
 
     def _check_cycles(self) -> None:
         """Check that each edge with ``back=True`` closes a cycle."""
@@ -255,28 +260,13 @@ class FlowPlan:
                     )
 
     def _find_joins(self, order: Sequence[FlowNode]) -> tuple[str, ...]:
-        """Find the joins to which each node leads. Returns all of them."""
+        """Set ``joins_reached`` and ``joins_below`` of each node, and return the names of all
+        joins.
+        """
         joins = {way.target.name: way.target for node in order for way in node.edges if way.is_join}
         names = tuple(node.name for node in order if node.name in joins)
-        before: dict[str, list[FlowNode]] = {node.name: [] for node in order}
-        for node in order:
-            for target in (*(way.target for way in node.edges), *node.forward()):
-                before[target.name].append(node)
-        # Search backwards from each join, along all edges. ``waiting`` grows during its loop.
-        reached: dict[str, list[str]] = {node.name: [] for node in order}
-        for name in names:
-            found = {
-                node.name: node
-                for node in before[name]
-                if any(way.is_join and way.target.name == name for way in node.edges)
-            }
-            waiting = list(found.values())
-            for node in waiting:
-                reached[node.name].append(name)
-                more = {each.name: each for each in before[node.name] if each.name not in found}
-                found |= more
-                waiting += more.values()
-        # The same without back edges, for which one pass in reverse order is enough.
+        reached = _joins_reached(order, names)
+        # Without back edges, one pass in reverse topological order is enough.
         below: dict[str, set[str]] = {}
         for node in reversed(order):
             here = below[node.name] = {way.target.name for way in node.edges if way.is_join}
@@ -287,15 +277,18 @@ class FlowPlan:
         return names
 
     def _find_context_type(self) -> Any:
-        found: dict[str, Any] = {}
+        """Return the ``TypedDict`` that the nodes declare for their context, or ``Any``. They must
+        agree, and the initial context must have all required keys.
+        """
+        context_types: dict[str, Any] = {}
         for node in self.nodes.values():
             kind = parameter_type(node.function, 0)
             if typing.is_typeddict(kind):
-                found.setdefault(node.name, kind)
-        if not found:
+                context_types.setdefault(node.name, kind)
+        if not context_types:
             return Any
-        first, kind = next(iter(found.items()))
-        for name, other in found.items():
+        first, kind = next(iter(context_types.items()))
+        for name, other in context_types.items():
             if other is not kind:
                 raise ConfigurationError(
                     f"{self.name}: {first} has the context {shown(kind)}, but {name} has "
@@ -338,15 +331,39 @@ class FlowPlan:
         return Picture(f"{prefix}graph", self.name, tuple(shapes), tuple(arrows), tuple(inner))
 
 
+def _joins_reached(nodes: Sequence[FlowNode], joins: Sequence[str]) -> dict[str, list[str]]:
+    """For each node's name, the joins that its values may reach along any edges, in order."""
+    predecessors: dict[str, list[FlowNode]] = {node.name: [] for node in nodes}
+    for node in nodes:
+        for target in (*(way.target for way in node.edges), *node.forward()):
+            predecessors[target.name].append(node)
+    reached: dict[str, list[str]] = {node.name: [] for node in nodes}
+    for join in joins:
+        # Search backwards, beginning with the nodes that have a join edge to this join.
+        seen = {
+            node.name: node
+            for node in predecessors[join]
+            if any(way.is_join and way.target.name == join for way in node.edges)
+        }
+        to_visit = list(seen.values())
+        for node in to_visit:  # the list grows during the loop
+            reached[node.name].append(join)
+            for earlier in predecessors[node.name]:
+                if earlier.name not in seen:
+                    seen[earlier.name] = earlier
+                    to_visit.append(earlier)
+    return reached
+
+
 def _leads_to(node: FlowNode, wanted: FlowNode) -> bool:
-    """True if there is a way without an edge that closes a cycle."""
+    """True if a path without back edges leads from ``node`` to ``wanted``."""
     reached = {node.name}
-    found = [node]
-    for each in found:
+    to_visit = [node]
+    for each in to_visit:
         if each is wanted:
             return True
         for target in each.forward():
             if target.name not in reached:
                 reached.add(target.name)
-                found.append(target)
+                to_visit.append(target)
     return False

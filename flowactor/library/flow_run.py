@@ -45,7 +45,11 @@ from flowactor.workflow import ISOLATED_NODES, Nursery, has_level
 
 @define(eq=False)
 class _Work:
-    """A value on its way through a node. ``emitted`` counts what it passed on."""
+    """One call of a node with one value.
+
+    ``emitted`` counts the values that it has passed on, once for each edge. ``is_terminal`` stays
+    True until one of them goes to another node.
+    """
 
     node: FlowNode
     value: Any
@@ -56,7 +60,11 @@ class _Work:
 
 @define(eq=False)
 class _Join:
-    """Values that wait until no more can come. ``busy`` counts the work that may bring some."""
+    """The values that wait at a join until no more can come.
+
+    ``number`` counts the flow's joins from 1. ``busy`` counts the pieces of work and the waiting
+    joins that may still bring a value. Each of ``values`` is ``(place, arrival number, value)``.
+    """
 
     node: FlowNode
     number: int
@@ -75,10 +83,11 @@ class FlowRun:
         self._joins: Final = {
             name: _Join(plan.nodes[name], number) for number, name in enumerate(plan.joins, 1)
         }
+        # The values that have reached the end of the flow, in the same form as ``_Join.values``.
         self._outputs: Final[list[tuple[Position, int, Any]]] = []
         self._errors: Final[list[NodeError]] = []
         self._counts: Final[dict[str, Counter[str]]] = {name: Counter() for name in plan.nodes}
-        self._number = 0
+        self._number = 0  # the latest arrival number, which orders values with the same place
         self._nursery: Nursery | None = None
 
     def __deepcopy__(self, _: object) -> "FlowRun":
@@ -159,6 +168,7 @@ class FlowRun:
         Raising the error would add the callers' frames to its traceback. Those frames refer to the
         error, which would create a reference cycle.
         """
+        # ``pass_on`` calls this to emit values while the node is running.
         EMIT.set(lambda transition: self._spawn(self._take(work, transition)))
         # The fallback and the callback get the input as it was before the node changed it.
         is_needed_later = work.node.fallback is not None or self._plan.on_node is not None
@@ -189,7 +199,10 @@ class FlowRun:
     def _take(
         self, work: _Work, transition: Transition[Any], *, is_last: bool = False
     ) -> list[_Work]:
-        """Merge the update of a transition, pass its values on, and return what follows."""
+        """Apply a node's transition: merge its context update, pass its values along the edges, and
+        return the new work. ``is_last`` is True if the node has returned the transition, and False
+        if it has called ``pass_on`` and is still running.
+        """
         node = work.node
         if transition.update:
             self._shared.merge(node.name, work.position, transition.update)
@@ -199,15 +212,16 @@ class FlowRun:
             for number, edge in enumerate(self._edges(node, value))
         ]
         # A node that is still running may emit more, so leave room for a further value.
-        count = work.emitted + len(deliveries) + (not is_last)
+        count = work.emitted + len(deliveries) + (0 if is_last else 1)
         following = []
         for value, edge in deliveries:
             place = self._places.child(work.position, work.emitted, count)
             work.emitted += 1
-            work.is_terminal &= edge is None
             if edge is None:
                 self._outputs.append((place, self._next_number(), value))
-            elif edge.is_join:
+                continue
+            work.is_terminal = False
+            if edge.is_join:
                 self._wait(edge.target.name, place, value)
             else:
                 following.append(self._begin(edge.target, value, place))
@@ -227,6 +241,7 @@ class FlowRun:
         return taken
 
     async def _tell(self, work: _Work, kind: Any, **more: Any) -> None:
+        """Report an event to the flow's ``on_node`` callback, if it has one."""
         if self._plan.on_node is not None:
             event = NodeEvent(work.node.name, kind, isolated(work.value), **more)
             await tell(self._plan.on_node, event)
@@ -258,6 +273,7 @@ class FlowRun:
                 join.values = []
                 place = self._place_of(join, values)
                 yield self._begin(join.node, [value for _, _, value in values], place)
+                # Undo the counts from ``_wait``. The new work now holds up the later joins.
                 yield from self._release(join.node.joins_below)
 
     def _wait(self, name: str, position: Position, value: Any) -> None:
@@ -289,14 +305,14 @@ class FlowRun:
     def progress(self) -> list[NodeProgress]:
         """The progress of each node."""
         waiting = {name: len(join.values) for name, join in self._joins.items()}
-        lost = {error.node for error in self._errors if not error.recovered}
-        found = []
+        unrecovered = {error.node for error in self._errors if not error.recovered}
+        reports = []
         for name, node in self._plan.nodes.items():
             counts = self._counts[name]
             running = counts["started"] - counts["done"] - counts["failed"] - counts["stopped"]
             states = {
                 "running": running,
-                "failed": name in lost,
+                "failed": name in unrecovered,
                 "stopped": counts["stopped"],
                 "done": counts["done"] or counts["failed"],  # its fallback took the errors
             }
@@ -307,8 +323,8 @@ class FlowRun:
                 for key in ("running", "waiting", "done", "failed", "stopped")
                 if shown.get(key)
             )
-            found.append(NodeProgress(name, state, list(node.after), note))
-        return found
+            reports.append(NodeProgress(name, state, list(node.after), note))
+        return reports
 
     def context(self) -> dict[str, Any]:
         """The shared context."""
@@ -339,6 +355,7 @@ def _for_edge(value: Any, number: int) -> Any:
     """The value for the ``number``-th edge that takes a value. Its target may change it."""
     if has_level(ISOLATED_NODES):
         return isolated(value)
+    # Older runs give the original to the first edge, and their replays must do the same.
     return partly_copied(value) if number else value
 
 

@@ -86,6 +86,7 @@ class Graph(Generic[I]):
         self._version: Final = version
         self._input_type: Final[Any] = input
         self._nodes: Final[list[Node]] = []
+        # How often each name was used. A repeated name gets a number, as in "charge 2".
         self._names: Final[dict[str, int]] = {}
         self._signals: Final[dict[str, Any]] = {}
         self._is_complete = False
@@ -119,13 +120,13 @@ class Graph(Generic[I]):
                 name_of(function), Form.BOX, function, args, result, function=function
             )
             return value
-        other = self._check(fallback, args, Exception)
+        fallback_result = self._check(fallback, args, Exception)
         recovered: R = self._add(
             name_of(function),
             Form.BOX,
             recover(function, fallback),
             args,
-            union_of(result, other),
+            union_of(result, fallback_result),
             tells=True,
             ways=(Way("", fallback, on_failure=True),),
             function=function,
@@ -192,7 +193,8 @@ class Graph(Generic[I]):
             raise ConfigurationError(
                 f"{self.name}: map needs a list, but {self._names_in(items)} is {shown(given)}"
             )
-        element = (*typing.get_args(given), Any)[0] if typing.get_origin(given) else Any
+        type_arguments = typing.get_args(given) if typing.get_origin(given) else ()
+        element = type_arguments[0] if type_arguments else Any
         result: Any = self._check_types(
             function, [element], [f"an item of {self._names_in(items)}"]
         )
@@ -258,10 +260,10 @@ class Graph(Generic[I]):
         for node in reversed(self._nodes):
             if node.number in reached:
                 reached.update(node.after)
-        lost = [node.name for node in self._nodes[1:] if node.number not in reached]
-        if lost:
+        unused = [node.name for node in self._nodes[1:] if node.number not in reached]
+        if unused:
             raise ConfigurationError(
-                f"{self.name}: nothing uses {', '.join(lost)}: pass it on, or return it"
+                f"{self.name}: nothing uses {', '.join(unused)}: pass it on, or return it"
             )
 
     # -- checks ---------------------------------------------------------------------------------
@@ -320,11 +322,14 @@ class Graph(Generic[I]):
         )
 
     def _check(self, function: Callable[..., Any], args: tuple[Any, ...], *more: Any) -> Any:
-        """Check a function and return the type of its result."""
+        """Check that a function accepts ``args``, and return the type of its result. For a
+        fallback, ``more`` has the type of the error that follows the arguments.
+        """
         types, names = self._described(args)
         return self._check_types(function, [*types, *more], [*names, *("the error" for _ in more)])
 
     def _described(self, args: tuple[Any, ...]) -> tuple[list[Any], list[str]]:
+        """Return the types of the arguments, and their names for error messages."""
         return [self._type_of(arg) for arg in args], [self._names_in(arg) for arg in args]
 
     def _check_types(
@@ -335,6 +340,7 @@ class Graph(Generic[I]):
         *,
         wants_async: bool = True,
     ) -> Any:
+        """Check a call, register the signals of a nested graph, and return the result's type."""
         if wants_async:
             check_async(function, self.name)
         check_call(function, types, self.name, names)
@@ -342,6 +348,7 @@ class Graph(Generic[I]):
         return result_type(function)
 
     def _type_of(self, argument: Any) -> Any:
+        """The type that an argument will have in a run. ``Any`` for a container of nodes."""
         if type(argument) is NodeValue:
             return node_of(argument).result
         return Any if any(True for _ in nodes_in(argument)) else type(argument)
@@ -351,6 +358,9 @@ class Graph(Generic[I]):
         return " and ".join(names) or f"{argument!r:.40}"
 
     def _check_owned(self, arguments: tuple[Any, ...]) -> None:
+        """Check that the nodes in the arguments belong to this graph, and are not hidden inside
+        objects, where a run would not replace them with their values.
+        """
         for argument in arguments:
             check_hidden(argument, self.name)
         for value in nodes_in(arguments):

@@ -29,7 +29,7 @@ from flowactor.workflow import worded
 
 
 class Tell(Protocol):
-    """Reports how far a node is, for those who look at the run."""
+    """Sets a node's progress note, such as "3 of 10". ``failed`` is a handled error."""
 
     def __call__(self, note: str, failed: Exception | None = None, /) -> None: ...
 
@@ -116,6 +116,8 @@ def _refuse(value: NodeValue, what: str) -> NoReturn:
 
 
 def _refusing(what: str) -> Callable[..., NoReturn]:
+    """Return a special method for ``NodeValue`` that raises. ``what`` describes the misuse."""
+
     def refuse(self: NodeValue, *_: object) -> NoReturn:
         _refuse(self, what)
 
@@ -237,12 +239,12 @@ def choose(
     """Call the function of the case that ``key`` returns."""
 
     async def call(tell: Tell, *args: Any) -> Any:
-        found = key(*args)
-        chosen = cases.get(found, otherwise)
+        case_key = key(*args)
+        chosen = cases.get(case_key, otherwise)
         if chosen is None:
             listed = ", ".join(map(repr, cases))
             raise InvalidInput(
-                f"{name} returned {found!r:.80}{worded(', but the cases are')}: {listed}"
+                f"{name} returned {case_key!r:.80}{worded(', but the cases are')}: {listed}"
             )
         tell(name_of(chosen))
         return await chosen(*args)
@@ -278,6 +280,7 @@ def call_each(
         waiting = list(items)
         results: list[Any] = [None] * len(waiting)
         tell(f"0 of {len(waiting)}")
+        # All branches share this iterator, so each takes the next item as soon as it is free.
         numbered = iter(enumerate(waiting))
         done = 0
 

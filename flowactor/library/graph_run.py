@@ -53,7 +53,8 @@ class GraphPlan:
 
     Attributes:
         nodes: in order; the first one is the input.
-        followers: for each node, those that wait for it.
+        followers: for each node, the numbers of the nodes that take its result.
+        missing: for each node, how many nodes it waits for. Each run counts down its own copy.
         results: the arguments of ``Graph.returns``; a run returns one value if there is one, else a
             tuple.
     """
@@ -170,7 +171,8 @@ class GraphRun:
         """Call a node, and report its start and its outcome to the ``on_node`` callback."""
         assert node.call is not None
         # If ``tells`` is set, the first argument is the callback from ``_teller``. Skip it.
-        given = isolated(arguments[node.tells :])
+        first_argument = 1 if node.tells else 0
+        given = isolated(arguments[first_argument:])
         await tell(on_node, NodeEvent(node.name, "started", given))
         try:
             value = await node.call(*arguments)
@@ -187,6 +189,7 @@ class GraphRun:
         return value
 
     def _failed(self, node: Node, error: BaseException) -> None:
+        """Record how a node has ended. A cancellation is not listed as an error."""
         is_error = isinstance(error, Exception)
         self.states[node.number] = State.FAILED if is_error else State.STOPPED
         if is_error:

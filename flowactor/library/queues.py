@@ -9,6 +9,10 @@ machine reports each run's progress to ``hear``:
 3. ``began``: sent only if a rate needs to know (``reports``).
 4. ``left``: the slot is free again.
 
+For example, suppose that the runs a1, a2 and b1 wait in a full queue, with the keys a and b. Then
+``turns`` has a and b. The next free slot goes to a1, and key a gets a new turn behind b. So the
+runs begin in the order a1, b1, a2. Runs without a key share the key "".
+
 ``keys`` and ``turns`` must always agree, so call ``_line_up`` after changing a key's runs or
 limits. All attributes are stored, and each ``Map`` is sorted by its keys. ``remind`` schedules a
 message to this actor. A *release* is the version number of the app that declares the queue.
@@ -41,6 +45,7 @@ them as deadlocked.
 import datetime as dt
 import math
 from collections import Counter
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from heapq import merge
@@ -73,20 +78,23 @@ from flowactor.workflow import (
 )
 
 AT_ONCE_MAX: Final = 200
-"""Runs or keys that one message takes on. A reminder continues with the rest."""
+"""The most runs or keys that one message handles. A reminder continues with the rest."""
 DEADLOCK_SECONDS: Final = 2
 """How long after a change the queue looks for a deadlock, and so how often at most."""
 CHILDREN_MAX: Final = 32
-"""So many of the latest children of a run are checked for a deadlock."""
+"""Only this many of a run's latest children are checked for a deadlock."""
 _AHEAD: Final = 2**62
-"""Is subtracted from the number of arrival of a run that has stepped aside."""
+"""Subtracted from the arrival number of a run that steps aside, to put it before new runs."""
 
 News = tuple[str, str, str, int, str, int]
-"""The event, workflow id and run id. A run that has joined also has a ticket, a key and a priority.
-If it waits for a child, the run id of the child is in place of the key.
+"""``(event, workflow id, run id, ticket, key, priority)``. The last three describe a run that has
+joined. For ``"waits"``, the child's run id is in place of the key. For ``"throttled"``, the delay
+is in place of the ticket.
 """
 Place = tuple[str, int, int]
-"""Key, negated priority, and the number of arrival. ``cluster.service.queue_sql`` counts them."""
+"""``(key, rank, arrival number)``. The *rank* is the negated priority, so that urgent runs sort
+first. ``cluster.service.queue_sql`` counts the stored places.
+"""
 Turn = tuple[int, int]
 """The negated priority of a key's first run, and a number that rises with each turn."""
 Window = tuple[str, int]
@@ -125,6 +133,7 @@ class QueueActor:
 
     shard: str
     queue: Queue | None = None
+    # Here and in ``changed_in``, -1 means none.
     release: int = -1
     is_withdrawn: bool = False
     changed: str = ""
@@ -251,8 +260,9 @@ class QueueActor:
     @query
     def view_keys(self, prefix: str, limit: int) -> list[QueueKeyView]:
         """The first keys with this prefix that have their own limits or are held back."""
-        found = groupby(merge(self.own_limits.keys_from(prefix), self.held.keys_from(prefix)))
-        keys = takewhile(lambda key: key.startswith(prefix), (key for key, _ in found))
+        # Both maps are sorted, so ``groupby`` drops the duplicate of a key that is in both.
+        distinct = groupby(merge(self.own_limits.keys_from(prefix), self.held.keys_from(prefix)))
+        keys = takewhile(lambda key: key.startswith(prefix), (key for key, _ in distinct))
         return list(map(self._view_key, islice(keys, limit)))
 
     @query
@@ -273,15 +283,20 @@ class QueueActor:
         return [(view, self._reached_by(view) | common) for view in map(self._view_key, keys)]
 
     def _view_key(self, key: str) -> QueueKeyView:
+        per_key, rate = self._limits_of(key)
+        own_names, _, _ = self.own_limits.get(key, ((), None, None))
+        admitted, _ = self.keys.get(key, (0, None))
         return QueueKeyView(
             key,
-            *self._limits_of(key),
-            tuple(self.own_limits.get(key, ((),))[0]),
-            self.keys.get(key, (0, None))[0],
+            per_key,
+            rate,
+            tuple(own_names),
+            admitted,
             _moment(self.held[key]) if self.held.get(key, 0) > time_ns() else None,
         )
 
     def _reached_by(self, view: QueueKeyView) -> dict[str, str]:
+        """Describe each limit that this key has reached, by the limit's name."""
         reached = {}
         rate = view.rate_per_key
         if view.per_key and view.running >= view.per_key:
@@ -293,11 +308,15 @@ class QueueActor:
         return reached
 
     async def _configure(self, queue: Queue) -> None:
+        """Adopt new limits. If the limits for keys have changed, every key is reviewed."""
         before = self.queue
         self.queue = queue
         self._watch()
-        frees_keys = before and before != _with_limits(before, queue, ["per_key", "rate_per_key"])
-        await (self.review("") if frees_keys else self.admit())
+        key_limits = ["per_key", "rate_per_key"]
+        if before and before != _with_limits(before, queue, key_limits):
+            await self.review("")  # all keys, from the first one
+        else:
+            await self.admit()
 
     @signal
     async def review(self, first: str) -> None:
@@ -318,6 +337,7 @@ class QueueActor:
             if what == "aside":
                 self._step_aside(run_id)
             elif self.aside and what in ("joined", "left") and run_id in self.aside:
+                # It stops counting for its key, and rejoins with its reserved arrival number.
                 own_key, number = self.aside.pop(run_id)
                 self._line_up(own_key, -1)
                 if what == "joined":
@@ -334,15 +354,20 @@ class QueueActor:
                 self._hold(key, time_ns() + ticket)
             elif admitted := self.running.get(run_id):
                 # An admitted run "began", "left", or "withdrew" without beginning.
-                (self._withdrew if what == "withdrew" else self._began)(run_id, *admitted)
+                admitted_key, reports = admitted
+                if what == "withdrew":
+                    self._withdrew(run_id, admitted_key, reports)
+                else:  # a run may leave without having reported that it began
+                    self._began(run_id, admitted_key, reports)
                 if what != "began":
                     del self.running[run_id]
                     if self.parents:
                         self.parents.pop(run_id, None)
-                    self._line_up(admitted[0], -1)
+                    self._line_up(admitted_key, -1)
             elif waiting := self.places.get(run_id):
                 self._remove(waiting)
-                self._line_up(waiting[0])
+                waiting_key, _, _ = waiting  # it has left before its admission
+                self._line_up(waiting_key)
         self._watch()
         await self.admit()
 
@@ -354,14 +379,18 @@ class QueueActor:
             self._return_tokens()
         if queue is None or self.pause_note is not None:
             return
+        # A shortcut for the common case: there is no rate, and only runs without a key can begin.
         if queue.concurrency and queue.rate is None and len(self.turns) == 1:
             room = self._share(queue, queue.concurrency) - len(self.running)
-            if 0 < room <= AT_ONCE_MAX and self.keys.get("", (0, None))[1]:
-                await self._admit_without_keys(room)
-                return
+            if 0 < room <= AT_ONCE_MAX:
+                _, keyless_turn = self.keys.get("", (0, None))
+                if keyless_turn:
+                    await self._admit_without_keys(room)
+                    return
         for _ in range(AT_ONCE_MAX):
             if not self.turns or not self._has_room(queue):
                 return
+            # Unlike a dict, a ``Map`` pops its first item.
             _, key = self.turns.popitem()
             admitted, _ = self.keys[key]
             self.keys[key] = (admitted, None)
@@ -370,7 +399,9 @@ class QueueActor:
         remind(self.admit, after=0)
 
     async def _admit_without_keys(self, count: int) -> None:
-        """No key competes with the runs that have none, so their line is read only once."""
+        """Admit up to ``count`` runs that have no key. No other key has a turn, so their line can
+        be read in one go.
+        """
         line = takewhile(lambda place: not place[0], self.lines.keys_from(("",)))
         places = list(islice(line, count))
         for workflow_id, run_id, ticket in map(self._remove, places):
@@ -379,13 +410,17 @@ class QueueActor:
         self._line_up("", len(places))
 
     async def _let_begin(self, key: str, workflow_id: str, run_id: str, ticket: int) -> None:
+        """Admit a run: take its slot and its key's token, and send it the admission. If any rate
+        applies, the run must report when it begins.
+        """
         reports = self.queue is not None and self.queue.rate is not None
-        if rate := self._limits_of(key)[1]:
+        _, rate = self._limits_of(key)
+        if rate:
             self.unstarted[run_id] = window = _window(key, rate)
             self.tokens[window] = self.tokens.get(window, 0) + 1
             reports = True
         self.running[run_id] = (key, reports)
-        self.starting += reports
+        self.starting += 1 if reports else 0
         self._line_up(key, +1)
         await admit(workflow_id, run_id, ticket, reports=reports)
 
@@ -397,10 +432,13 @@ class QueueActor:
         return is_free and self._has_room(self.queue)
 
     def _has_room(self, queue: Queue) -> bool:
-        """If only time is lacking, this sets the reminder."""
+        """True if the queue's concurrency and rate allow another run now. If the rate will allow
+        one at a known time, this also sets a reminder for that time.
+        """
         if self._is_full(queue):
             return False
-        if 0 <= (seconds := self._rate_seconds(queue)) < math.inf:
+        seconds = self._rate_seconds(queue)
+        if 0 <= seconds < math.inf:
             remind(self.admit, after=seconds + 1e-6)
         return seconds < 0
 
@@ -409,46 +447,57 @@ class QueueActor:
         return limit is not None and len(self.running) >= self._share(queue, limit)
 
     def _rate_seconds(self, queue: Queue) -> float:
-        """The time until the rate allows a run; infinite until an admitted run has begun.
+        """The seconds until the queue's rate allows another run. The result is negative if a run
+        may begin now, and infinite if admitted runs that have not begun take up the whole rate.
 
-        The result is negative if a run may begin now.
+        For example, at 5 runs a minute with 2 still starting, the third latest beginning must be
+        more than a minute old.
         """
         if queue.rate is None:
             return -1
         free = self._share(queue, queue.rate.count) - self.starting
-        if free <= 0 or len(self.begun) < free:
-            return -1 if free > 0 else math.inf
+        if free <= 0:
+            return math.inf
+        if len(self.begun) < free:
+            return -1
         return queue.rate.per - (time_ns() - self.begun[-free]) / 1e9
 
     def _share(self, queue: Queue, limit: int) -> int:
         """This shard's part of a limit."""
-        each, rest = divmod(limit, queue.shards)
-        return each + (int(self.shard.partition("/")[2] or 0) < rest)
+        share, remainder = divmod(limit, queue.shards)
+        shard_number = int(self.shard.partition("/")[2] or 0)
+        return share + 1 if shard_number < remainder else share
 
     def _began(self, run_id: str, key: str, reports: bool) -> None:
+        """Count an admitted run against the rates from now on, if its report was still expected."""
         if reports:
             self.running[run_id] = (key, False)
             self.starting -= 1
-            if kept := self.queue.rate.count if self.queue and self.queue.rate else 0:
+            times_to_keep = self.queue.rate.count if self.queue and self.queue.rate else 0
+            if times_to_keep:
                 self.begun.append(time_ns())
             # Dropping at most two bounds the work, and still shrinks the log after a change.
-            self.begun.drop(min(2, len(self.begun) - kept))
+            self.begun.drop(min(2, len(self.begun) - times_to_keep))
             if self.unstarted and (window := self.unstarted.pop(run_id, None)):
-                self._return_at(time_ns() + window[1] + 1000, window)
+                _, window_ns = window
+                # The extra microsecond puts the key's next run strictly outside the window.
+                self._return_at(time_ns() + window_ns + 1000, window)
 
     def _withdrew(self, run_id: str, _: str, reports: bool) -> None:
-        """An admission was not used, so it does not count against any rate."""
-        self.starting -= reports
+        """Undo the effect on the rates of an admission that the run did not use."""
+        self.starting -= 1 if reports else 0
         if window := self.unstarted.pop(run_id, None):
             self._return_token(window)
 
     def _step_aside(self, run_id: str) -> None:
+        """Move a run to ``aside``, where it has no slot but counts as admitted for its key."""
         if admitted := self.running.pop(run_id, None):
-            self._withdrew(run_id, *admitted)
+            key, reports = admitted
+            self._withdrew(run_id, key, reports)
             self.parents.pop(run_id, None)
             self.number += 1
-            self.aside[run_id] = (admitted[0], self.number - _AHEAD)
-            self._line_up(admitted[0])
+            self.aside[run_id] = (key, self.number - _AHEAD)
+            self._line_up(key)
         elif waiting := self.places.get(run_id):  # it had joined again, and was paused
             key, _, number = waiting
             self._remove(waiting)
@@ -456,6 +505,9 @@ class QueueActor:
             self._line_up(key, +1)
 
     def _add(self, place: Place, workflow_id: str, run_id: str, ticket: int) -> None:
+        """Put a run in its key's line. The key needs a new turn only if it has none, or if this run
+        has a higher priority than its first one.
+        """
         key, rank, number = self.places[run_id] = place
         self.lines[place] = (workflow_id, run_id, ticket)
         self.arrivals[number] = time_ns()
@@ -464,8 +516,11 @@ class QueueActor:
             self._line_up(key)
 
     def _remove(self, place: Place) -> tuple[str, str, int]:
+        """Take a run out of its line, and return its workflow id, run id and ticket."""
         run = self.lines.pop(place)
-        del self.places[run[1]], self.arrivals[place[2]]
+        _, run_id, _ = run
+        _, _, arrival = place
+        del self.places[run_id], self.arrivals[arrival]
         return run
 
     def _next_of(self, key: str, admitted: int) -> Place | None:
@@ -473,17 +528,23 @@ class QueueActor:
         per_key, _ = self._limits_of(key)
         if (per_key and admitted >= per_key) or self._is_throttled(key):
             return None
+        # If this key has no waiting run, the next place belongs to another key.
         place = next(self.lines.keys_from((key,)), None) if self.lines else None
         return place if place and place[0] == key else None
 
     def _line_up(self, key: str, change: int = 0) -> None:
-        """Count the admitted runs of a key, and give it the turn that it is due."""
+        """Add ``change`` to a key's count of admitted runs, and bring its turn up to date.
+
+        A key keeps its turn while it has a run that may begin with the same rank. A new turn comes
+        after all other turns of that rank, so the keys are served round-robin.
+        """
         admitted, turn = self.keys.get(key, (0, None))
         admitted += change
         if turn and change < 0:  # a free slot cannot cost a key its turn
             self.keys[key] = (admitted, turn)
             return
         place = self._next_of(key, admitted)
+        # Both ``place[1]`` and ``turn[0]`` are ranks.
         if turn and (place is None or place[1] != turn[0]):
             del self.turns[turn]
             turn = None
@@ -491,6 +552,7 @@ class QueueActor:
             self.number += 1
             turn = (place[1], self.number)
             self.turns[turn] = key
+        # A throttled key stays listed, so that ``review`` finds it if its limits change.
         if admitted or turn or self._is_throttled(key):
             self.keys[key] = (admitted, turn)
         else:
@@ -513,36 +575,43 @@ class QueueActor:
         """True if a key is held back, or has taken all of its tokens."""
         if self.held and key in self.held:
             return True
-        rate = self._limits_of(key)[1] if self.tokens else None
+        if not self.tokens:
+            return False
+        _, rate = self._limits_of(key)
         return rate is not None and self.tokens.get(_window(key, rate), 0) >= rate.count
 
     def _hold(self, key: str, until_ns: int) -> None:
+        """Admit no run of this key before ``until_ns``. An existing hold is never shortened."""
         if until_ns > self.held.get(key, 0):
             self.held[key] = until_ns
             self._return_at(until_ns, (key, 0))
             self._line_up(key)
 
     def _return_at(self, due_ns: int, window: Window) -> None:
+        """Schedule the return of a token, or the end of a hold if the window's length is 0."""
         self.number += 1
         self.returns[due_ns, self.number] = window
 
     def _return_token(self, window: Window) -> None:
-        if taken := self.tokens.pop(window) - 1:
-            self.tokens[window] = taken
+        still_taken = self.tokens.pop(window) - 1
+        if still_taken:
+            self.tokens[window] = still_taken
 
     def _return_tokens(self) -> None:
         """Return the tokens and end the holds that are due, and set a reminder for the others."""
         now_ns = time_ns()
         due = takewhile(lambda at: at[0] <= now_ns, self.returns)
         for at in list(islice(due, AT_ONCE_MAX)):
+            due_ns, _ = at
             key, window_ns = window = self.returns.pop(at)
             if window_ns:
                 self._return_token(window)
-            elif self.held.get(key) == at[0]:
+            elif self.held.get(key) == due_ns:  # otherwise the hold was extended or ended early
                 del self.held[key]
             self._line_up(key)
         if first := next(iter(self.returns), None):
-            seconds = max(first[0] - now_ns, 0) / 1e9 + 1e-9
+            next_due_ns, _ = first
+            seconds = max(next_due_ns - now_ns, 0) / 1e9 + 1e-9
             remind(self.admit, after=seconds, key="keys")
 
     # -- parents that wait for children in this queue ---------------------------------------------
@@ -553,6 +622,7 @@ class QueueActor:
             self.parents[run_id] = (workflow_id, [*children, child][-CHILDREN_MAX:], False)
 
     def _watch(self) -> None:
+        """Schedule a check for deadlocks, if any admitted run waits for a child."""
         if self.parents and not self.is_watching:
             self.is_watching = True
             remind(self.look_for_deadlock, after=DEADLOCK_SECONDS)
@@ -563,40 +633,54 @@ class QueueActor:
         self.is_watching = False
         if self.queue is None:
             return
-        new = []
+        newly_stuck = []
         for run_id, child in self._deadlocked(self.queue).items():
             workflow_id, children, is_reported = self.parents[run_id]
             if not is_reported:
                 self.parents[run_id] = (workflow_id, children, True)
-                new.append((workflow_id, self.lines[child][0]))
-        if new:
+                child_id, _, _ = self.lines[child]
+                newly_stuck.append((workflow_id, child_id))
+        if newly_stuck:
             logger.warning(
                 "queue %s is deadlocked: %r holds a slot while it waits for its child %r, but all"
                 " slots that the child could use belong to runs that wait for children%s. Raise"
                 " the limit with `flowactor queues change`, or cancel the parent. To prevent this,"
                 " give the children a queue of their own",
                 self.queue.name,
-                *new[0],
-                f" ({len(new)} runs are stuck like this)" if len(new) > 1 else "",
+                *newly_stuck[0],
+                f" ({len(newly_stuck)} runs are stuck like this)" if len(newly_stuck) > 1 else "",
             )
+
+    def _keys_filled_by(self, run_ids: Iterable[str]) -> set[str]:
+        """The keys whose ``per_key`` slots all belong to these admitted runs."""
+        slots_by_key = Counter[str]()
+        for run_id in run_ids:
+            key, _ = self.running[run_id]
+            slots_by_key[key] += 1
+        full_keys = set[str]()
+        for key, slots in slots_by_key.items():
+            per_key, _ = self._limits_of(key)
+            if per_key and slots >= per_key:
+                full_keys.add(key)
+        return full_keys
 
     def _deadlocked(self, queue: Queue) -> dict[str, Place]:
         """The runs that can never end, each with the place of a child that can never begin."""
-        stuck = {
-            run_id: places
-            for run_id, (_, children, _) in self.parents.items()
-            if (places := [self.places[child] for child in children if child in self.places])
-        }
+        # Begin with every parent that has children in the lines.
+        stuck: dict[str, list[Place]] = {}
+        for run_id, (_, children, _) in self.parents.items():
+            places = [self.places[child] for child in children if child in self.places]
+            if places:
+                stuck[run_id] = places
         # If these parents hold all slots, they are all stuck. Otherwise keep only those whose child
         # needs a key that stuck parents have filled, until nothing changes.
         while not (queue.concurrency and len(stuck) >= self._share(queue, queue.concurrency)):
-            held = Counter(self.running[run_id][0] for run_id in stuck)
-            full = {key for key in held if held[key] >= (self._limits_of(key)[0] or math.inf)}
-            remaining = {
-                run_id: blocked
-                for run_id, places in stuck.items()
-                if (blocked := [place for place in places if place[0] in full])
-            }
+            full_keys = self._keys_filled_by(stuck)
+            remaining: dict[str, list[Place]] = {}
+            for run_id, places in stuck.items():
+                blocked = [(key, rank, number) for key, rank, number in places if key in full_keys]
+                if blocked:
+                    remaining[run_id] = blocked
             if remaining == stuck:
                 break
             stuck = remaining
@@ -612,6 +696,7 @@ def _moment(time_ns: int) -> dt.datetime:
 
 
 def _with_limits(queue: Queue, source: Queue, names: list[str]) -> Queue:
+    """Return ``queue`` with the named limits taken from ``source``."""
     return evolve(queue, **{name: getattr(source, name) for name in names})
 
 

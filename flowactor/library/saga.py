@@ -45,7 +45,7 @@ class Saga:
 
     def __init__(self) -> None:
         self._undo: Final[list[_Compensation]] = []
-        self._open: SagaMarks | None = None
+        self._open: SagaMarks | None = None  # None outside the ``async with`` block
 
     @must_await
     async def step(
@@ -110,7 +110,8 @@ class Saga:
                 " new history with saga.on_failure",
                 ", ".join(dict.fromkeys(_name_of(undo) for undo, *_ in registered)),
             )
-        # Anything else ends this copy of the code, for example when the run leaves memory.
+        # Compensate only after a failure or a cancellation. Other exceptions merely unwind the
+        # code, for example when the run is unloaded from memory.
         if marks is None or not isinstance(error, Exception | Cancelled | BaseExceptionGroup):
             return
         failures: list[Exception] = []
@@ -147,10 +148,13 @@ def _check_not_called(what: str, given: object) -> None:
 
 
 def _check(undo: Callable[..., object], args: tuple[Any, ...]) -> None:
-    """A mistake must show in every run, not only on the day when something fails."""
+    """Check a compensation when it is registered, so that a mistake shows in every run, and not
+    only when something fails. A lambda is allowed, because it may return an awaitable.
+    """
     name = _name_of(undo)
     _check_not_called("undo", undo)
-    is_routine = inspect.isroutine(undo) and not isinstance(undo, partial)  # one since Python 3.14
+    # Since Python 3.14, ``isroutine`` is also true for a ``partial``.
+    is_routine = inspect.isroutine(undo) and not isinstance(undo, partial)
     is_plain = is_routine and not inspect.iscoroutinefunction(inspect.unwrap(undo))
     if is_plain and name != "<lambda>":
         raise WorkflowMisuse(f"undo {name} cannot be awaited: decorate it with @fa.step")

@@ -83,6 +83,7 @@ class ScheduleActor:
 
     name: str
     schedule: Schedule | None = None
+    # Here and in ``changed_in``, -1 means none.
     release: int = -1
     is_withdrawn: bool = False
     changed_in: int = -1
@@ -90,8 +91,10 @@ class ScheduleActor:
     note: str = ""
     next: dt.datetime | None = None
     overdue: list[DueTimes] = field(default_factory=list)
+    # The number of manual triggers, which makes their workflow ids unique.
     triggers: int = 0
     counted: int = 0
+    # How many times were started, skipped, missed and refused.
     counts: dict[str, int] = field(default_factory=dict)
     running: Map[str, str] = field(default_factory=Map)
     buffer: Log[dt.datetime] = field(default_factory=Log)
@@ -113,6 +116,7 @@ class ScheduleActor:
             self._follow(schedule, release, paused=False)
 
     def _follow(self, schedule: Schedule, release: int, paused: bool) -> None:
+        """Adopt the schedule that an app declares, unless an operator's change overrides it."""
         if release > self.changed_in or self.is_withdrawn:
             self.changed_in = -1
             self._replace(schedule, paused)
@@ -152,10 +156,12 @@ class ScheduleActor:
         self._note_change()
 
     def _note_change(self) -> None:
+        """Protect an operator's change from the declarations of this and earlier releases."""
         if has_level(APP_ROLLBACKS):
             self.changed_in = max(self.changed_in, self.release)
 
     def _replace(self, schedule: Schedule, paused: bool) -> None:
+        """Switch to a new schedule. ``paused`` can pause it, but False never resumes it."""
         if self.schedule is not None and (paused or _timing(self.schedule) != _timing(schedule)):
             self._save_due_times()
         if self.schedule is None or _calendar(self.schedule) != _calendar(schedule):
@@ -241,14 +247,18 @@ class ScheduleActor:
         """Deal with one time, so that a pause or the end of a run never waits long."""
         # ``serve`` makes the identity of the start depend on the scheduled time, rather than on the
         # message that happens to handle it.
-        if (ready := self._ready()) is not None:
-            if ready is self.buffer:  # a backfill repeats a time on purpose, with new keys
+        ready = self._ready()
+        if ready is not None:
+            is_backfill = ready is not self.buffer
+            if not is_backfill:  # a backfill repeats a time on purpose, with new idempotency keys
                 serve(self._id(ready[0]))
-            await self._try_to_start(ready[0], counts=ready is self.buffer)
+            await self._try_to_start(ready[0], counts=not is_backfill)
             ready.drop(1)
-        elif time := (self._take_overdue() if self._has_overdue else self._take_due()):
-            serve(self._id(time))
-            await self._keep(time)
+        else:
+            time = self._take_overdue() if self._has_overdue else self._take_due()
+            if time:
+                serve(self._id(time))
+                await self._keep(time)
         self._plan()
 
     @property
@@ -266,15 +276,22 @@ class ScheduleActor:
         return None if runs is None else max(runs - self.counted, 0)
 
     def _plan(self) -> None:
-        if has_ended := self._runs_left == 0:
+        """Update ``next``, and set the reminder for ``go_on``, or cancel it if nothing is ahead."""
+        has_ended = self._runs_left == 0
+        if has_ended:
             self.overdue, self.buffer = [], Log()
-        self.next = None if self.paused or has_ended else self.next or self._after(now())
+        if self.paused or has_ended:
+            self.next = None
+        else:
+            self.next = self.next or self._after(now())
         wait = None if self.next is None else self._due(self.next, self._schedule) - now()
         is_busy = self._has_overdue or self._ready() is not None
         remind(self.go_on, after=0 if is_busy else wait)
 
     def _save_due_times(self) -> None:
-        """Set aside the times that wait for their jitter, or to be made up for after an outage."""
+        """Before a change or a pause, move the times that have passed but are unhandled to
+        ``overdue``. They may be waiting for their jitter, or be left over from an outage.
+        """
         if has_level(DUE_TIMES_STAY) and self.next is not None and self.next <= now():
             self.overdue.append(DueTimes(self._schedule, self.next, now()))
             self.next = None
@@ -284,24 +301,28 @@ class ScheduleActor:
         return bool(self.overdue) and not self.paused
 
     def _ready(self) -> Log[dt.datetime] | None:
-        """The waiting times whose first one may start now."""
+        """Return ``buffer`` or ``backlog`` if its first time may start now, and otherwise None."""
         if self._schedule.overlap != "allow_all" and self.running:
             return None
-        return self.buffer if self.buffer and not self.paused else self.backlog or None
+        if self.buffer and not self.paused:
+            return self.buffer
+        return self.backlog or None  # a backfill continues during a pause
 
     def _due(self, time: dt.datetime, schedule: Schedule) -> dt.datetime:
         """The time with its jitter, which is the same whenever it is computed."""
-        most = dt.timedelta(seconds=schedule.jitter)
-        if most and (following := next(schedule.times_after(time), None)):
-            most = min(most, following - time)
+        jitter_max = dt.timedelta(seconds=schedule.jitter)
+        if jitter_max and (following := next(schedule.times_after(time), None)):
+            jitter_max = min(jitter_max, following - time)
         digest = blake2b(self._id(time).encode(), digest_size=4).digest()
-        return time + most * (int.from_bytes(digest) / 2**32)
+        return time + jitter_max * (int.from_bytes(digest) / 2**32)
 
     def _take_due(self) -> dt.datetime | None:
-        """The first time that has come and is not missed."""
+        """Advance ``next`` past the missed times, and take the first time that should run now."""
         for _ in range(MISSED_AT_ONCE_MAX):
             time = self.next
-            if time is None or now() < (due := self._due(time, self._schedule)):
+            if time is None:
+                break
+            if now() < (due := self._due(time, self._schedule)):
                 break
             self.next = self._after(time)
             if self._is_in_time(time, due, self._schedule.catch_up):
@@ -329,7 +350,7 @@ class ScheduleActor:
         return None
 
     def _is_in_time(self, time: dt.datetime, due: dt.datetime, catch_up: float) -> bool:
-        """If it is too late for this time, note it as missed."""
+        """True if a run may still start for this time. Otherwise, record the time as missed."""
         late = (now() - due).total_seconds()
         if late <= max(catch_up, ON_TIME_SECONDS):
             return True
@@ -339,7 +360,7 @@ class ScheduleActor:
     # -- runs -------------------------------------------------------------------------------------
 
     async def _keep(self, time: dt.datetime) -> None:
-        """Apply the overlap policy."""
+        """Start, buffer or skip a due time, according to the overlap policy."""
         overlap = self._schedule.overlap
         if overlap in ("cancel_other", "terminate_other"):
             for run_id, workflow_id in list(self.running.items()):
@@ -350,6 +371,7 @@ class ScheduleActor:
             for earlier in self.buffer:
                 self._note(ScheduleEvent(earlier, "skipped", "a later time has come"))
             self.buffer = Log()
+        # ``cancel_other`` buffers one time too, which starts once the cancelled run has ended.
         room = {"skip": 0, "buffer_all": BUFFERED_MAX}.get(overlap, 1)
         if not self.running or overlap in ("allow_all", "terminate_other"):
             await self._try_to_start(time)
@@ -360,6 +382,7 @@ class ScheduleActor:
             self._note(ScheduleEvent(time, "skipped", f"{other} is still open"))
 
     async def _try_to_start(self, time: dt.datetime, *, counts: bool = True) -> None:
+        """Start a run, or record why that failed. With ``counts``, it uses up one of ``runs``."""
         try:
             await self._start(time)
             if counts and self._schedule.runs is not None:
@@ -392,10 +415,12 @@ class ScheduleActor:
 
 
 def _calendar(schedule: Schedule) -> tuple[object, ...]:
+    """The settings that decide which times a schedule has."""
     return schedule.when, schedule.since, schedule.until, schedule.skip
 
 
 def _timing(schedule: Schedule) -> tuple[object, ...]:
+    """The calendar, and the settings that decide when and whether a time starts its run."""
     return _calendar(schedule), schedule.jitter, schedule.catch_up
 
 

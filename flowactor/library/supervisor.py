@@ -57,14 +57,15 @@ async def supervise(
     _check(children, strategy, max_restarts)
     window = _seconds("within", within)
     team = _Children(children, _seconds("grace", grace))
-    times: list[dt.datetime] = []
+    failed_at: list[dt.datetime] = []
     try:
         async with Branches() as branches:
             await team.start(list(range(len(children))), branches)
             while failure := await team.next_failure():
                 place, error = failure
-                times = [*(at for at in times if (now() - at).total_seconds() <= window), now()]
-                if len(times) > max_restarts:
+                failed_at = [at for at in failed_at if (now() - at).total_seconds() <= window]
+                failed_at.append(now())
+                if len(failed_at) > max_restarts:
                     logger.error("more than %d failures in %g s: %s", max_restarts, window, error)
                     raise error  # noqa: TRY301
                 logger.warning("restart by %s: %s", strategy, error)
@@ -72,7 +73,8 @@ async def supervise(
                 await team.stop(affected)
                 await team.start(affected, branches)
     except (Exception, Cancelled, BaseExceptionGroup):
-        # Anything else ends this copy of the code, for example when the run leaves memory.
+        # Other exceptions merely unwind the code, for example when the run is unloaded from memory.
+        # The children must then keep running.
         with CancelScope(shield=True):
             await team.stop(team.places)
         raise
@@ -85,6 +87,7 @@ class _Children:
         self._calls: Final = calls
         self._grace_seconds: Final = grace_seconds
         self._runs: Final[dict[int, RunHandle[Any]]] = {}
+        # The failures that are not handled yet. Their runs stay in ``_runs`` until ``stop``.
         self._errors: Final[dict[int, RunError]] = {}
 
     @property
@@ -120,6 +123,7 @@ class _Children:
 
 
 async def _stop(run: RunHandle[Any], grace_seconds: float) -> None:
+    """Cancel a run, and terminate it if it has not ended within the grace period."""
     with suppress(AlreadyClosed, NotFound):
         await run.cancel("its supervisor stops it")
         with move_on_after(grace_seconds):
@@ -137,6 +141,7 @@ async def _end_of(run: RunHandle[Any]) -> RunError | None:
 
 
 def _affected(strategy: Strategy, failed: int, places: list[int]) -> list[int]:
+    """Return the places of the children to restart after the child at ``failed`` has failed."""
     if strategy == "one_for_one":
         return [failed]
     return [place for place in places if strategy == "one_for_all" or place >= failed]

@@ -57,6 +57,7 @@ class _Calendar(Timetable):
     cron: Cron
 
     def next_after(self, moment: dt.datetime) -> dt.datetime | None:
+        # Older runs have timers from an earlier implementation, which replays must reproduce.
         if len(self.cron.fields) == 5 and not has_level(ONE_CRON):
             return self.cron.old_timer_time(moment)
         return next(self.cron.times_after(moment), None)
@@ -106,7 +107,8 @@ def _clock(time: str) -> str:
         raise ConfigurationError(
             f"{time!r} {worded('is not a valid time of day')}: write it as '02:30'"
         )
-    return f"{int(match[2])} {int(match[1])}"
+    hour, minute = match.groups()
+    return f"{int(minute)} {int(hour)}"
 
 
 def _one_field(day: object) -> str:
@@ -128,13 +130,13 @@ def cron(expression: str, timezone: str = "UTC") -> Timetable:
     """
     fields = expression.split()
     regular = [",".join(map(_regular_term, field.split(","))) for field in fields]
-    is_odd = len(fields) == 5 and regular != fields
-    meant = " ".join(regular) if is_odd else expression
+    is_malformed = len(fields) == 5 and regular != fields
+    meant = " ".join(regular) if is_malformed else expression
     try:
         timetable = _Calendar(Cron(checked_cron(meant, "cron"), timezone))
     except InvalidInput as error:
         raise ConfigurationError(str(error)) from None
-    if is_odd:
+    if is_malformed:
         warnings.warn(f"cron {expression!r} is malformed, and is read as {meant!r}", stacklevel=2)
     return timetable
 
@@ -145,7 +147,9 @@ def _regular_term(term: str) -> str:
     """
     span, _, step = term.partition("/")
     first, _, last = span.partition("-")
-    first, last, step = map(_digits, (first, "" if first == "*" else last, step))
+    if first == "*":
+        last = ""
+    first, last, step = map(_digits, (first, last, step))
     return first + (last and f"-{last}") + (step and f"/{step}")
 
 

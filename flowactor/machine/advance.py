@@ -79,7 +79,8 @@ def apply_advance(live: LiveState, advance: Advance, kept: bytes | None) -> int:
     if run is None:
         live.refuse(advance.run_id, "Advance", "the run is not open")
         return 0
-    if stale := "the run is held" if live.hold_of(run.run_id) else _stale(run, advance):
+    stale = "the run is held" if live.hold_of(run.run_id) else _stale(run, advance)
+    if stale:
         live.refuse(advance.run_id, "Advance", stale)
         return 0
     if leaves_signals(run, advance) and not live.may_leave_signals:
@@ -93,8 +94,8 @@ def apply_advance(live: LiveState, advance: Advance, kept: bytes | None) -> int:
 
 
 def whole_advance(live: LiveState, shared: SharedAdvance, kept: bytes | None) -> Advance:
-    """Put the shared values of an activation back in place. A stale activation may refer to rows
-    that are gone, so it is returned without its content, and will be refused.
+    """Expand an activation whose large values refer to earlier history rows. A stale activation may
+    refer to rows that are gone, so it is returned without its content, and will be refused.
     """
     run = live.open.get(shared.run_id)
     advance = Advance(
@@ -110,6 +111,7 @@ def whole_advance(live: LiveState, shared: SharedAdvance, kept: bytes | None) ->
 def commit_advance(live: LiveState, run: RunState, advance: Advance, kept: bytes | None) -> int:
     """Like ``apply_advance``, for an activation that is known to be valid."""
     if advance.now_ns < run.now_ns:
+        # A run's time never goes back. The encoded bytes no longer match after this correction.
         advance = attrs.evolve(advance, now_ns=run.now_ns)
         kept = None
     run.now_ns = advance.now_ns
@@ -123,7 +125,8 @@ def commit_advance(live: LiveState, run: RunState, advance: Advance, kept: bytes
     live.queued.advanced(run)
     row = run.history_length
     is_actor = run.version == ACTOR_VERSION
-    for command in traced_commands(live, advance, events) if is_actor else advance.commands:
+    commands = traced_commands(live, advance, events) if is_actor else advance.commands
+    for command in commands:
         perform_command(live, run, command)
     return row
 
@@ -138,8 +141,12 @@ def leaves_signals(run: RunState, advance: Advance) -> bool:
 
 def is_overtaken(run: RunState, advance: Advance) -> bool:
     """True if the advance brings a result that a pause has moved to the inbox meanwhile."""
-    kept = {event.step for event in run.inbox.values() if isinstance(event, StepCompleted)}
-    return any(isinstance(item, StepCompleted) and item.step in kept for item in advance.consumed)
+    steps_in_inbox = {
+        event.step for event in run.inbox.values() if isinstance(event, StepCompleted)
+    }
+    return any(
+        isinstance(item, StepCompleted) and item.step in steps_in_inbox for item in advance.consumed
+    )
 
 
 def level_of(advance: Advance) -> int:
@@ -148,6 +155,7 @@ def level_of(advance: Advance) -> int:
 
 
 def _stale(run: RunState, advance: Advance) -> str:
+    """The reason why the activation was not made for the run's current state; empty if it was."""
     if run.status is not RunStatus.RUNNING:
         return f"the run is {run.status.value}"
     if advance.epoch != run.epoch or advance.position != run.position:
@@ -167,17 +175,17 @@ def _unavailable(run: RunState, advance: Advance) -> str:
             case StepCompleted():
                 name = item.step
                 step = run.steps.get(item.step)
-                there = (
+                exists = (
                     step is not None
                     and step.state is StepState.RUNNING
                     and step.attempt == item.attempt
                 )
             case InboxRef():
                 name = item.number
-                there = name in run.inbox
+                exists = name in run.inbox
             case _:
                 assert_never(item)
-        if not there or name in taken:
+        if not exists or name in taken:
             return f"{item!r:.120} cannot be consumed: it does not exist or was consumed twice"
         taken.add(name)
     return ""
@@ -191,6 +199,8 @@ def _impossible(run: RunState, advance: Advance) -> str:
             return ""
     if any(isinstance(command, Terminal) for command in advance.commands[:-1]):
         return "it has commands after the one that ends the run"
+    # ``pending`` and ``armed`` track the effects of this activation without changing the run. A key
+    # that they lack is looked up in the run.
     pending: dict[StepKey, bool] = {
         item.step: False for item in advance.consumed if isinstance(item, StepCompleted)
     }
@@ -215,6 +225,7 @@ def _impossible(run: RunState, advance: Advance) -> str:
 
 
 def _consume(live: LiveState, run: RunState, item: Consumed) -> RunEvent:
+    """Remove an inbox item or a completed step from the run, and return its event."""
     if isinstance(item, InboxRef):
         return live.inbox.take(run, item.number)
     live.steps.drop(run, item.step)
@@ -225,6 +236,7 @@ def perform_command(live: LiveState, run: RunState, command: Command) -> None:
     """Carry out a command that is known to be possible."""
     match command:
         case ScheduleStep():
+            # A fork may reuse the outcome that the same call had in the run it was forked from.
             if command.earlier is None or not reuse_step(live, run, command, command.earlier):
                 schedule_step(live, run, command)
         case CompleteRun(result):
@@ -283,11 +295,12 @@ def _of_fork(live: LiveState, run: RunState, send: Send) -> Send:
         live.lineage.add_child(run.run_id, send)
         rerun = live.lineage.rerun_for(run.run_id, send.target)
         return attrs.evolve(send, message=attrs.evolve(send.message, of_fork=True, rerun=rerun))
-    own = live.lineage.own_child(run.run_id, send.target, send.run_id)
-    if own is None:
+    child_run_id = live.lineage.own_child(run.run_id, send.target, send.run_id)
+    if child_run_id is None:
         return send
-    # Only a cancelled start wants no answer. Its workflow id may belong to a stranger.
-    return attrs.evolve(send, run_id=own if send.wanted is Wanted.NONE else "")
+    # A message that wants no answer cancels a start. It must name the fork's own child, because the
+    # workflow id may belong to an unrelated run. An empty run id means the current run.
+    return attrs.evolve(send, run_id=child_run_id if send.wanted is Wanted.NONE else "")
 
 
 def _with_trace(live: LiveState, run: RunState, send: Send) -> Send:

@@ -123,6 +123,7 @@ class Alerts:
         }
         self.waiting: Final[set[RunId]] = set()
         self.deferred: Final = DueQueue()
+        # Each run's item in ``deferred``, which is needed to remove it.
         self._grace_ends: Final[dict[RunId, DueItem]] = {}
         self._is_current = False  # whether ``waiting`` has followed all earlier entries
         live.on_failure = self.failed
@@ -130,6 +131,7 @@ class Alerts:
         self.note_parked()
 
     def declare(self, operation: DeclareHandler) -> None:
+        """Store or remove a node's handler. All parked runs are then reviewed again."""
         node = operation.node
         handler = operation.handler
         self.handlers.pop(node, None)
@@ -140,16 +142,24 @@ class Alerts:
         self._forget_parked()
 
     def _handler(self, *, must_be_up: bool = False) -> Handler | None:
-        """The newest handler of the voters, preferably of a voter that takes runs."""
-        found = [
-            (is_up, handler.version, -voter, handler)
-            for voter in self._ownership.voters
-            if (handler := self.handlers.get(voter))
-            and (node := self._live.nodes.get(voter))
-            and node.has(handler.workflow_type, handler.version)
-            and ((is_up := node.alive and not node.draining) or not must_be_up)
-        ]
-        return max(found)[-1] if found else None
+        """Choose among the voters' handlers. Prefer a node that is up and not draining, then the
+        highest version, and then the lowest node id.
+        """
+        candidates = []
+        for voter in self._ownership.voters:
+            handler = self.handlers.get(voter)
+            if not handler:
+                continue
+            node = self._live.nodes.get(voter)
+            if not node or not node.has(handler.workflow_type, handler.version):
+                continue
+            is_up = node.alive and not node.draining
+            if is_up or not must_be_up:
+                candidates.append((is_up, handler.version, -voter, handler))
+        if not candidates:
+            return None
+        _, _, _, best = max(candidates)
+        return best
 
     # -- which runs are reported ------------------------------------------------------------------
 
@@ -159,11 +169,15 @@ class Alerts:
             self._send(run, handler, f"alert-{run.run_id}")
 
     def _handler_of(self, run: RunState) -> Handler | None:
+        """The handler to start for this run. None for built-in actors, alerts and their
+        descendants.
+        """
         handler = self._handler() if self.handlers else None
         is_reported = handler and run.workflow_type not in BUILT_IN_TYPES
         return handler if is_reported and not self._is_of_alert(run) else None
 
     def _failing_ns(self, run: RunState) -> int:
+        """How long a step of this run must keep failing before it is reported, or 0 for never."""
         handler = self._handler_of(run)
         return handler.failing_ns if handler else 0
 
@@ -176,6 +190,7 @@ class Alerts:
         live = self._live
         handler = self._handler_of(run)
         hold = live.hold_of(run.run_id)
+        # A task is held during each backoff to free its queue slot, but is still being retried.
         is_held = hold is not None and (hold.paused or not run.is_task_in_backoff)
         is_retried = run.status is RunStatus.RUNNING and not is_held
         error = step.last_failure.error_type if step.last_failure else ""
@@ -201,10 +216,12 @@ class Alerts:
             self._forget_parked()
             return
         noticed = (each.run_id for each in live.notices if isinstance(each, _Change))
-        for run_id in noticed if self._is_current else live.parked:
+        to_review = noticed if self._is_current else live.parked
+        for run_id in to_review:
             self._review(run_id)
         while ended := self.deferred.pop(live.clock_ns):
-            self._review(ended[1])
+            _, ended_run_id, _, _ = ended
+            self._review(ended_run_id)
         self._is_current = True
 
     def _review(self, run_id: RunId) -> None:
@@ -233,8 +250,10 @@ class Alerts:
         return 0
 
     def _forget_parked(self) -> None:
+        """Empty ``waiting`` and ``deferred``, so that ``note_parked`` rebuilds them."""
         while self._grace_ends:
-            self.deferred.discard(self._grace_ends.popitem()[1])
+            _, grace_end = self._grace_ends.popitem()
+            self.deferred.discard(grace_end)
         self.waiting.clear()
         self._is_current = False
 
@@ -299,8 +318,10 @@ class Alerts:
             live.retention.task_of(run) if live.level >= TASK_NAMES else "",
         )
         filing = live.retention.filing_of(run.run_id) or Filing()
-        inherited = tuple(each for each in filing.attributes if each[0] in handler.searchable)
-        key = ((), alert_id, 0)
+        inherited = tuple(
+            (name, value) for name, value in filing.attributes if name in handler.searchable
+        )
+        key = ((), alert_id, 0)  # like a step's key: branch path, name and occurrence
         run_id = id_of_message(run.run_id, key)
         send = Send(key, alert_id, run_id, StartAlert(alert), Wanted.NONE, attributes=inherited)
         live.outbox.send(run, send)
@@ -332,6 +353,7 @@ class Alerts:
         level = self._live.level
         handler = self._handler()
         key = alert.task or alert.workflow_type
+        # A character takes at most four bytes in UTF-8.
         place = QueuePlace(ALERT_QUEUE, key[: QUEUE_KEY_BYTES_MAX // 4], 0)
         needed = FAILING_STEPS if alert.step else FAILURE_HANDLERS
         if level < needed or handler is None or state.declarations.refusal(place):

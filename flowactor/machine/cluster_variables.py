@@ -25,7 +25,9 @@ VARIABLES: Final = declare_table(
 class Variables:
     def __init__(self, rows: RowReader) -> None:
         self._rows = rows
+        # A cache of ``_stored_version``. It always has the names that are in ``_unsaved``.
         self._versions: dict[str, int] = {}
+        # The values that have changed since ``take_writes``. None stands for a deletion.
         self._unsaved: dict[str, bytes | None] = {}
         self.changed: dict[str, int] = {}
         """Maps the names of variables that changed in the current log entry to their version (0:
@@ -45,6 +47,7 @@ class Variables:
         return max(self._stored_version(name), 0)
 
     def _stored_version(self, name: str) -> int:
+        """The version as its row has it: negative for a deleted variable, and 0 without a row."""
         version = self._versions.get(name)
         if version is None:
             row = self._rows.get(VARIABLES.name, (slot_of(name), name))
@@ -68,6 +71,7 @@ class Variables:
         return True
 
     def take_writes(self) -> Iterator[RowWrite]:
+        """Yield the row writes for all unsaved changes. The caller must exhaust the iterator."""
         for name, value in self._unsaved.items():
             values = (value, self._versions[name]) if self._versions[name] else None
             yield RowWrite(VARIABLES.name, (slot_of(name), name), values)

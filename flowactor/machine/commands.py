@@ -66,7 +66,7 @@ class CallNote:
         context: the context of a step, unless that is the context of its run. The empty name has a
             digest of the data that the function of a ``compute`` has captured.
         is_handling: the code made the call while it was handling an error.
-        earlier: in a retry, the number of the earlier call that it has matched, if there is one.
+        earlier: in a retry, the number of the earlier call that it has matched, or -1.
     """
 
     context: Payload = b""
@@ -216,7 +216,7 @@ class Send:
 @record(540)
 @frozen
 class MarkPatch:
-    """The run takes the new way of this patch. Only replays read it."""
+    """The run takes the new code path of this patch. Only replays read it."""
 
     level = 4
 
@@ -373,7 +373,7 @@ class EndMessage:
         failure: the error of a message that has no caller, or was skipped.
         level: the level whose rules its code ran under.
         identity: as in ``BeginMessage``, if the outcome may depend on it.
-        attributes: from the context of the message. The actor gets those that it lacks.
+        attributes: search attributes from the message's context. Existing names keep their values.
     """
 
     number: int

@@ -29,15 +29,16 @@ _Message = SignalReceived | UpdateReceived
 def continue_run(live: LiveState, run: RunState, command: ContinueAsNew) -> None:
     """Begin the history again with ``RunStarted``, followed by all that the code has not read."""
     unread = _unread(live, run, command.unread)
-    before = live.history.started(run.run_id) if live.level >= SCHEDULED_TIMES else None
-    scheduled = "" if before is None else time_of_run(before, run.workflow_id)
-    if before is not None and live.level >= FIRST_INPUTS:
-        live.history.keep_first_input(run.run_id, before)
+    old_start = live.history.started(run.run_id) if live.level >= SCHEDULED_TIMES else None
+    scheduled = "" if old_start is None else time_of_run(old_start, run.workflow_id)
+    if old_start is not None and live.level >= FIRST_INPUTS:
+        live.history.keep_first_input(run.run_id, old_start)
     live.records.tally["runs_continued", run.workflow_type] += 1
     live.inbox.clear(run)
     live.drop_waits(run)
     live.promises.drop(run.run_id)
     if live.level >= LONG_LIVES:
+        # Delete only one batch of the old rows now. Later log entries delete the rest.
         live.history.cut(run, live.batch_rows)
         live.old_answers.continued(run.run_id)
     else:
@@ -46,7 +47,10 @@ def continue_run(live: LiveState, run: RunState, command: ContinueAsNew) -> None
         # An owner that lacks the new version parks the run, and a node that has it takes over.
         run.version = command.version
         live.history.change_version(run)
-    signals = {*command.signals, *(before.earlier_signals if before is not None and unread else ())}
+    # Unread signals may have been sent to any earlier version, so keep those versions' names too.
+    signals = set(command.signals)
+    if old_start is not None and unread:
+        signals.update(old_start.earlier_signals)
     started = RunStarted(
         command.arguments,
         live.level,
@@ -54,9 +58,9 @@ def continue_run(live: LiveState, run: RunState, command: ContinueAsNew) -> None
         scheduled=scheduled,
         earlier_signals=tuple(sorted(signals)),
     )
-    if before is not None and live.level >= STABLE_KEYS:
-        identity = b"" if before.origin else before.identity  # a fork has its run id
-        started = evolve(started, identity=identity, generation=before.generation + 1)
+    if old_start is not None and live.level >= STABLE_KEYS:
+        identity = b"" if old_start.origin else old_start.identity  # a fork has its run id
+        started = evolve(started, identity=identity, generation=old_start.generation + 1)
     for event in (started, *unread):
         live.enqueue(run, event)
     if queued := live.queued.of(run):  # a fork finds its queue in the history
@@ -71,16 +75,16 @@ def _unread(live: LiveState, run: RunState, consumed: int) -> list[RunEvent]:
     Code reads messages in order, so the unread ones are the last that arrived. A cancellation is
     always unread, or it would have ended the run.
     """
-    count = consumed + sum(isinstance(event, _Message) for event in run.inbox.values())
+    messages_left = consumed + sum(isinstance(event, _Message) for event in run.inbox.values())
     lacks_cancel = run.cancel_requested
     unread = list[RunEvent]()
     for row in live.history.newest_first(run):
-        if not count and not lacks_cancel:
+        if not messages_left and not lacks_cancel:
             break
         if isinstance(row, Arrived) and isinstance(row.event, CancelRequested):
             lacks_cancel = False
             unread.append(row.event)
-        elif isinstance(row, Arrived) and isinstance(row.event, _Message) and count:
-            count -= 1
+        elif isinstance(row, Arrived) and isinstance(row.event, _Message) and messages_left:
+            messages_left -= 1
             unread.append(row.event)
     return unread[::-1]

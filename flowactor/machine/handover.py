@@ -39,6 +39,7 @@ class Handovers:
         nodes = self._live.nodes
         if not nodes[run.owner].is_finishing:
             return False
+        # Keep the run if no other node could take it, or if that node is draining too.
         successor = self._ownership.choose(run.workflow_type, run.version)
         return bool(successor) and not nodes[successor].is_finishing
 
@@ -50,6 +51,7 @@ class Handovers:
             self._release(operation)
 
     def _begin_drain(self, operation: FinishSteps) -> None:
+        """Mark a node as finishing its steps, and notify it about its runs that have steps."""
         live = self._live
         node = live.nodes.get(operation.node)
         if node is None or node.incarnation != operation.incarnation:
@@ -58,10 +60,14 @@ class Handovers:
             node.is_finishing = True
             live.nodes.put(node)
             for run_id in sorted(live.open):
-                if (run := live.open[run_id]).owner == node.node and run.steps:
+                run = live.open[run_id]
+                if run.owner == node.node and run.steps:
                     live.steps.notify_owner(run)
 
     def _release(self, operation: ReleaseRun) -> None:
+        """Note that the run's due attempts have not begun, and reassign it unless its slot is
+        moving.
+        """
         live = self._live
         run = live.open.get(operation.run_id)
         if run is None or not run.owner or run.epoch != operation.epoch:

@@ -32,6 +32,9 @@ from flowactor.machine.steps import restart_steps, retry
 from flowactor.machine.timers import DueKind
 
 _NONE: Final = Hold()
+"""Stands in for the hold of a run that is not held."""
+_START: Final = 1
+"""The inbox number of a new run's ``RunStarted`` event."""
 _Timers = tuple[tuple[TimerKey, int], ...]
 
 
@@ -72,19 +75,20 @@ def postpone(live: LiveState, run: RunState, message: Postpone, digest: bytes) -
     there, or else a steady stream of calls could keep it from ever reaching the front.
     """
     hold = live.hold_of(run.run_id) or _NONE
-    first = run.inbox.get(1)
+    first = run.inbox.get(_START)
     is_queued = bool(hold.queue) and not run.position and live.level >= UNIQUE_WHILE_QUEUED
     if not (hold.until_ns or is_queued):
         return False
     if not isinstance(first, RunStarted) or message.version not in (0, run.version):
         return False
     changed = evolve(first, arguments=message.arguments)
-    if changed != live.inbox.event(run, 1):
+    if changed != live.inbox.event(run, _START):
         run.input_digest = digest
-        live.enqueue(run, changed, instead_of=1)
+        live.enqueue(run, changed, instead_of=_START)
     if not hold.until_ns:
         return True
     until_ns = min(live.clock_ns + message.delay_ns, INTEGER_MAX)
+    # The run's timeout counts from the end of its delay, so its deadline moves too.
     timeout_ns = max(run.deadline_ns - hold.until_ns, 0)
     if timeout_ns:
         live.due.discard((run.deadline_ns, run.run_id, DueKind.RUN_TIMEOUT, ()))
@@ -101,7 +105,11 @@ def wait_in_queue(live: LiveState, run: RunState, queued: QueuedRun) -> None:
 
 
 def admit(live: LiveState, run: RunState, message: Admit) -> bool:
-    """Let a run and its timeout begin. Returns False if it has left the line meanwhile."""
+    """Handle the admission from a run's queue: end its wait, and start its timeout.
+
+    Returns False if the admission is outdated because the run has left the line since, or if the
+    run is parked and gives the slot back.
+    """
     hold = live.hold_of(run.run_id) or _NONE
     queued = live.queued.of(run)
     if queued is None or not hold.is_in_line or queued.ticket != message.ticket:
@@ -111,10 +119,12 @@ def admit(live: LiveState, run: RunState, message: Admit) -> bool:
         return False
     if message.reports or queued.fork:
         live.queued.put(run, evolve(queued, reports=message.reports, fork=None))
+    # A queued fork arms its timers and sends its messages only now.
     timers = begin_fork(live, run, queued.fork) if queued.fork else ()
     if queued.aside_ns and run.position and not queued.fork:
         live.queued.advanced(run)  # its step continues without an activation
-    if queued.timeout_ns and not (queued.aside_ns and run.deadline_ns):
+    has_running_timeout = queued.aside_ns and run.deadline_ns  # from before it stepped aside
+    if queued.timeout_ns and not has_running_timeout:
         run.deadline_ns = min(live.clock_ns + queued.timeout_ns, INTEGER_MAX)
     _change(live, run, evolve(hold, queue=""), Released(by_queue=hold.queue), timers)
     return True
@@ -134,8 +144,8 @@ def step_aside(live: LiveState, run: RunState, queued: QueuedRun) -> None:
 
 
 def step_aside_if_parked(live: LiveState, run: RunState) -> None:
-    """Free the slot of a parked run that has not begun, or is a job. Any other workflow keeps its
-    slot, which may protect work that is half done.
+    """Free the slot of a parked run that has not begun, or is a *job* (a run of a single step). Any
+    other workflow keeps its slot, which may protect work that is half done.
     """
     if run.status is not RunStatus.PARKED or live.level < PARKED_JOBS_STEP_ASIDE:
         return
@@ -219,8 +229,10 @@ def _change(
 
 
 def keep_result(live: LiveState, operation: KeepResult) -> None:
-    """Move the result of an attempt to the inbox of a run that is held, or that is about to be
-    parked at a doubtful call. Only its owner knows the latter.
+    """Move the result of an attempt to the inbox of a run that cannot have an activation now.
+
+    The run is either held, or is a retry that is about to be parked at a *doubtful call*, which may
+    repeat finished work. Only its owner knows the latter, so newer levels require no hold.
     """
     run = live.open.get(operation.run_id)
     result = operation.result

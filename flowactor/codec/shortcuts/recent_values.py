@@ -140,10 +140,14 @@ _READ_HERE: Final[set[str]] = set()
 def write_value(
     value: Any, write: Function, level: int, out: bytearray, argument: int, where: str
 ) -> Copy | None:
-    """Append the bytes of a value, as ``write`` does. Return a copy, if one is worth making."""
+    """Append the bytes of a value, as ``write`` does. Return a copy, if one is worth making.
+
+    ``argument`` is the value's position among the arguments. If ``out`` is not empty, the value is
+    inside the array of arguments, so its nesting depth is 1.
+    """
     run = ACTIVE.scheduler
     start = len(out)
-    named = CALL.named
+    named_earlier = CALL.named
     if run is None:
         return _write_for_run(value, write, level, out, argument, where)
     watched = _WATCHED.get((id(run), write))
@@ -152,9 +156,11 @@ def write_value(
         tree = None
     else:
         watched = None
+        # The writer may return the value's containers, which saves ``snapshot_of`` a traversal.
         tree = write(value, out, 1 if start else 0)
     if len(out) - start < BYTES_MIN or CALL.is_unusual:
         return None
+    # A replay (``run.live`` is False) executes no steps, so nobody would take the copy.
     wants_copy = where in _READ_HERE and run.live
     # The same size means that no items were appended, so the cache entry is still current.
     if watched and len(out) - start == watched.size:
@@ -163,10 +169,14 @@ def write_value(
         snapshot = watched.snapshot or snapshot_of(value, None, for_reader=False)
         return Copy(argument, start, watched.encoded, snapshot) if snapshot else None
     # If an earlier argument has named classes, we cannot tell which ones this value names.
-    needs_watch = not named and (wants_copy or type(value) is list)
-    if not (wants_copy or needs_watch) or _NAN in (data := bytes(out[start:])):
+    needs_watch = not named_earlier and (wants_copy or type(value) is list)
+    if not (wants_copy or needs_watch):
         return None
-    if not (snapshot := snapshot_of(value, tree, for_reader=False)):
+    data = bytes(out[start:])
+    if _NAN in data:
+        return None
+    snapshot = snapshot_of(value, tree, for_reader=False)
+    if not snapshot:
         return None
     copy = Copy(argument, start, Encoded(data, write, level, CALL.named), snapshot)
     if needs_watch:
@@ -187,34 +197,38 @@ def _write_for_run(
     if not snapshot or len(out) - start < BYTES_MIN or CALL.is_unusual:
         return None
     encoded = Encoded(bytes(out[start:]), write, level, CALL.named)
-    return None if _NAN in encoded.data else Copy(argument, start, encoded, snapshot, True)
+    if _NAN in encoded.data:
+        return None
+    return Copy(argument, start, encoded, snapshot, is_for_run=True)
 
 
 def _write_again(value: Any, watched: _Watched, level: int, out: bytearray) -> bool:
     """Append the cached bytes if ``value`` is the watched value, or a list that begins with its
     items. Otherwise append nothing, and return False.
     """
-    known = watched.encoded
+    cached = watched.encoded
     is_list = type(value) is list
     count = len(watched.items)
     items = value if is_list else [value]
-    if (known.level, watched.is_list) != (level, is_list) or len(items) < count:
+    if (cached.level, watched.is_list) != (level, is_list) or len(items) < count:
         return False
     if not all(map(is_, items, watched.items)) or not watched.is_unchanged():
         return False
-    if more := items[count:]:
+    if appended := items[count:]:
         # A CBOR array is a head with its length, followed by its items. Join the old and the new
         # items under a head with their total length.
-        rest = bytearray()
-        old = head(ARRAY, count)
-        new = head(ARRAY, len(more))
-        known.write(more, rest, 1)
-        if CALL.is_unusual or not (known.data.startswith(old) and rest.startswith(new)):
+        tail = bytearray()
+        old_head = head(ARRAY, count)
+        tail_head = head(ARRAY, len(appended))
+        cached.write(appended, tail, 1)
+        if CALL.is_unusual or not (cached.data.startswith(old_head) and tail.startswith(tail_head)):
             return False
-        out += b"".join((head(ARRAY, len(items)), known.data[len(old) :], rest[len(new) :]))
+        out += b"".join(
+            (head(ARRAY, len(items)), cached.data[len(old_head) :], tail[len(tail_head) :])
+        )
     else:
-        out += known.data
-    CALL.named |= known.named
+        out += cached.data
+    CALL.named |= cached.named
     return True
 
 
@@ -233,7 +247,7 @@ def _add(entries: dict[Any, Any], key: Any, entry: _Watched | _Written) -> None:
     """Add an entry, and forget the oldest ones until the others fit."""
     entries.pop(key, None)
     entries[key] = entry
-    listed = [*entries.copy().items()]
+    listed = [*entries.copy().items()]  # a copy, because other threads may change the dict
     excess = sum(each.size for _, each in listed) - RECENT_VALUES_BYTES_MAX
     for oldest, each in listed:
         if excess <= 0 and len(entries) <= _KEPT_MAX:
@@ -248,7 +262,8 @@ def _add(entries: dict[Any, Any], key: Any, entry: _Watched | _Written) -> None:
 def forget(scheduler: object) -> None:
     """Forget the values of a run."""
     for key in [*_WATCHED]:
-        if key[0] == id(scheduler):
+        scheduler_id, _ = key
+        if scheduler_id == id(scheduler):
             _WATCHED.pop(key, None)
 
 
@@ -258,7 +273,8 @@ def written(payload: bytes, copies: Sequence[Copy] | _Checked, where: str) -> No
     if entry is None or entry.payload != payload:
         entry = _Written(0, where, payload if copies else b"", [])
     if copies:
-        is_shared = entry.copies[-1:] == [copies]  # as in a fan-out
+        # A fan-out passes one value to many steps. They share a snapshot, which counts only once.
+        is_shared = entry.copies[-1:] == [copies]
         entry = entry._replace(size=entry.size + (0 if is_shared else len(payload)))
         entry.copies.append(copies)
     _add(_WRITTEN, hash(payload), entry)
@@ -270,7 +286,7 @@ def _take(payload: bytes) -> Sequence[Copy] | _Checked:
     if entry is None:
         return ()
     _READ_HERE.add(entry.where)
-    if entry.payload != payload:
+    if entry.payload != payload:  # only a marker, or a hash collision
         return ()
     copies = entry.copies.pop()
     if entry.copies:
@@ -305,14 +321,19 @@ def checked(
 
 def take_checked(payload: bytes, parameters: object) -> list[Any] | None:
     """Return the arguments in a payload, if this process has just checked them."""
-    found = _take(payload)
-    is_found = isinstance(found, _Checked) and found.parameters is parameters
-    return found.snapshot.value() if is_found else None  # type: ignore[union-attr]
+    copies = _take(payload)
+    if isinstance(copies, _Checked) and copies.parameters is parameters:
+        arguments: list[Any] = copies.snapshot.value()
+        return arguments
+    return None
 
 
 def checked_tree(payload: bytes) -> list[Any] | None:
-    """Like ``take_checked``, for arguments that are their own wire form. They stay available."""
+    """Like ``take_checked``, for arguments that consist only of builtins and are equal to their
+    decoded CBOR. The copy stays in the cache.
+    """
     match _WRITTEN.get(hash(payload)):
+        # The newest copy must be a ``_Checked`` whose ``is_wire`` is true.
         case _Written(payload=kept, copies=[*_, _Checked(_, snapshot, True)]) if kept == payload:
             return snapshot.value() if snapshot.is_reusable else None
     return None

@@ -79,6 +79,7 @@ from flowactor.codec.shortcuts.common import (
 
 _STRING, _MAP = 0x60, 0xA0
 _TAG: Final = 0xD8
+"""The first byte of a CBOR tag whose number follows in the next byte."""
 _NAMED: Final = b"\xd8\x1b\x82"
 """The start of ``27([type name, value])``."""
 _ANNOTATED: Final = b"\xd8\x1b\x83"
@@ -129,6 +130,7 @@ def _key_order(pair: tuple[bytes, Any]) -> tuple[int, bytes]:
 
 
 def _with_bytes(keys: Sequence[Any]) -> list[tuple[bytes, Any]]:
+    """Return ``(encoded key, key)`` for each string or integer key."""
     return [(_string(key) if type(key) is str else _int(key), key) for key in keys]
 
 
@@ -146,11 +148,14 @@ class _Frames(dict[tuple[Any, ...], _Frame]):
 
     def __missing__(self, keys: tuple[Any, ...]) -> _Frame:
         pairs = _with_bytes(keys)
-        frame = head(_MAP, len(keys)), pairs, b""
+        map_head = head(_MAP, len(keys))
+        frame = map_head, pairs, b""
+        # The exact form sorts the keys. If that changes their order, an annotation records where
+        # each key went: {"b": 1, "a": 2} is written as a, b with the order [1, 0].
         if not self._compact and (ordered := sorted(pairs, key=_key_order)) != pairs:
             places = {key: place for place, (_, key) in enumerate(ordered)}
             order = dumps({"order": [places[key] for key in keys]})
-            frame = _ANNOTATED + _string("dict") + frame[0], ordered, order
+            frame = _ANNOTATED + _string("dict") + map_head, ordered, order
         if sum(len(data) for data, _ in pairs) <= _CACHED_KEYS_BYTES_MAX:
             if len(self) >= _CACHE_MAX:
                 self.clear()
@@ -192,6 +197,11 @@ def _by_reference(hint: Any) -> Function:
 
 
 def _zone_of(value: Any) -> list[Any] | None:
+    """Return the time zone annotation of a ``datetime`` or ``time``, or None if it needs none.
+
+    Sets ``CALL.is_unusual`` if decoding would give another zone object, so that the value is not
+    cached (see ``recent_values``).
+    """
     zone = value.tzinfo
     if zone is UTC and not value.fold:
         return None
@@ -235,6 +245,8 @@ class _Writers:
 
     def __init__(self, *, compact: bool) -> None:
         self._compact: Final = compact
+        # Each of these three caches generates a writer when a key is first looked up. They hold the
+        # writers for nested values, for values whose hint is ``Any``, and for whole values.
         self._by_hint: Final = Functions(self._make)
         self._by_class: Final = Functions(self._undeclared)
         self.roots: Final = Functions(self._root)
@@ -247,8 +259,10 @@ class _Writers:
         }
 
     def _root(self, hint: Any) -> Function:
-        """The writer of a whole value. Only this one looks for a plain tree, so that no part of a
-        value is inspected twice.
+        """Return the writer for a whole value, as opposed to a nested one.
+
+        A *plain tree* consists only of builtins, which cbor2 writes in one call. Only this writer
+        tests for such a tree, so that no part of a value is inspected twice.
         """
         hint = bare(hint)
         write = self._by_hint[hint]
@@ -266,6 +280,7 @@ class _Writers:
         return write_root
 
     def _make(self, hint: Any) -> Function:
+        """Generate a writer with the method for the hint's shape, such as ``_list``."""
         shape = shape_of(hint)
         other = _by_reference(hint)
         if shape is None:
@@ -287,7 +302,10 @@ class _Writers:
             if cls in atoms
         ]
         call = f"{function}(x, out, depth)"
-        return [lines[0].removeprefix("el"), *lines[1:], f"else: {call}"] if lines else [call]
+        if not lines:
+            return [call]
+        first_branch = lines[0].removeprefix("el")  # turns "elif" into "if"
+        return [first_branch, *lines[1:], f"else: {call}"]
 
     # -- single values ----------------------------------------------------------------------------
 
@@ -325,12 +343,14 @@ class _Writers:
         ]
 
     def _enum(self, cls: Any, source: Source) -> list[str]:
+        """Lines for an enum. They encode each member on first use, and cache its bytes."""
         convert = to_wire(cls)
         known = source.name({})
         values = source.name({member.value for member in cls.__members__.values()})
+        note_line = f"{source.name(note_member)}(value)"
         return [
             _fall_back_if(f"type(value) is not cls or value._value_ not in {values}"),
-            *[f"{source.name(note_member)}(value)"] * is_large_enum(cls),
+            *([note_line] if is_large_enum(cls) else []),
             # In a request, the reference also notes that this process has sent the class.
             f"if value._value_ not in {known} or {source.name(CALL)}.is_request:",
             f"    {known}[value._value_] = dumps({source.name(convert)}(value))",
@@ -394,6 +414,7 @@ class _Writers:
         ]
 
     def _items(self, write_item: list[str]) -> list[str]:
+        """Lines that write a dict, given the lines that write the value ``x`` of one ``key``."""
         return [
             *_deeper(DICT_DEPTH),
             "before, pairs, after = FRAMES[tuple(value)]",
@@ -406,6 +427,9 @@ class _Writers:
     # -- classes ----------------------------------------------------------------------------------
 
     def _fields(self, hints: dict[str, Any], getter: str, source: Source) -> list[str]:
+        """Lines that write each field's name and value, in canonical order. ``getter`` is a format
+        string for the expression that reads a field, such as ``"value.{}"``.
+        """
         lines = []
         for data, name in sorted(_with_bytes([*hints]), key=_key_order):
             lines += [f"out += {data!r}", f"x = {getter.format(name)}"]
@@ -421,14 +445,15 @@ class _Writers:
         return [*lines, *_or_reference(1, body)]
 
     def _model(self, cls: Any, source: Source) -> list[str]:
+        """Lines for a pydantic model, which also record which fields were set explicitly."""
         hints = model_hints(cls)
         frame = lru_cache(_CACHE_MAX)(partial(self._model_frame, type_name(cls), frozenset(hints)))
-        usual = frame(frozenset(hints), False)
+        all_set = frame(frozenset(hints), False)
         body = [
             "fields, given = value.__dict__, value.__pydantic_fields_set__",
             "extra, private = value.__pydantic_extra__, value.__pydantic_private__",
             "has_more = extra is not None or private is not None",
-            f"if given == {source.name(set(hints))} and not has_more: before, after = {usual!r}",
+            f"if given == {source.name(set(hints))} and not has_more: before, after = {all_set!r}",
             f"else: before, after = {source.name(frame)}(frozenset(given), has_more)",
             "out += before",
             *self._fields(hints, "fields[{!r}]", source),
@@ -448,6 +473,7 @@ class _Writers:
             label = [name, *sorted(fields - given)] if given != fields else name
             return head(_MAP, len(fields) + 1) + _UNDEFINED + dumps(label), b""
         before = _ANNOTATED + _string(name) + _UNDEFINED + head(ARRAY, 4) + head(_MAP, len(fields))
+        # The array is [fields, names that were set, extra, private]. The last two may be null.
         return before, dumps(sorted(given)) + (b"" if has_more else b"\xf6\xf6")
 
     # -- values whose hint does not determine their type ------------------------------------------
@@ -458,7 +484,7 @@ class _Writers:
         if len(members) == 1:
             return ["x = value", *self._part(hint, source, source.link(members[0]))]
         origins = [origin_of(member) for member in members]
-        chosen = {
+        member_by_class = {
             origin: member
             for member, origin, is_alike in zip(members, origins, look_alikes(members), strict=True)
             if origins.count(origin) == 1 and not is_alike and shape_of(member)
@@ -466,7 +492,7 @@ class _Writers:
 
         def make(cls: type) -> Function:
             other = _by_reference(hint)
-            member = chosen.get(cls)
+            member = member_by_class.get(cls)
             if member is None:
                 return other
             tag = None if shape_of(member) is HintShape.MODEL else tag_of(member)

@@ -76,11 +76,11 @@ class LoopPortal:
         reply = here.reply()
         if here is self._loop:
             await trio.lowlevel.checkpoint_if_cancelled()
-            calls.begin(call := PortalCall(calls, None, reply), begin, argument)
+            call = PortalCall(calls, None, reply)
+            calls.begin(call, begin, argument)
         else:
-            here.call(
-                self._loop, calls.begin, call := PortalCall(calls, here, reply), begin, argument
-            )
+            call = PortalCall(calls, here, reply)
+            here.call(self._loop, calls.begin, call, begin, argument)
             if calls.is_closed:
                 call.refuse()
         try:
@@ -133,6 +133,8 @@ class _OpenCalls:
     def __init__(self, tasks: trio.Nursery) -> None:
         self.loop: Final = current_loop()
         self.tasks: Final = tasks
+        # A latch that is set when the loop's thread has ended. If flowactor did not start that
+        # thread, the latch is set from the beginning.
         self.end: Final = end_of_thread()
         self.open: Final[dict[PortalCall, None]] = {}
         self.is_closed = False
@@ -152,6 +154,7 @@ class _OpenCalls:
     def begin(
         self, call: "PortalCall", begin: "Callable[[PortalCall, T], None]", argument: T
     ) -> None:
+        """Register a call and start it, unless the portal has closed. Runs in the portal's loop."""
         if self.is_closed:
             call.refuse()
             return
@@ -225,8 +228,11 @@ class PortalCall:
             on_cancel()
 
     def refuse(self, *, has_begun: bool = False) -> None:
-        """Fail the call because its portal has closed. Thread-safe. The code that entered the node
-        learns first that the node has stopped. If the call ``has_begun``, its outcome is unknown.
+        """Fail the call because its portal has closed. Thread-safe.
+
+        The error is held back until the portal's thread has ended, so that the block around a node
+        learns why the node stopped before its calls fail. If the call ``has_begun``, its outcome is
+        unknown.
         """
         self._calls.end.then(partial(self._refuse, has_begun))
 

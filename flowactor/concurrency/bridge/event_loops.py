@@ -67,7 +67,9 @@ class EventLoop(ABC):
 
 
 class TrioLoop(EventLoop, trio.abc.Instrument):
-    """The running Trio event loop."""
+    """The running Trio event loop. It is an instrument so that Trio calls ``before_io_wait`` at the
+    end of each pass.
+    """
 
     kind = "trio"
 
@@ -168,22 +170,23 @@ def current_loop() -> EventLoop:
 
 
 def _trio_loop() -> TrioLoop:
-    found = _TRIO.get()
-    if found is None:
-        found = TrioLoop()
-        _TRIO.set(found)
-    return found
+    wrapper = _TRIO.get()
+    if wrapper is None:
+        wrapper = TrioLoop()
+        _TRIO.set(wrapper)
+    return wrapper
 
 
 def _asyncio_loop() -> AsyncioLoop:
+    """Return the wrapper of the running loop. Creating one also forgets all closed loops."""
     running = asyncio.get_running_loop()
-    found = _ASYNCIO.get(running)
-    if found is None:
+    wrapper = _ASYNCIO.get(running)
+    if wrapper is None:
         for loop in list(_ASYNCIO):
             if loop.is_closed():
                 _ASYNCIO.pop(loop, None)
-        found = _ASYNCIO[running] = AsyncioLoop()
-    return found
+        wrapper = _ASYNCIO[running] = AsyncioLoop()
+    return wrapper
 
 
 def has_mock_clock() -> bool:

@@ -93,8 +93,8 @@ async def refuse_green_sockets() -> None:
 
 
 def _has_green_threads() -> bool:
-    for module, test, threads in _PATCHERS:
-        is_patched = getattr(sys.modules.get(module), test, None)
-        if is_patched is not None and is_patched(threads):
+    for module, function_name, patch_name in _PATCHERS:
+        is_patched = getattr(sys.modules.get(module), function_name, None)
+        if is_patched is not None and is_patched(patch_name):
             return True
     return False

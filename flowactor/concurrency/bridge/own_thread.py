@@ -59,6 +59,8 @@ class OwnThread(Generic[T]):
         self._manager: Final = manager
         self._scope: Final = trio.CancelScope()
         self._must_leave: Final = trio.Event()
+        # ``_token`` is None until the loop runs. The lock keeps ``_main`` from proceeding while
+        # ``_call`` uses the scope or the event directly.
         self._lock: Final = Lock()
         self._token: trio.lowlevel.TrioToken | None = None
         self._error: BaseException | None = None
@@ -84,6 +86,7 @@ class OwnThread(Generic[T]):
             raise self._error
 
     def _call(self, function: Callable[[], None]) -> None:
+        """Call ``function`` in the thread's loop, to make the context manager exit."""
         self.is_left = True
         if self.ended.is_set:
             return
@@ -167,6 +170,7 @@ def in_own_thread(
 
 
 async def _opened(thread: OwnThread[Any]) -> None:
+    """Wait until the context manager has been entered, or raise its error."""
     try:
         await thread.opened.wait()
     except BaseException:
@@ -176,6 +180,7 @@ async def _opened(thread: OwnThread[Any]) -> None:
 
 
 async def _leave(thread: OwnThread[Any]) -> None:
+    """Let the context manager exit normally. If this task is cancelled, cancel it too."""
     try:
         thread.leave()
         await thread.ended.wait()
@@ -190,6 +195,7 @@ async def _end_now(thread: OwnThread[Any]) -> None:
     if current_loop().kind == "trio":
         with trio.CancelScope(shield=True):
             await thread.ended.wait()
+    # asyncio cannot shield a task from ``Task.cancel``, so wait again after each cancellation.
     while not thread.ended.is_set:
         with suppress(asyncio.CancelledError):
             await thread.ended.wait()
@@ -244,6 +250,7 @@ class _FromAsyncio(AbstractAsyncContextManager[T]):
         return self._thread.value
 
     def _interrupt(self) -> None:
+        """Cancel the task that entered the block, if the thread has ended unexpectedly."""
         if self._task is not None and not self._thread.is_left:
             self._is_interrupted = self._task.cancel()
 
@@ -254,9 +261,13 @@ class _FromAsyncio(AbstractAsyncContextManager[T]):
         traceback: TracebackType | None,
     ) -> None:
         try:
-            await (_leave if error is None else _end_now)(self._thread)
+            if error is None:
+                await _leave(self._thread)
+            else:
+                await _end_now(self._thread)
         finally:
             if self._is_interrupted and self._task is not None:
+                # The cancellation came from ``_interrupt``. Raise the thread's error instead.
                 self._task.uncancel()
                 self._thread.check()
         if error is None:

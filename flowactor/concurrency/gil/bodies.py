@@ -41,18 +41,26 @@ class PacedBody:
     Attributes:
         cpu_seconds, slice_seconds: its CPU time in total, and since it last waited.
         places: its function, and the ``with`` and ``try`` blocks in which it has paused.
+        thread: its registration with the watchdog, or None until ``enter``.
+        resumed: a paused body blocks on this queue until the pacer puts an item into it.
+        is_blocked: it used no CPU time between the last two looks.
         is_interrupted: it must pause at its gate.
         is_favored: it runs out of turn, because it may hold a lock.
     """
 
     thread: Enrolled | None = None
     has_ended = is_blocked = is_interrupted = is_favored = _was_spared = False
-    cpu_seconds = slice_seconds = _waited = 0.0
+    cpu_seconds = slice_seconds = 0.0
+    _waited = 0.0
+    """The credits that have not been passed to ``add_wait`` yet."""
     _began_at = _credited_seconds = 0.0
     _accounted_until = 0.0
     """When the body began or last continued, plus the CPU time and the credits since then."""
     places: frozenset[object] = frozenset()
-    _cpu_clock = _cpu_ns = _quiet_looks = 0
+    _cpu_clock = _cpu_ns = 0
+    """The id of the thread's CPU clock, and its latest reading."""
+    _quiet_looks = 0
+    """The number of consecutive looks at which the body had used hardly any CPU time."""
 
     def __init__(
         self,

@@ -48,14 +48,17 @@ from flowactor.limits import NANOSECONDS, PERMITS_MAX, PERMITS_MIN
 _LOOK_SECONDS: Final = 0.003
 """Several switch intervals, so a thread that waits for the GIL uses CPU time between two looks."""
 _FLOWING_SECONDS: Final = 0.012
-"""Between two looks while short bodies pass their permits on."""
+"""The time between two looks while short bodies end quickly, and so pass their permits on."""
 _REST_SECONDS: Final = 0.05
-"""Between two looks while no body waits. Each look takes the GIL away from the engine."""
+"""The time between two looks while no body waits. Each look takes the GIL from the engine."""
 _WINDOW_SECONDS: Final = 0.2
+"""For how long a start counts towards the window, unless its body ends earlier."""
 _WINDOW_MIN: Final = 8
 _GIL_WAIT_SECONDS: Final = 0.001
 _GIL_WAIT_SECONDS_MAX: Final = 0.006
-"""A request needs the GIL some dozens of times, and must be answered within a second."""
+"""The acceptable waits for the GIL. A request needs the GIL some dozens of times, and must be
+answered within a second.
+"""
 _OWN_SHARE: Final = 0.6
 """Engines and bodies may claim this share of the CPU time from other busy threads. Up to it, the
 longer of the two waits above is acceptable.
@@ -100,7 +103,9 @@ class EngineLoop(trio.abc.Instrument):
         before = self._cpu_ns
         self._cpu_ns = cpu_ns_of(self._cpu_clock)
         seconds = (self._cpu_ns - before) / NANOSECONDS
-        return seconds, now - self._pass_began if seconds else 0
+        # While the loop waits for I/O, ``_pass_began`` is infinite, so this is never a long pass.
+        pass_seconds = now - self._pass_began if seconds else 0
+        return seconds, pass_seconds
 
 
 class _Pacer:
@@ -117,15 +122,20 @@ class _Pacer:
         """Forget all bodies, since a forked child has none of their threads."""
         self.engines: dict[EngineLoop, None] = {}
         self._thread = OnDemandThread("flowactor pacer", self._has_work, self._look, self._release)
+        # An item in this queue wakes the pacer's thread before ``_REST_SECONDS`` have passed.
         self._alarm: TimedQueue[None] = TimedQueue()
         self._pauses = Pauses(self._on_pause)
+        # The bodies that wait to start, oldest first.
         self._queue = deque[PacedBody]()
         # The bodies that hold a permit. New bodies wait once there are ``_limit`` of them.
         self._holders: dict[PacedBody, None] = {}
         # The start times of recent bodies. New bodies wait once there are ``_window`` of them.
         self._recent: dict[PacedBody, float] = {}
         self._limit = self._window = PERMITS_MAX
-        self._is_engine_behind = self._has_stalled = False
+        # An engine is in a long pass, so no body may start.
+        self._is_engine_behind = False
+        # Bodies wait to start, but none has ended for ``_WINDOW_SECONDS``.
+        self._has_stalled = False
         # The last times at which no body waited, a body ended, and a permit's holder ended.
         self._caught_up_at = self._ended_at = self._passed_on_at = 0.0
         # The recent CPU time of engines and bodies, and of the whole process.
@@ -144,8 +154,10 @@ class _Pacer:
     def start(self, body: PacedBody) -> None:
         """Launch the body's thread once it has a permit."""
         if not (self._queue or self._holders or self._thread.is_running()):
+            # The pacer was idle, so the limits of the previous burst no longer apply.
             self._limit, self._window = PERMITS_MAX, max(self._window, PERMITS_MAX)
-        if self._queue or not (self._has_room() and self._launch(body)):
+        is_launched = not self._queue and self._has_room() and self._launch(body)
+        if not is_launched:
             body.set_waiting(True)
             self._queue.append(body)
             self._call()
@@ -153,7 +165,9 @@ class _Pacer:
             self._call()
 
     def _on_pause(self, body: PacedBody) -> None:
-        """Bodies that have begun go before new ones, because they may hold connections."""
+        """Count a paused body as a holder while it needs a permit. Bodies that have begun go before
+        new ones, because they may hold connections.
+        """
         if body.needs_permit:
             self._holders[body] = None
         self._call()
@@ -180,12 +194,16 @@ class _Pacer:
 
     def _forget_start(self, body: PacedBody) -> None:
         """Take a body out of the window, and widen a well-used window if the permits suffice."""
-        is_full = len(self._recent) >= self._window // 2
-        if self._recent.pop(body, None) and is_full and len(self._holders) <= self._limit:
+        is_well_used = len(self._recent) >= self._window // 2
+        if self._recent.pop(body, None) and is_well_used and len(self._holders) <= self._limit:
             self._window += 1
 
     def _has_room(self) -> bool:
-        """If nothing starts or ends, the holders may be waiting for the next bodies in a loop."""
+        """True if another body may start now.
+
+        After a stall, a few bodies may start beyond the limits. The holders of the permits may be
+        polling for something that only a queued body will do.
+        """
         is_stalled = len(self._recent) < PERMITS_MIN and self._has_stalled
         is_full = len(self._holders) >= self._limit or len(self._recent) >= self._window
         return (is_stalled or not is_full) and not self._is_engine_behind
@@ -195,7 +213,11 @@ class _Pacer:
         return in_progress > PERMITS_MIN or bool(self._queue or self._pauses.paused)
 
     def _launch(self, body: PacedBody) -> bool:
-        """Return False if the body must wait until another one has freed a thread."""
+        """Give the body a permit, and start its thread.
+
+        If the system has no more threads, return False so that the body waits for another body to
+        end. If there is no other body, refuse it and return True.
+        """
         self._holders[body] = self._pauses.awake[body] = None
         self._recent[body] = monotonic()
         body.set_waiting(False)
@@ -210,6 +232,7 @@ class _Pacer:
         return True
 
     def _hand_out(self) -> None:
+        """Launch queued bodies in order while there is room. Any thread may call this."""
         while self._queue and self._has_room():
             try:
                 body = self._queue.popleft()
@@ -226,7 +249,9 @@ class _Pacer:
                 return
 
     def _release(self) -> None:
-        """Free all permits, since only the pacer's thread notices that a holder is blocked."""
+        """Free all permits and resume all bodies when the pacer's thread fails or cannot start.
+        Without that thread, nobody would notice that a holder is blocked.
+        """
         self._pauses.release()
         self._holders.clear()
         self._recent.clear()
@@ -239,12 +264,13 @@ class _Pacer:
     def _look(self) -> None:
         """Sleep briefly, measure, adjust the limits, and start the bodies that fit.
 
-        This thread needs the GIL to wake up. So the time by which it oversleeps, ``now - due``,
+        This thread needs the GIL to wake up. So the time by which it oversleeps, ``gil_wait``,
         estimates how long the engine waits for the GIL.
         """
         began = monotonic()
         cpu_time = process_time()
-        if not self.backlog()[0]:
+        waiting_bodies, _ = self.backlog()
+        if not waiting_bodies:
             with suppress(Empty):
                 self._alarm.get(timeout=_REST_SECONDS)
             self._caught_up_at = monotonic()
@@ -255,37 +281,41 @@ class _Pacer:
         sleep(pause)
         now = monotonic()
         engines = [engine.measure(now) for engine in list(self.engines)]
-        self._own_seconds += sum(x for x, _ in engines)
+        self._own_seconds += sum(cpu_seconds for cpu_seconds, _ in engines)
         self._all_seconds += process_time() - cpu_time
-        self._measure_bodies(now - due)
+        gil_wait = now - due
+        self._measure_bodies(gil_wait)
         is_mostly_own = self._own_seconds > _OWN_SHARE * self._all_seconds
         self._own_seconds *= 0.9  # so that older looks count less
         self._all_seconds *= 0.9
         bearable = _GIL_WAIT_SECONDS if is_mostly_own else _GIL_WAIT_SECONDS_MAX
-        self._update_permits(now, is_bearable=now - due < bearable)
-        pass_seconds = max((x for _, x in engines), default=0)
+        self._update_permits(now, is_bearable=gil_wait < bearable)
+        pass_seconds = max((duration for _, duration in engines), default=0)
         is_stuck = pass_seconds > _STUCK_PASS_SECONDS
         is_long = is_stuck or (is_mostly_own and pass_seconds > _LONG_PASS_SECONDS)
         self._is_engine_behind = is_long and self._has_work()
-        self._pauses.balance(now - began, now - due, is_engine_stuck=is_stuck)
+        self._pauses.balance(now - began, gil_wait, is_engine_stuck=is_stuck)
         self._hand_out()
 
     def _measure_bodies(self, wait: float) -> None:
-        """Also tell each body how long it has waited for the others, so that it cannot time out."""
-        used = {body: x for body in list(self._pauses.awake) if (x := body.measure())}
+        """Measure the CPU time of the awake bodies. If they had to compete for the GIL, extend
+        their timeouts by the time that they lost. ``wait`` is the pacer's own wait for the GIL.
+        """
+        cpu_by_body = {body: x for body in list(self._pauses.awake) if (x := body.measure())}
         now = monotonic()
         seconds = now - self._measured_at
         self._measured_at = now
-        self._own_seconds += sum(used.values())
-        if used:
+        self._own_seconds += sum(cpu_by_body.values())
+        if cpu_by_body:
+            # Start the watchdog that looks for long calls which hold the GIL.
             GIL_WATCH.stir()
-        used = {body: own for body, own in used.items() if body.is_computing}
-        if len(used) > 1 and wait > _GIL_WAIT_SECONDS:
-            total = sum(used.values())
+        cpu_by_body = {body: cpu for body, cpu in cpu_by_body.items() if body.is_computing}
+        if len(cpu_by_body) > 1 and wait > _GIL_WAIT_SECONDS:
+            total = sum(cpu_by_body.values())
             # The bodies wanted ``seconds`` each, but had to share that time.
-            lost = max(0, len(used) * seconds - max(seconds, total))
-            for body, own in used.items():
-                body.note_wait(lost * own / total)
+            lost = max(0, len(cpu_by_body) * seconds - max(seconds, total))
+            for body, cpu in cpu_by_body.items():
+                body.note_wait(lost * cpu / total)
 
     def _update_permits(self, now: float, *, is_bearable: bool) -> None:
         """Find out which bodies hold permits now. Then raise the limit by about a quarter if the
@@ -296,6 +326,7 @@ class _Pacer:
                 self._holders[body] = None
             else:
                 self._holders.pop(body, None)
+            # Checked last, because ``end`` may have run in another thread meanwhile.
             if body.has_ended:
                 self._holders.pop(body, None)
                 self._pauses.remove(body)
@@ -310,6 +341,7 @@ class _Pacer:
             self._limit = min(self._limit + 1 + self._limit // 4, PERMITS_MAX)
         else:
             self._limit = max(PERMITS_MIN, min(self._limit, len(self._holders)) * 3 // 4)
+            # So many bodies compute at once that too many must have started together.
             if len(self._holders) > _WINDOW_MIN * 3 // 2:
                 self._window = max(_WINDOW_MIN, self._window // 2)
 

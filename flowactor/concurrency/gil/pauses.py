@@ -48,10 +48,13 @@ _SWITCH_SECONDS_PER_SLEEPER: Final = 0.000005
 gate, and until then it wakes up after every interval to ask for the GIL.
 """
 _CHECK_SECONDS: Final = 0.05
+"""The interval of ``_check_periodically``, and for how long a crowd counts as waking up."""
 _HURRY_SECONDS: Final = 5.0
 """A thread that is still blocked after this long is waiting for something else."""
 _HURRYING: Final = 4
+"""How many bodies run at once while they hurry."""
 _FAVORED_MAX: Final = 4
+"""The most bodies that are favored at once. A place with more paused bodies is not rare."""
 _FAVORED_SLICE_SECONDS: Final = 0.03
 
 
@@ -73,10 +76,16 @@ class Pauses:
         self.paused: Final[deque[PacedBody]] = deque()
         self.is_hurrying = False
         self._pid: Final = os.getpid()
+        # For threads that are not paced: since when each has been at this frame and instruction.
         self._standing: dict[tuple[FrameType, int], float] = {}
-        self._wakeups = self._batch = 0
+        # How many sleeping bodies have reached their gates since the last look.
+        self._wakeups = 0
+        # How many bodies to resume at one look while the GIL is easy to get.
+        self._batch = 0
+        # How many bodies may compute at once.
         self._capacity = float(PERMITS_MAX)
         self._checked_at = 0.0
+        # When a body last woke up while more than ``PERMITS_MAX`` were asleep.
         self._crowd_woke_at = 0.0
 
     def remove(self, body: PacedBody) -> None:
@@ -87,18 +96,22 @@ class Pauses:
             body.thread.remove_gate()
 
     def _at_gate(self, body: PacedBody, was_idle: bool, frame: FrameType) -> None:
-        """Runs in the body's thread. A body that was not idle may just have got a lock, so it
-        passes even if others are paused.
+        """Pause the body until it is resumed, or let it pass. Runs in the body's thread.
+
+        ``was_idle`` means that the body was blocked on something other than a lock, such as a
+        sleep. Any other body may just have got a lock, so paused bodies are no reason to stop it.
         """
         is_crowded = self._wakeups >= _WAKEUPS_MAX or (was_idle and bool(self.paused))
         must_pause = body.is_interrupted or is_crowded
         if must_pause and not may_pause(frame):
-            return
+            return  # the gate stays, and fires again at a safer place
         self.remove(body)
         if body.has_ended or self._pid != os.getpid():  # a fork's first handlers run before ours
             return
-        self._wakeups += not body.is_interrupted
+        if not body.is_interrupted:
+            self._wakeups += 1
         if self._wakeups == 2 * _WAKEUPS_MAX and len(self.asleep) > PERMITS_MAX:
+            # A stampede begins (see ``balance``), so lengthen Python's GIL switch interval.
             SWITCH_INTERVAL.request(self, len(self.asleep) * _SWITCH_SECONDS_PER_SLEEPER)
         if must_pause and not body.is_spared(open_blocks(frame)):
             body.is_favored = False
@@ -121,19 +134,19 @@ class Pauses:
         is_stampede = self._wakeups >= 2 * _WAKEUPS_MAX and len(self.asleep) > PERMITS_MAX
         if self._wakeups and len(self.asleep) > PERMITS_MAX:
             self._crowd_woke_at = monotonic()
-        self._wakeups, awake = _WAKEUPS_MAX if is_stampede else 0, list(self.awake)
+        awake = list(self.awake)
+        self._wakeups = _WAKEUPS_MAX if is_stampede else 0
         if not is_stampede:
             SWITCH_INTERVAL.release(self)
         computing = [body for body in awake if body.is_computing]
-        is_free = wait < SWITCH_SECONDS_MAX or not computing
-        # The capacity is how many bodies may compute at once. It halves when the GIL is hard to
-        # get, and otherwise grows by one each second.
+        is_gil_free = wait < SWITCH_SECONDS_MAX or not computing
+        # The capacity halves when the GIL is hard to get, and otherwise grows by one each second.
         if wait > _UNBEARABLE_SECONDS and len(computing) > PERMITS_MIN:
             self._capacity = max(PERMITS_MIN, min(self._capacity, len(computing)) // 2)
         else:
             self._capacity = min(self._capacity + seconds, PERMITS_MAX)
         # While the GIL is easy to get, resume twice as many bodies at each look.
-        self._batch = min(2 * self._batch or 1, PERMITS_MAX) if is_free else 0
+        self._batch = min(2 * self._batch or 1, PERMITS_MAX) if is_gil_free else 0
         # A crowd often wakes through one lock, which changes hands only once per round of the GIL.
         is_waking = monotonic() - self._crowd_woke_at < _CHECK_SECONDS
         capacity = min(self._capacity, _WAKEUPS_MAX) if is_waking or self.paused else self._capacity
@@ -141,45 +154,61 @@ class Pauses:
             self._add_gates(computing, is_interrupted=True)
         elif len(computing) + len(self.paused) <= capacity:
             self._resume(len(self.paused))
-        elif is_free:
+        elif is_gil_free:
             self._resume(max(self._batch, PERMITS_MIN - len(computing)))
         else:
             self._take_turns(computing)
-        if len(blocked := [body for body in awake if body.is_blocked]) > _WAKEUPS_MAX:
+        blocked = [body for body in awake if body.is_blocked]
+        if len(blocked) > _WAKEUPS_MAX:
             self._add_gates(blocked, is_interrupted=False)
         if monotonic() - self._checked_at > _CHECK_SECONDS:
-            self._check_threads()
-            if self.is_hurrying or not is_engine_stuck:
-                self._favor(_FAVORED_MAX - sum(body.is_favored for body in computing))
-            refresh_hooks()
-            for body in list(self.asleep) if wait > SWITCH_SECONDS_MAX else ():
+            self._check_periodically(computing, wait, is_engine_stuck=is_engine_stuck)
+
+    def _check_periodically(
+        self, computing: list[PacedBody], wait: float, *, is_engine_stuck: bool
+    ) -> None:
+        """Look for paused bodies that may hold locks, and for sleepers that missed their gates."""
+        self._check_threads()
+        if self.is_hurrying or not is_engine_stuck:
+            self._favor(_FAVORED_MAX - sum(body.is_favored for body in computing))
+        refresh_hooks()
+        if wait > SWITCH_SECONDS_MAX:
+            for body in list(self.asleep):
                 if body.has_run():  # it has woken up in code that has no hook
                     self.asleep.pop(body, None)
                     self.awake[body] = None
-            self._checked_at = monotonic()
+        self._checked_at = monotonic()
 
     def _take_turns(self, computing: list[PacedBody]) -> None:
-        """Bodies that have outlived their permits have turns of their own, so that a stream of new
-        bodies cannot starve them. Each body runs at least for a moment, since it may have a lock.
+        """Interrupt the bodies whose turn has ended, and resume paused bodies in their place.
+
+        New bodies (``needs_permit``) and long-running bodies are counted separately, so that a
+        stream of new bodies cannot starve the others. A few of each kind get a full turn. The rest
+        still run for a moment, since they may have a lock to release.
         """
-        kept = 0 if self.is_hurrying else PERMITS_MIN
-        # Count new and long-running bodies separately. ``over`` lists those whose turn has ended.
+        full_turns = 0 if self.is_hurrying else PERMITS_MIN
+        # The number of bodies that keep running, by ``needs_permit``.
         running = Counter[bool]()
-        over = []
+        to_interrupt = []
         for body in computing:
             if body.is_favored:
-                over += [body] if body.slice_seconds > _FAVORED_SLICE_SECONDS else []
+                if body.slice_seconds > _FAVORED_SLICE_SECONDS:
+                    to_interrupt.append(body)
                 continue
-            is_kept = running[body.needs_permit] < kept
-            if body.slice_seconds > (PERMIT_SECONDS if is_kept else SWITCH_SECONDS_MAX / 2):
-                over.append(body)
+            has_full_turn = running[body.needs_permit] < full_turns
+            turn_seconds = PERMIT_SECONDS if has_full_turn else SWITCH_SECONDS_MAX / 2
+            if body.slice_seconds > turn_seconds:
+                to_interrupt.append(body)
             else:
                 running[body.needs_permit] += 1
-        self._add_gates(over, is_interrupted=True)
+        self._add_gates(to_interrupt, is_interrupted=True)
         if self.paused:
-            self._resume((kept or _HURRYING) - running[self.paused[0].needs_permit])
+            wanted = full_turns or _HURRYING
+            next_body = self.paused[0]
+            self._resume(wanted - running[next_body.needs_permit])
 
     def _resume(self, count: int) -> None:
+        """Resume up to ``count`` bodies, longest paused first. ``count`` may be negative."""
         for _ in range(min(count, len(self.paused))):
             self.paused[0].resumed.put(None)  # first, so that an error cannot lose the body
             self.paused.popleft()
@@ -203,15 +232,20 @@ class Pauses:
         """Return the awake bodies that are in a sleep or wait for an event right now."""
         frames = current_frames()
         del frames[get_ident()]
-        found = ((x, x.thread and frames.get(x.thread.hook.thread)) for x in list(self.awake))
-        return [body for body, frame in found if frame and is_idle(frame)]
+        idle_bodies = []
+        for body in list(self.awake):
+            frame = frames.get(body.thread.hook.thread) if body.thread else None
+            if frame and is_idle(frame):
+                idle_bodies.append(body)
+        return idle_bodies
 
     def _favor(self, count: int) -> None:
         """Resume some of the bodies that have paused where few others have."""
         paused = list(self.paused)
         counts = Counter(place for body in paused for place in body.places)
         rare = {place for place, bodies in counts.items() if bodies <= _FAVORED_MAX}
-        for body in [each for each in paused if each.places & rare][: max(0, count)]:
+        in_rare_places = [body for body in paused if body.places & rare]
+        for body in in_rare_places[: max(0, count)]:
             body.is_favored = True
             body.resumed.put(None)
             self.paused.remove(body)
@@ -239,7 +273,9 @@ class Pauses:
                     self.awake.pop(body, None)
                     self.asleep[body] = None
                 body.is_interrupted = is_interrupted
-                gate = partial(self._at_gate, body, not is_interrupted and is_idle(frame))
+                was_idle = not is_interrupted and is_idle(frame)
+                gate = partial(self._at_gate, body, was_idle)
                 thread.add_gate(gate, gate_frames(frame), is_running=is_interrupted)
+                # The body may have ended in its own thread while the gate was being added.
                 if body.has_ended:
                     self.remove(body)

@@ -65,7 +65,9 @@ def gate_frames(innermost: FrameType) -> list[FrameType]:
 
 
 def open_blocks(innermost: FrameType) -> frozenset[tuple[str, int]]:
-    """Return the ``with`` and ``try`` blocks that the calling thread is in."""
+    """Return the ``with`` and ``try`` blocks that the calling thread is in. Each is identified by
+    the name of its function and the bytecode offset of its exception handler.
+    """
     return frozenset(
         (frame.f_code.co_qualname, handler.target)
         for frame in _own_stack(innermost)
@@ -81,7 +83,12 @@ def _handlers(code: CodeType) -> list[Any]:
 
 
 def is_idle(innermost: FrameType) -> bool:
-    """True if a blocked thread is known not to wait for a lock."""
+    """True if a blocked thread is known not to wait for a lock.
+
+    Waiting for a barrier, an event or another thread counts as idle. Other waits in ``queue`` and
+    ``threading`` are judged by their caller, which is idle if it is a pool or an event loop that
+    waits for work, or if its source line calls ``sleep``.
+    """
     for frame in frames_from(innermost):
         if top_package(frame) not in {"queue", "threading"}:
             line = linecache.getline(frame.f_code.co_filename, frame.f_lineno or 0)

@@ -68,8 +68,10 @@ def throttled_periods(statistics: bytes) -> int:
 
 
 def _reset_after_fork(lock: Any) -> None:
-    """Taking the lock before a fork instead could deadlock: the fork may then wait for a paused
-    thread, and the pacer for this lock.
+    """Unlock ``lock`` in the child of each fork.
+
+    Taking the lock before a fork instead could deadlock: the fork may then wait for a paused
+    thread, while the thread that would resume it (see ``pacing``) waits for this lock.
     """
     after_fork(lock._at_fork_reinit)  # noqa: SLF001  # as ``logging`` does
 
@@ -104,7 +106,8 @@ if sys.version_info >= (3, 12):
         """Call the thread's hook. Other threads disable each event that exceeds their budget."""
         global _spent_until, _may_yield  # noqa: PLW0603
         if attached := _ATTACHED.get(threading.get_ident()):
-            attached[0](sys._getframe(1))  # noqa: SLF001
+            on_line, _codes = attached
+            on_line(sys._getframe(1))  # noqa: SLF001
             return None
         now = monotonic()
         if _spent_until < now + _BURST_SECONDS:
@@ -118,7 +121,9 @@ if sys.version_info >= (3, 12):
         return sys.monitoring.DISABLE
 
     def _enable(tool: int, code: CodeType, events: int = 0) -> None:
-        events |= _CODES.get(id(code), (code, 0))[1]
+        """Add ``events`` to the code's events, and undo any ``DISABLE`` from ``_on_event``."""
+        _, earlier_events = _CODES.get(id(code), (code, 0))
+        events |= earlier_events
         if id(code) in _DISABLED:
             _DISABLED.discard(id(code))
             sys.monitoring.set_local_events(tool, code, 0)  # enables all events again
@@ -132,16 +137,20 @@ if sys.version_info >= (3, 12):
                 return
             needed = {id(code) for _, codes in list(_ATTACHED.values()) for code in codes}
             for key in _CODES.keys() - needed:
-                sys.monitoring.set_local_events(tool, _CODES.pop(key)[0], 0)
+                unused_code, _ = _CODES.pop(key)
+                sys.monitoring.set_local_events(tool, unused_code, 0)
                 _DISABLED.discard(key)
             for key in _DISABLED & needed:
-                _enable(tool, _CODES[key][0])
+                disabled_code, _ = _CODES[key]
+                _enable(tool, disabled_code)
 
     def release_tool() -> None:
-        """Return flowactor's tool id, unless a hook needs it."""
+        """Free flowactor's ``sys.monitoring`` tool id, unless a hook still needs it."""
         with _CHANGING:
             refresh_hooks()
-            for tool in _TOOLS if not _CODES else ():
+            if _CODES:
+                return
+            for tool in _TOOLS:
                 if sys.monitoring.get_tool(tool) == _NAME:
                     for event in _EVENTS:
                         sys.monitoring.register_callback(tool, event, None)
@@ -185,6 +194,7 @@ if sys.version_info >= (3, 12):
 
         def detach(self) -> None:
             """Let the thread run at full speed again."""
+            # Another hook with the same thread id may have replaced this one.
             if _ATTACHED.get(self.thread, (None,))[0] is self._on_line:
                 _ATTACHED.pop(self.thread, None)
                 if not _ATTACHED:
@@ -218,6 +228,7 @@ else:
         """Tracks the life of a thread: Python deletes this just before the thread's state."""
 
         def __init__(self) -> None:
+            # ``__del__`` may run at exit, after the module's globals have been cleared.
             self._thread, self._states, self._in_use = threading.get_ident(), _STATES, _IN_USE
             self._pid, self._current_pid = os.getpid(), os.getpid
             _STATES[self._thread] = _thread_state()
@@ -238,6 +249,7 @@ else:
         def __init__(self, on_line: OnLine) -> None:
             self.thread: Final = threading.get_ident()
             self._on_line: Final = on_line
+            # True if a debugger or a coverage tool already traces this thread.
             self._is_traced: Final = not isinstance(sys.gettrace(), LineHook | None)
             self._is_attached = False
             if not hasattr(_LOCAL, "lifetime"):

@@ -119,11 +119,14 @@ class Enrolled:
         self.suspect: Final = GIL_WATCH.functions[function] if function else _Suspect()
         self.hook: Final = LineHook(self._on_line)
         self.gate: OnLine | None = None
+        # Where ``is_interruptible`` last saw the thread. A jump back from there is a loop.
         self._frame_id = self._offset = 0
         GIL_WATCH.enrolled[self] = None
 
     def add_gate(self, gate: OnLine, frames: list[FrameType], *, is_running: bool) -> None:
-        """Make the thread call ``gate`` soon and often. For the arguments, see ``LineHook``."""
+        """Make the thread call ``gate``, a function in which ``pauses`` can suspend it, soon and
+        repeatedly. For the other arguments, see ``LineHook.attach``.
+        """
         self.gate = gate
         self.hook.attach(*frames, is_running=is_running, lines=False)
 
@@ -176,13 +179,20 @@ class _GilWatch:
         self.starvation: Final = Starvation()
         # One entry for each open ``switched_off`` block. The list is a thread-safe counter.
         self._objections: Final[list[None]] = []
+        # The threads that record a sample at each line.
         self.traced: Final[set[Enrolled]] = set()
+        # The places that have had their warning, and the next warning as (place, seconds held).
         self._reported: Final[set[str]] = set()
         self._to_report: tuple[str, float] | None = None
+        # The latest sample of any thread.
         self._last = _Sample(0, 0)
+        # When the CPU time of the process was last read, and its value.
         self._cpu_reading = 0.0, 0.0
-        self._paused_until = self._starved_until = 0.0
-        self._is_sampling = self._has_new_work = False
+        # Threads with holds sleep until this time.
+        self._paused_until = 0.0
+        self._starved_until = 0.0  # see ``_STARVED_SECONDS``
+        self._is_sampling = False  # the watchdog is in ``_trace``
+        self._has_new_work = False  # ``stir`` was called since the last ``_has_work``
         self._thread = self._new_thread()
 
     def _new_thread(self) -> OnDemandThread:
@@ -214,6 +224,7 @@ class _GilWatch:
         self._thread = self._new_thread()
 
     def _release(self) -> None:
+        """Stop sampling, and stop tracing all threads."""
         self._is_sampling = False
         while self.traced:
             self.traced.pop().detach_if_unused()
@@ -226,11 +237,13 @@ class _GilWatch:
         """
         suspect = thread.suspect
         may_pause = frame is None or thread.is_interruptible(frame)
-        suspect.lines += frame is not None
+        if frame is not None:  # None means that the thread is about to enter the user's code
+            suspect.lines += 1
         if suspect.lines == _LINES_MAX:
             suspect.traced_until = monotonic()
             suspect.holds = 0
-        pause_ends = monotonic() + 2 * GIL_PAUSE_SECONDS_MAX  # the thread may hold a lock
+        # Other threads can extend the common pause. Limit it, since this thread may hold a lock.
+        pause_ends = monotonic() + 2 * GIL_PAUSE_SECONDS_MAX
         while self._is_sampling:
             # Look up the line only if the next hold would be reported.
             is_wanted = suspect.holds == _HOLDS_PROVEN - 1
@@ -248,9 +261,11 @@ class _GilWatch:
         tracing, and schedule a pause.
         """
         now = monotonic()
-        if now - self._cpu_reading[0] > _CPU_READING_SECONDS:
+        read_at, _ = self._cpu_reading
+        if now - read_at > _CPU_READING_SECONDS:
             self._cpu_reading = now, process_time()
-        sample = _Sample(now, self._cpu_reading[1], suspect, place)
+        _, cpu_time = self._cpu_reading
+        sample = _Sample(now, cpu_time, suspect, place)
         if sample.time < self._last.time:
             return sample  # other threads have run since this one read the clock
         last = self._last
@@ -269,7 +284,9 @@ class _GilWatch:
         return sample
 
     def _is_hold(self, earlier: _Sample, later: _Sample) -> bool:
-        """A gap without CPU time counts only if it is long and the process was free to run."""
+        """True if a thread probably held the GIL between two samples. A gap without CPU time counts
+        only if it is long and the process was free to run.
+        """
         seconds = later.time - earlier.time
         cpu_seconds = later.cpu_time - earlier.cpu_time
         if min(seconds, cpu_seconds) >= GIL_HELD_CPU_SECONDS:
@@ -296,24 +313,27 @@ class _GilWatch:
     def _trace(self) -> None:
         """Record samples while there are long holds or starvation, or a thread is being traced."""
         sample = self._last = _Sample(monotonic(), process_time())
-        punctual = 0
-        late = 0
+        punctual_streak = 0
+        late_streak = 0
         self._is_sampling = True
-        while punctual < _PUNCTUAL_SAMPLES_MAX or self.traced:
+        while punctual_streak < _PUNCTUAL_SAMPLES_MAX or self.traced:
             is_starved = self._sleep_between_samples()
             before = sample
             sample = self._sample()
             is_late = self._is_hold(before, sample) and not self._objections
             is_delayed = is_late or (is_starved and self._has_work())
-            punctual = 0 if is_delayed or sample.time < self._paused_until else punctual + 1
-            late = late + 1 if is_late else 0
+            if is_delayed or sample.time < self._paused_until:
+                punctual_streak = 0
+            else:
+                punctual_streak += 1
+            late_streak = late_streak + 1 if is_late else 0
             for thread in list(self.traced):
                 is_over = sample.time > thread.suspect.traced_until or self._objections
                 if is_over or thread not in self.enrolled:
                     self.traced.remove(thread)
                     thread.detach_if_unused()
             if is_late:
-                self._trace_busy_threads(sample.time, exempts=late != _LATE_IN_A_ROW)
+                self._trace_busy_threads(sample.time, exempts=late_streak != _LATE_IN_A_ROW)
             self._report()
         self._is_sampling = False
 
@@ -338,6 +358,7 @@ class _GilWatch:
         # With this frame in it, the dict would be a cycle that keeps the locals of all threads.
         del frames[get_ident()]
         busy = list(self._busy_threads())
+        # The threads with a ``function`` run plain steps. A crowd of them is left to ``pacing``.
         if sum(bool(thread.function) for thread in busy) > _CROWD:
             busy = [thread for thread in busy if not thread.function]
         for thread in busy:
@@ -354,11 +375,15 @@ class _GilWatch:
                 thread.hook.attach(frame)
 
     def _report(self) -> None:
-        found = self._to_report
+        """Log the pending warning, at most once for each place."""
+        pending = self._to_report
         self._to_report = None
-        if found is not None and found[0] not in self._reported:
-            self._reported.add(found[0])
-            warn(_WARNING, *found)
+        if pending is None:
+            return
+        place, seconds = pending
+        if place not in self._reported:
+            self._reported.add(place)
+            warn(_WARNING, place, seconds)
 
 
 GIL_WATCH: Final = _GilWatch()

@@ -104,6 +104,10 @@ def _checked_saver(graph: _Graph) -> BaseCheckpointSaver[Any]:
 async def _continue(
     graph: _Graph, saver: BaseCheckpointSaver[Any], given: Any, config: RunnableConfig, context: Any
 ) -> Any:
+    """Run the graph with the part of the input ``given`` that earlier attempts have not passed. The
+    module docstring lists the three cases.
+    """
+
     async def progress() -> _Progress:
         state = await graph.aget_state(config, subgraphs=True)
         writes = await _writes_of(saver, state)
@@ -136,6 +140,7 @@ async def _continue(
 
 
 async def _check_not_begun(graph: _Graph, latest: RunnableConfig, mark: str) -> None:
+    """Fail the step if any checkpoint of the thread has this call's mark."""
     if [state async for state in graph.aget_state_history(latest, filter={_MARK: mark}, limit=1)]:
         raise fa.NonRetryableError(
             f"thread {latest['configurable']['thread_id']!r} has received this step's input, but"
@@ -152,6 +157,7 @@ def _rest_of(command: Command[Any], first: _Progress, now: _Progress) -> Command
     """
     answer = command.resume
     is_by_id = isinstance(answer, dict) and all(_INTERRUPT_ID.fullmatch(str(key)) for key in answer)
+    # Address a plain answer, which may be an empty dict, to the only waiting interrupt.
     if answer is not None and not (is_by_id and answer) and len(first.interrupts) == 1:
         answer = dict.fromkeys(first.interrupts, answer)
         is_by_id = True
@@ -160,6 +166,7 @@ def _rest_of(command: Command[Any], first: _Progress, now: _Progress) -> Command
         command = Command()
         answer = answer if is_by_id else None
     if is_by_id and answer:
+        # An interrupt whose counts have changed has received its answer already.
         unchanged = (key for key in answer if now.interrupts.get(key) == first.interrupts.get(key))
         answer = {key: answer[key] for key in unchanged} or None
     if answer is None and command.update is None and not command.goto:
@@ -174,7 +181,7 @@ async def _writes_of(saver: BaseCheckpointSaver[Any], state: StateSnapshot) -> l
 
 async def _waiting(saver: BaseCheckpointSaver[Any], state: StateSnapshot) -> dict[str, list[int]]:
     """For each interrupt, how many answers its task has received, at each level of subgraphs."""
-    found: dict[str, list[int]] = {}
+    answer_counts: dict[str, list[int]] = {}
     for task in state.tasks:
         if task.interrupts and task.result is None:
             writes = await _writes_of(saver, state)
@@ -182,8 +189,10 @@ async def _waiting(saver: BaseCheckpointSaver[Any], state: StateSnapshot) -> dic
             inner = (
                 await _waiting(saver, task.state) if isinstance(task.state, StateSnapshot) else {}
             )
-            found |= {each.id: [answers, *inner.get(each.id, [])] for each in task.interrupts}
-    return found
+            answer_counts |= {
+                each.id: [answers, *inner.get(each.id, [])] for each in task.interrupts
+            }
+    return answer_counts
 
 
 async def _is_at_breakpoint(graph: _Graph, state: StateSnapshot) -> bool:
@@ -198,6 +207,7 @@ async def _is_at_breakpoint(graph: _Graph, state: StateSnapshot) -> bool:
 
 
 def _includes(nodes: Any, state: StateSnapshot) -> bool:
+    """True if one of ``nodes`` runs next in this state. ``"*"`` stands for all nodes."""
     names = {task.name for task in state.tasks} - {"__start__"}
     return bool(names if nodes == "*" else names.intersection(nodes))
 

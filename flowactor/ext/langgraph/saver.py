@@ -55,7 +55,9 @@ class Saver(BaseCheckpointSaver[str]):
     async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         """The checkpoint that ``config`` names, or the latest one of its thread."""
         thread, namespace = _place_of(config)
-        if (writer := _writer())[1] > 1:  # an earlier attempt must not change what this one reads
+        writer = _writer()
+        _, attempt = writer
+        if attempt > 1:  # an earlier attempt must not change what this one reads
             await self._actor(thread).update(GraphThread.take_over, writer)
         checkpoint_id = get_checkpoint_id(config)
         found = await self._actor(thread).query(GraphThread.find, namespace, checkpoint_id)
@@ -72,17 +74,19 @@ class Saver(BaseCheckpointSaver[str]):
         """The checkpoints of one thread, newest first."""
         config = config or {}
         thread, _ = _place_of(config)
-        wanted = config["configurable"].get("checkpoint_ns")
-        only = get_checkpoint_id(config)
-        end = get_checkpoint_id(before) if before else None
+        wanted_namespace = config["configurable"].get("checkpoint_ns")
+        wanted_id = get_checkpoint_id(config)
+        before_id = get_checkpoint_id(before) if before else None
         count = 0
         ids = await self._actor(thread).query(GraphThread.ids)
-        for namespace, each in sorted(ids, key=lambda key: key[1], reverse=True):
+        for namespace, checkpoint_id in sorted(ids, key=lambda key: key[1], reverse=True):
             if limit is not None and count >= limit:
                 return
-            if wanted not in (None, namespace) or only not in (None, each) or (end and each >= end):
+            if wanted_namespace not in (None, namespace) or wanted_id not in (None, checkpoint_id):
                 continue
-            found = await self._actor(thread).query(GraphThread.find, namespace, each)
+            if before_id and checkpoint_id >= before_id:  # ids sort by age
+                continue
+            found = await self._actor(thread).query(GraphThread.find, namespace, checkpoint_id)
             if found is None:
                 return
             metadata = self.serde.loads_typed(found.stored.metadata)
@@ -163,26 +167,34 @@ class Saver(BaseCheckpointSaver[str]):
 
     def _remember(self, thread: str, key: BlobKey, blob: Blob) -> bool:
         """Keep a stored value of a channel. Return True if it replaces an earlier one."""
-        place = (thread, *key[:2])
-        if len(blob[1]) < BYTES_MIN:
+        namespace, channel, version, _, _ = key
+        _, new_data = blob
+        place = (thread, namespace, channel)
+        if len(new_data) < BYTES_MIN:
             return False
         latest = self._latest.copy()  # steps in several threads may share a saver
         earlier = latest.pop(place, None)
-        latest[place] = (key[2], blob[1])
+        latest[place] = (version, new_data)
         size = sum(len(data) for _, data in latest.values())
         while size > _LATEST_BYTES_MAX:
-            size -= len(latest.pop(next(iter(latest)))[1])
+            _, oldest_data = latest.pop(next(iter(latest)))
+            size -= len(oldest_data)
         self._latest = latest
         return earlier is not None
 
     def _short(self, thread: str, namespace: str, channel: str, blob: Blob) -> Blob:
+        """Return the value as a delta from the channel's previous value, if that is possible."""
         version, base = self._latest.get((thread, namespace, channel), ("", b""))
         return as_delta(blob, base, channel, version) if self._sends_deltas else blob
 
     async def _write(
         self, thread: str, update: Callable[..., None], place: tuple[object, ...], *forms: object
     ) -> None:
-        """``forms`` are the new values with deltas, and without them."""
+        """Call ``update(writer, *place, values)`` on the thread's actor.
+
+        ``forms`` has the values twice: first with deltas, and then in full. The second form is sent
+        only if the actor lacks a base.
+        """
         short, whole = ((_writer(), *place, form) for form in forms)
         send: Callable[..., Awaitable[None]] = self._actor(thread).update
         try:
@@ -199,6 +211,7 @@ class Saver(BaseCheckpointSaver[str]):
             ) from error
 
     async def _load(self, thread: str, namespace: str, found: Found) -> CheckpointTuple | None:
+        """Fetch and deserialize a checkpoint's values. None if the thread was deleted meanwhile."""
         keys = [*found.values.values(), *(key for _, key in found.writes)]
         blobs: list[Blob] = []
         while len(blobs) < len(keys):
@@ -209,6 +222,7 @@ class Saver(BaseCheckpointSaver[str]):
             self._remember(thread, key, blob)
         load = self.serde.loads_typed
         stored = found.stored
+        # One iterator in the order of ``keys``: first the channels, and then the writes.
         values = map(load, blobs)
         return CheckpointTuple(
             _config_of(thread, namespace, stored.id),

@@ -63,6 +63,9 @@ class GraphThread:
     """
 
     thread: str
+    # ``latest`` has the newest checkpoint id of each namespace (the graph, or a subgraph).
+    # ``checkpoints`` is keyed by namespace and id. ``attempts`` has the highest attempt number of
+    # each step that was retried.
     latest: fa.Map[str, str] = field(default_factory=fa.Map)
     checkpoints: fa.Map[tuple[str, str], Stored] = field(default_factory=fa.Map)
     writes: fa.Map[BlobKey, Write] = field(default_factory=fa.Map)
@@ -101,12 +104,15 @@ class GraphThread:
         self.take_over(writer)
         for write, blob in new:
             key = (namespace, "", checkpoint_id, write.task_id, write.index)
+            # LangGraph gives special channels, such as errors and interrupts, negative indexes.
             if write.index < 0 or key not in self.writes:
                 self.writes[key] = write
                 self.blobs[key] = self._packed(namespace, write.channel, checkpoint_id, blob)
 
     def _packed(self, namespace: str, channel: str, after: str | None, blob: Blob) -> Blob:
         """The stored form of a new value for a channel, which follows the checkpoint ``after``."""
+        # Find the channel's previous version. A delta from the saver names it, and is expanded
+        # because it may be stored against another base.
         if sent := delta_of(blob):
             version = sent.version
             blob = self._whole(namespace, blob)
@@ -120,8 +126,10 @@ class GraphThread:
         if base is None or not may_store_deltas():
             return blob
         # ``base_number`` picks an earlier version as the base, to keep chains of deltas short.
-        number = 1 + (delta.number if (delta := delta_of(base)) else 0)
-        if (wanted := base_number(number)) is None:
+        delta = delta_of(base)
+        number = delta.number + 1 if delta else 1  # counts the versions since the last full value
+        wanted = base_number(number)
+        if wanted is None:
             return blob
         while (delta := delta_of(base)) and delta.number > wanted:
             version = delta.version
@@ -154,8 +162,8 @@ class GraphThread:
             return None
         keys = {name: _key(namespace, name, version) for name, version in stored.versions.items()}
         prefix = (namespace, "", stored.id)
-        own = takewhile(lambda key: key[:3] == prefix, self.writes.keys_from(prefix))
-        writes = [(self.writes[key], key) for key in own]
+        write_keys = takewhile(lambda key: key[:3] == prefix, self.writes.keys_from(prefix))
+        writes = [(self.writes[key], key) for key in write_keys]
         writes.sort(key=lambda each: (each[0].task_path, each[0].task_id, each[0].index))
         return Found(stored, {name: key for name, key in keys.items() if key in self.blobs}, writes)
 
@@ -165,7 +173,10 @@ class GraphThread:
         blobs: list[Blob] = []
         size = 0
         for key in takewhile(self.blobs.__contains__, keys):
-            size += delta.size if (delta := delta_of(blob := self.blobs[key])) else len(blob[1])
+            blob = self.blobs[key]
+            _, data = blob
+            delta = delta_of(blob)
+            size += delta.size if delta else len(data)
             if blobs and size > PAGE_BYTES:
                 break
             blobs.append(self._whole(key[0], blob))

@@ -13,6 +13,9 @@ for a limited time: a start is recognized for as long as its run is retained, an
 cancellation for 24 hours. So the relay first notes the time in the row, and never repeats a
 delivery that the cluster may have forgotten.
 
+A start's *policies* are its options ``if_running`` and ``if_closed``. The *remedy* of a refused row
+is a later start of the same workflow id that takes its place.
+
 A row is started like ``client.start``, except that it does not attach to a cancelled run unless its
 policy says so. Like any other conflict, that leaves the row in the table with an error.
 
@@ -122,7 +125,10 @@ async def arrange(client: fa.Client, rows: Sequence[Pending], unordered: set[str
     async def look_up(line: str) -> None:
         with anyio.move_on_after(_LOOK_UP_SECONDS), suppress(fa.FlowactorError):
             view = await client.queues.describe(queues[line])
-            (unordered.discard if view.queue.concurrency == 1 else unordered.add)(line)
+            if view.queue.concurrency == 1:
+                unordered.discard(line)
+            else:
+                unordered.add(line)
 
     ids = ordering.ids_to_look_up(rows)
     queues = ordering.queues_to_look_up(rows)
@@ -158,13 +164,16 @@ def mark(tables: Tables, batch: Batch, now: float) -> bool:
         where: list[Condition] = [("key", "in", keys), IS_WAITING]
         is_new: Condition = ("attempted", "exact", 0)
         if tables.update(table, *where, is_new, attempted=now, due=-now) < len(keys):
+            # Some rows were attempted before and keep that time, or they are no longer waiting.
             tables.update(table, *where, due=-now)
             is_current &= tables.count(table, *where) == len(keys)
     return is_current
 
 
 async def send(client: fa.Client, batch: Batch) -> list[Outcome]:
-    """Deliver each row after its predecessors, for as long as later batches can wait."""
+    """Deliver each row after its predecessors. A long chain stops after ``_SEQUENCE_SECONDS``, so
+    that it does not delay the next batch.
+    """
     return _with_postponements(await _Sending(client, batch).run())
 
 
@@ -189,51 +198,62 @@ class _Sending:
         self._until = math.inf
 
     async def run(self) -> list[Outcome]:
-        last = dict[Chain, Pending]()
-        before = dict[Pending, list[Pending]]()
+        """Send the batch, and return an outcome for each turn.
+
+        Simple starts without predecessors are sent together first, and are done if they have
+        created their own runs. Every other row gets a task.
+        """
+        last_in_chain = dict[Chain, Pending]()
+        predecessors = dict[Pending, list[Pending]]()
         for turn in self._turns:
-            before[turn.pending] = [last[chain] for chain in turn.chains if chain in last]
-            last.update(dict.fromkeys(turn.chains, turn.pending))
-        first = [turn for turn in self._turns if not before[turn.pending]]
-        answers = await _start_together(self._client, first)
+            predecessors[turn.pending] = [
+                last_in_chain[chain] for chain in turn.chains if chain in last_in_chain
+            ]
+            last_in_chain.update(dict.fromkeys(turn.chains, turn.pending))
+        unblocked = [turn for turn in self._turns if not predecessors[turn.pending]]
+        answers = await _start_together(self._client, unblocked)
         outcomes = {
             turn.pending: self._note(Outcome(turn))
-            for turn in first
+            for turn in unblocked
             if isinstance(turn.row, Start) and answers.get(turn.row.key) == turn.row.run_id
         }
-        rest = [turn for turn in self._turns if turn.pending not in outcomes]
-        ended = {turn.pending: anyio.Event() for turn in rest}
+        remaining = [turn for turn in self._turns if turn.pending not in outcomes]
+        ended = {turn.pending: anyio.Event() for turn in remaining}
         self._until = anyio.current_time() + _SEQUENCE_SECONDS
 
         async def take(turn: Turn) -> None:
-            for earlier in before[turn.pending]:
+            for earlier in predecessors[turn.pending]:
                 if earlier not in outcomes:
                     await ended[earlier].wait()
             outcome = await self._take(turn, answers.get(turn.pending.key))
             outcomes[turn.pending] = self._note(outcome)
             ended[turn.pending].set()
 
-        await for_each(rest, take)
+        await for_each(remaining, take)
         return [outcomes[turn.pending] for turn in self._turns]
 
     def _note(self, outcome: Outcome) -> Outcome:
+        """Record whether the row has advanced or blocked its chains, and return ``outcome``."""
         chains = outcome.turn.chains
         if outcome.is_delivered:
             self._advanced.update(chains)
         else:
+            # A row that leaves its line blocks only its first chain, the workflow id.
             for chain in chains[:1] if outcome.leaves_line else chains:
                 self._obstacles.setdefault(chain, outcome)
         return outcome
 
     async def _take(self, turn: Turn, answer: _Answer | None) -> Outcome:
         """Send one row, unless an earlier row blocks it or its chain has used up its time."""
-        if obstacle := self._obstacles.get(turn.chains[0]):
+        id_chain = turn.chains[0]
+        line_chain = turn.chains[-1]  # the same as ``id_chain`` if the row has no ordered line
+        if obstacle := self._obstacles.get(id_chain):
             self._note_undeployed(turn, obstacle.turn.pending.call, obstacle.error)
             is_refused = obstacle.is_refused and obstacle.turn.pending.table == "messages"
             leaves_line = obstacle.leaves_line
             return Outcome(turn, is_sent=False, is_refused=is_refused, leaves_line=leaves_line)
         is_late = anyio.current_time() > self._until and not self._advanced.isdisjoint(turn.chains)
-        if turn.row is None or is_late or turn.chains[-1] in self._obstacles:
+        if turn.row is None or is_late or line_chain in self._obstacles:
             return Outcome(turn, is_sent=False)
         error = turn.error or await self._send_in_line(turn, turn.row, answer)
         return Outcome(turn) if error is None else await self._refused(turn, turn.row, error)
@@ -241,8 +261,11 @@ class _Sending:
     async def _send_in_line(
         self, turn: Turn, row: Row, answer: _Answer | None
     ) -> fa.FlowactorError | None:
-        """A start shares the refusal of an earlier one that lacks the same workflow type or queue.
-        Otherwise a deploy between the two requests would reverse their order.
+        """Send a row, and return its error, if any.
+
+        If an earlier start of the line was refused because the same workflow type or queue is
+        missing, return that error without sending. Otherwise a deploy between the two requests
+        would reverse their order.
         """
         call = turn.pending.call
         undeployed = self._undeployed[turn.chains[-1]]
@@ -270,22 +293,23 @@ class _Sending:
             _text_of(error),
         )
         outcome = Outcome(turn, error=error, due=due, is_refused=_may_last(error))
-        own = self._by_id[row.id]
-        later = own[own.index(turn.pending) + 1 :]
+        rows_of_id = self._by_id[row.id]
+        later = rows_of_id[rows_of_id.index(turn.pending) + 1 :]
         if due == NEVER or not outcome.is_refused:
             return outcome
         if ordering.must_read_more(turn.pending, later):
             return evolve(outcome, due=system.now())
         remedy = None
-        is_taken = isinstance(row, Start) and _text_of(error).startswith(CONFLICT)
-        if any(is_taken or each.table == "starts" for each in later):
+        is_id_taken = isinstance(row, Start) and _text_of(error).startswith(CONFLICT)
+        # A later row can help only if it is a start, or if it cancels the run that has the id.
+        if any(is_id_taken or each.table == "starts" for each in later):
             try:
                 holder = await _find(self._client, row.id)
             except fa.FlowactorError:
                 return outcome  # the next attempt looks again
-            if is_taken and ordering.freeing_cancellation(turn.pending, holder, later):
+            if is_id_taken and ordering.freeing_cancellation(turn.pending, holder, later):
                 return evolve(outcome, due=system.now())  # the next batch begins with that
-            if is_taken and ordering.is_conflict_over(turn.pending, holder):
+            if is_id_taken and ordering.is_conflict_over(turn.pending, holder):
                 return outcome
             remedy = ordering.remedy_for(turn.pending, error, holder, later)
         awaits_cleanup = isinstance(error, CleanupError)
@@ -299,17 +323,20 @@ def _with_postponements(outcomes: list[Outcome]) -> list[Outcome]:
     """Let the starts that are stuck behind a refused row wait for its next attempt. Otherwise they
     would fill every batch. ``reading`` skips such messages by their workflow id.
     """
-    dues = dict[Chain, float]()
-    moving = set[Chain]()
+    dues = dict[Chain, float]()  # the next attempt of the row that blocks each chain
+    moving = set[Chain]()  # the chains that the next batch can continue immediately
     result = list[Outcome]()
     for each in outcomes:
         chains = each.turn.chains
         due = each.due
         is_given_up = due == NEVER or (each.remedy and not each.awaits_cleanup)
-        if each.is_delivered or is_given_up or not (each.is_sent or moving.isdisjoint(chains)):
+        follows_progress = not each.is_sent and not moving.isdisjoint(chains)
+        if each.is_delivered or is_given_up or follows_progress:
             moving.update(chains)
-        elif due := due or max(dues.get(chain, 0.0) for chain in chains):
-            dues.update(dict.fromkeys(chains, due))
+        else:
+            due = due or max(dues.get(chain, 0.0) for chain in chains)
+            if due:
+                dues.update(dict.fromkeys(chains, due))
         is_postponed = due != each.due and each.turn.pending.table == "starts"
         result.append(evolve(each, due=due) if is_postponed else each)
     return result
@@ -317,8 +344,10 @@ def _with_postponements(outcomes: list[Outcome]) -> list[Outcome]:
 
 async def _start_together(client: fa.Client, turns: Sequence[Turn]) -> dict[str, _Answer]:
     """Send the starts that need no other request first, and return the answers by their keys."""
+    if is_tracing():  # ``start_all`` creates no spans
+        return {}
     calls = {}
-    for turn in () if is_tracing() else turns:
+    for turn in turns:
         row = turn.row
         call = turn.pending.call
         if not isinstance(row, Start) or call is None or turn.error:
@@ -331,12 +360,14 @@ async def _start_together(client: fa.Client, turns: Sequence[Turn]) -> dict[str,
 def settle(tables: Tables, outcomes: Sequence[Outcome], began: float, now: float) -> None:
     """Delete the rows that were delivered, and update the others."""
     for table in (Message.table, Start.table):
-        own = {x.turn.pending.key: x for x in outcomes if x.turn.pending.table == table}
-        if delivered := [key for key, each in own.items() if each.is_delivered]:
+        by_key = {x.turn.pending.key: x for x in outcomes if x.turn.pending.table == table}
+        if delivered := [key for key, each in by_key.items() if each.is_delivered]:
             tables.delete(table, delivered)
-        left = {key: each for key, each in own.items() if not each.is_delivered}
-        _update_remaining(tables, table, left, began, now)
+        undelivered = {key: each for key, each in by_key.items() if not each.is_delivered}
+        _update_remaining(tables, table, undelivered, began, now)
     for each in outcomes:
+        # A start that waits for a cancelled run to end gets ``CLEANUP_SECONDS`` before it is
+        # replaced.
         if each.remedy and not (each.awaits_cleanup and _is_recent(tables, each.remedy, now)):
             _give_up(tables, each)
 
@@ -344,11 +375,15 @@ def settle(tables: Tables, outcomes: Sequence[Outcome], began: float, now: float
 def _update_remaining(
     tables: Tables, table: Table, left: dict[str, Outcome], began: float, now: float
 ) -> None:
+    """Store the errors and retry times of the undelivered rows, which ``left`` has by key.
+    ``began`` is the time with which ``mark`` has marked this batch.
+    """
     # These rows certainly did not arrive. Clear their mark, unless another batch has also attempted
     # them.
     if certain := [key for key, x in left.items() if not (x.error and x.error.outcome_unknown)]:
         is_only_attempt: list[Condition] = [("attempted", "exact", began), ("due", "exact", -began)]
         tables.update(table, ("key", "in", certain), *is_only_attempt, attempted=0)
+    # ``PATIENCE_SECONDS`` counts from a message's first refusal.
     if table == "messages" and (refused := [key for key, x in left.items() if x.is_refused]):
         tables.update(table, ("key", "in", refused), ("refused", "exact", 0), refused=now)
     postponed = defaultdict[float, list[str]](list)
@@ -370,7 +405,7 @@ def _is_recent(tables: Tables, start: Start, now: float) -> bool:
 
 
 def _give_up(tables: Tables, refused: Outcome) -> None:
-    """Give up a row that has a remedy. The messages for the run of a start are given up with it."""
+    """Give up a row that has a remedy. For a start, also give up the messages to its run."""
     row = refused.turn.row
     error = refused.error
     assert row is not None
@@ -382,12 +417,16 @@ def _give_up(tables: Tables, refused: Outcome) -> None:
         return
     later: list[Condition] = [("id", "exact", row.id), ("created", "gt", row.created), IS_WAITING]
     text = "Given up together with the start of its run, so you can delete this row"
+    # The messages up to the next start of this id were meant for the run that will never exist.
     for (until,) in tables.select("starts", ["created"], *later, order=["created"], limit=1):
         for (key,) in tables.select("messages", ["key"], *later, ("created", "lt", until)):
             tables.update("messages", ("key", "exact", key), error=text, due=NEVER)
 
 
 async def _send(client: fa.Client, row: Row, answer: _Answer | None) -> fa.FlowactorError | None:
+    """Deliver one row, and return its error instead of raising it. ``answer`` is the reply if
+    ``_start_together`` has already sent the row.
+    """
     try:
         with fa.context(dict.fromkeys(fa.current_context())):  # only the row's own context
             if isinstance(row, Message):
@@ -414,7 +453,8 @@ def _may_last(error: fa.FlowactorError) -> bool:
 
 def _next_attempt(row: Row, error: fa.FlowactorError, now: float) -> float:
     """The time at which to retry a refused row, or ``NEVER`` to give up."""
-    seconds = now - (row.created if isinstance(row, Start) else row.refused or now)
+    waiting_since = row.created if isinstance(row, Start) else (row.refused or now)
+    seconds = now - waiting_since
     if isinstance(row, Message) and _may_last(error):
         # A cancellation must not wait for a run: that would be a later one with the same id.
         # After a restore, though, its run is known to come.
@@ -433,9 +473,9 @@ async def _send_start(client: fa.Client, row: Start, answer: _Answer | None) -> 
     sent. Other rows check only if they did not create a run, which is rare. A row with an
     ``answer`` has been sent already.
     """
-    if row.policies and (run := await _find(client, row.id)) and (error := row.obstacle(run)):
-        refusal: fa.AlreadyExists | None = error
-    else:
+    run = await _find(client, row.id) if row.policies else None
+    refusal = row.obstacle(run) if run else None
+    if refusal is None:
         try:
             if isinstance(answer, fa.FlowactorError):
                 raise answer
@@ -447,7 +487,8 @@ async def _send_start(client: fa.Client, row: Start, answer: _Answer | None) -> 
                 return
             run = await _find(client, row.id, run_id)
             refusal = row.obstacle(run) if run else None
-    if refusal and not await _find(client, row.id, row.run_id):  # its run may have been replaced
+    # An earlier delivery of this row may have created a run that has been replaced since.
+    if refusal and not await _find(client, row.id, row.run_id):
         raise refusal
 
 
@@ -459,6 +500,7 @@ async def _find(client: fa.Client, workflow_id: str, run_id: str = "") -> RunVie
 
 
 async def _send_message(client: fa.Client, row: Message) -> None:
+    """Deliver a message. Raise ``_DoubtError`` if an earlier attempt is unsafe to repeat."""
     message = fa.Message.from_bytes(row.message)
     if message.kind == "cancel":
         if row.attempted and _may_be_later(await client.get_handle(row.id).describe(), row):
@@ -477,8 +519,12 @@ async def _send_message(client: fa.Client, row: Message) -> None:
 
 
 def _may_be_later(run: RunView, row: Message) -> bool:
-    """True if repeating a cancellation could hit a later run. The margin for the clocks changes
-    sides once the cluster has forgotten the first delivery.
+    """True if the run may have started after the first attempt to deliver this cancellation.
+
+    The relay's clock and the cluster's may differ, so the comparison has a margin. Usually a close
+    call counts as the original run, because the cluster would recognize the duplicate. Once the
+    cluster has forgotten the first delivery, a close call counts as a later run if that run could
+    still be cancelled.
     """
     is_forgotten = row.attempted < system.now() - _SIGNAL_ID_SECONDS
     is_at_risk = is_forgotten and run.status.is_open and not run.cancel_requested
@@ -503,6 +549,8 @@ async def _should_repeat(client: fa.Client, row: Start) -> bool:
             " 'attempted' to 0"
         )
     if run := await _find(client, row.id):
+        # Repeating only attaches to this run. But if the earlier attempt has created it, and it
+        # expires before the request arrives, the work would run twice.
         may_expire_first = 0 < run.expires_ns / 1e9 < system.now() + RETRY_SECONDS_MAX
         return not (may_expire_first and run.started_ns / 1e9 >= row.attempted)
     if system.now() - row.attempted < _RETENTION_SECONDS_MIN:

@@ -124,19 +124,19 @@ def record(tables: Tables, rows: Sequence[Row], span: Span) -> None:
     """
     is_listed: Condition = ("key", "in", [row.key for row in rows])
     if not span.last:
+        # The counter's group is stopped, so these entries are provisional.
         origin = _PROVISIONAL + span.origin
         # A number is not used again, because a slow relay may still be about to confirm it.
         number = max(newest(tables, origin) + 1, int(span.ended * 1e6))
         span = evolve(span, origin=origin, last=number)
-    known: set[str] = set()
+    journaled_keys: set[str] = set()
     if tables.update("journal", is_listed, origin=span.origin, last=span.last, at=span.ended):
-        known = {key for (key,) in tables.select("journal", ["key"], is_listed)}
+        journaled_keys = {key for (key,) in tables.select("journal", ["key"], is_listed)}
     attempts: dict[str, float] = {}  # an overlapping relay may have marked a row, or removed it
     for table in sorted({row.table for row in rows}):
-        attempts |= {
-            row[0]: row[1] for row in tables.select(table, ["key", "attempted"], is_listed)
-        }
-    new = [row for row in rows if row.key in attempts and row.key not in known]
+        for key, attempted in tables.select(table, ["key", "attempted"], is_listed):
+            attempts[key] = attempted  # noqa: PERF403  # the rows are not typed as pairs
+    new = [row for row in rows if row.key in attempts and row.key not in journaled_keys]
     insert_all(
         tables,
         "journal",
@@ -195,7 +195,7 @@ def confirm(tables: Tables, origin: str, batches: Sequence[int], last: int, now:
 
 
 def is_recovering(tables: Tables) -> bool:
-    """True from a takeover until the new holder has put back what its backup lacks."""
+    """True from a takeover until the new cluster has requeued the rows that its backup lacks."""
     return bool(tables.count("journal", ("key", "exact", _RECOVERING)))
 
 
@@ -234,9 +234,9 @@ def requeue(tables: Tables, origin: str, missing: range, counter: int, now: floa
     ``counter`` is the restored cluster's counter. Returns the start of the range that remains. Rows
     that are already in the outbox are skipped, so the call can be repeated after a crash.
     """
-    is_own: Condition = ("origin", "exact", origin)
+    has_origin: Condition = ("origin", "exact", origin)
     where: list[Condition] = [
-        is_own,
+        has_origin,
         ("last", "gt", missing.start - 1),
         ("last", "lt", missing.stop),
     ]
@@ -248,14 +248,14 @@ def requeue(tables: Tables, origin: str, missing: range, counter: int, now: floa
     entries = load(tables, "journal", Entry, *where, ("last", "lte", until))
     # A run that starts over may need as long as before to reach a promise or to start a child.
     oldest = tables.select(
-        "journal", ["at"], is_own, ("last", "gt", counter), order=["last"], limit=1
+        "journal", ["at"], has_origin, ("last", "gt", counter), order=["last"], limit=1
     )
     patience = max([0.0, *(now - at for (at,) in oldest)])
     rows = [entry.row(counter, patience) for entry in entries]
     for table in sorted({row.table for row in rows}):
         keys = [row.key for row in rows if row.table == table]
-        there = {key for (key,) in tables.select(table, ["key"], ("key", "in", keys))}
-        absent: list[Any] = [asdict(x) for x in rows if x.table == table and x.key not in there]
+        in_outbox = {key for (key,) in tables.select(table, ["key"], ("key", "in", keys))}
+        absent: list[Any] = [asdict(x) for x in rows if x.table == table and x.key not in in_outbox]
         insert_all(tables, table, absent)
     return until + 1
 

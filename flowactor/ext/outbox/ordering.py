@@ -106,23 +106,19 @@ def plan(
     # The sort key of each row. Adding or subtracting 0.5 moves a row right next to another one.
     places = {each: float(index) for index, each in enumerate(rows)}
     sendable = set[Pending]()
-    for name, own in by_id(rows).items():
+    for workflow_id, rows_of_id in by_id(rows).items():
         first_start = None
-        holder = holders.get(name)
-        if name in holders and own[0].has_conflict:
-            if freeing := freeing_cancellation(own[0], holder, own[1:]):
-                places[freeing] = places[own[0]] - 0.5
-        elif name in holders and holder is None:
-            first_start = next(each for each in own if each.table == "starts")
-            for each in own[: own.index(first_start)]:
-                if not _is_cancellation(each):
-                    places[each] = places[first_start] + 0.5
-        # The rows of an id can be sent up to the first one whose payload or predecessors are
-        # unread.
+        if workflow_id in holders:
+            first_start = _reorder(rows_of_id, holders[workflow_id], places)
+        # The rows of an id can be sent up to the first one that needs a new batch, or whose payload
+        # or predecessors have not been read.
         earlier: list[Pending] = []
-        for each in sorted(own, key=places.__getitem__):
-            unread = each.unread - {"line"} if each.line in unordered else each.unread
-            unread = unread - {"messages"} if each is first_start else unread
+        for each in sorted(rows_of_id, key=places.__getitem__):
+            unread = each.unread
+            if each.line in unordered:
+                unread = unread - {"line"}
+            if each is first_start:  # it passes earlier messages anyway
+                unread = unread - {"messages"}
             if unread or each.row is None or _needs_new_batch(earlier, each):
                 break
             earlier.append(each)
@@ -135,6 +131,27 @@ def plan(
         return Turn(each, (("id", each.id), *line), each.row if each in sendable else None, error)
 
     return Batch([turn_of(each) for each in sorted(rows, key=places.__getitem__)])
+
+
+def _reorder(rows: list[Pending], holder: Holder, places: dict[Pending, float]) -> Pending | None:
+    """Move a cancellation ahead of a refused start, or messages behind the id's first start.
+
+    ``rows`` belong to one workflow id, and are moved by changing their ``places``. Returns the
+    first start if the messages have to wait for it.
+    """
+    first = rows[0]
+    if first.has_conflict:
+        if freeing := freeing_cancellation(first, holder, rows[1:]):
+            places[freeing] = places[first] - 0.5
+        return None
+    if holder is not None:
+        return None
+    # ``ids_to_look_up`` has made sure that there is a start.
+    first_start = next(each for each in rows if each.table == "starts")
+    for message in rows[: rows.index(first_start)]:
+        if not _is_cancellation(message):  # it must not cancel a run that was started after it
+            places[message] = places[first_start] + 0.5
+    return first_start
 
 
 def _needs_new_batch(earlier: list[Pending], later: Pending) -> bool:
@@ -181,6 +198,7 @@ def remedy_for(
         if not isinstance(start := each.row, Start):
             continue
         if is_taken or refused.table == "messages" or isinstance(error, fa.Refused):
+            # The refusal concerns the id's run, so only a start that replaces this run helps.
             if holder and start.replaces(holder):
                 return start
         elif _may_avoid(error, refused.call, each.call):

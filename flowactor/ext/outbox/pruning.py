@@ -18,6 +18,7 @@ from flowactor.ext.outbox.tables import Condition, Subquery, Tables, UseTables, 
 
 BATCH_ROWS: Final = 100
 _ACTOR_VERSION: Final = 0
+"""The workflow version by which the run of a keyed actor is recognized."""
 
 
 @frozen
@@ -34,15 +35,17 @@ async def prune_batch(client: fa.Client, use_tables: UseTables, before: float) -
     """Delete rows from ``before`` whose steps cannot run again. True if there may be more."""
 
     async def needed_keys(run: tuple[str, str]) -> list[str]:
-        own = [row for row in rows if (row.workflow_id, row.run_id) == run]
-        steps = {row.step for row in own}
+        workflow_id, run_id = run
+        rows_of_run = [row for row in rows if (row.workflow_id, row.run_id) == run]
+        steps = {row.step for row in rows_of_run}
         needed = await _needed_steps(client.get_handle(*run), steps)
         if needed != steps:  # a fork may have taken over the id, or a restored run has started over
-            needed |= await _needed_steps(client.get_handle(run[0]), steps, except_run=run[1])
-        return [row.key for row in own if row.step in needed]
+            needed |= await _needed_steps(client.get_handle(workflow_id), steps, except_run=run_id)
+        return [row.key for row in rows_of_run if row.step in needed]
 
     def settle(tables: Tables) -> None:
         tables.delete("steps", [row.key for row in rows if row.key not in needed])
+        # Reset the age of the other rows, so that the next batch gets past them.
         tables.update("steps", ("key", "in", sorted(needed)), at=system.now())
 
     is_old: Condition = ("at", "lt", before)
@@ -62,13 +65,19 @@ async def prune_batch(client: fa.Client, use_tables: UseTables, before: float) -
 async def _needed_steps(
     handle: fa.WorkflowHandle[Any], steps: set[str], except_run: str = ""
 ) -> set[str]:
-    """Select the steps that the run, or a fork of it, may attempt again."""
+    """Select the steps that the run, or a fork of it, may attempt again.
+
+    With ``except_run``, the handle names whichever run has the workflow id now, and ``except_run``
+    is the run that wrote the rows, which has been checked already.
+    """
     try:
         run = await handle.describe()
         if run.status is fa.RunStatus.COMPLETED or run.run_id == except_run:
             return set()
         if not run.status.is_open:
-            return steps if not except_run or run.repair.forked_from is not None else set()
+            # A run that did not complete can be retried, but an unrelated run needs no old rows.
+            may_use_rows = not except_run or run.repair.forked_from is not None
+            return steps if may_use_rows else set()
         events = await handle.history()
     except fa.NotFound:
         return set()

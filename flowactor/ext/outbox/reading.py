@@ -57,7 +57,8 @@ class Pending:
     """A row in the outbox, with what the relay has read about it.
 
     Attributes:
-        position: sorts the rows of both tables in the order in which they were written.
+        position: ``(created, number, key)``, where the number of a start is 0. It sorts the rows of
+            both tables in the order in which they were written.
         line: see ``keys``. It is empty if the row has no line.
         row: None if the payload has not been read.
         call: the call of a start, unless it is damaged or has not been read.
@@ -109,6 +110,7 @@ def read_batch(
         overtaken: to look behind a backlog, the rows to leave out. Retries are then left out too.
         unordered: the lines whose order does not matter.
     """
+    # Only a row that waits for a retry has a positive ``due``.
     due = now if overtaken is None else 0
     where: list[Condition] = [("due", "lte", due)]
     if overtaken and overtaken.ids:
@@ -116,6 +118,7 @@ def read_batch(
     messages = list[Pending]()
     has_more_messages = False
     if has_messages:
+        # Skip the messages of every id that has a row which waits for its retry.
         is_postponed: list[Condition] = [("due", "gt", due), IS_WAITING]
         is_free: list[Condition] = [
             ("id", "not in", Subquery(table, "id", is_postponed))
@@ -127,7 +130,8 @@ def read_batch(
     if overtaken and overtaken.lines:
         where.append((LINE, "not in", sorted(overtaken.lines)))
     starts = _select(tables, "starts", where, _OLDEST, limit)
-    if has_more_starts := len(starts) == limit or len(_within_bytes(starts)) < len(starts):
+    has_more_starts = len(starts) == limit or len(_within_bytes(starts)) < len(starts)
+    if has_more_starts:
         starts = _from_all_lanes(tables, where, starts, limit)
     reader = _Predecessors(tables, 2 * limit + 1, has_messages, unordered)
     rows = reader.added_to([*messages, *starts])
@@ -173,10 +177,10 @@ def _from_all_lanes(
     if not (low and usual):
         return _with_shares(tables, where, lanes, oldest, limit)
     sides: list[Condition] = [("key", "lt", keys.LOW_LANES), ("key", "gt", keys.LOW_LANES)]
-    for some, side in zip((usual, low), sides, strict=True):
+    for side_lanes, side in zip((usual, low), sides, strict=True):
         room = max(limit - len(chosen), int(limit * _LOW_SHARE), 1)
         oldest = _select(tables, "starts", [*where, side], _OLDEST, room)
-        chosen += _with_shares(tables, where, some, oldest, room)
+        chosen += _with_shares(tables, where, side_lanes, oldest, room)
     return chosen
 
 
@@ -186,10 +190,13 @@ def _lanes(tables: Tables, limit: int) -> dict[str, str]:
     """
     lanes = dict[str, str]()
     end = ""
-    while len(lanes) < limit and (
-        found := tables.select("starts", ["key"], ("key", "gt", end), order=["key"], limit=1)
-    ):
-        lane = found[0][0][: keys.LANE_LENGTH] if found[0][0].startswith(keys.LANES) else ""
+    while len(lanes) < limit:
+        next_rows = tables.select("starts", ["key"], ("key", "gt", end), order=["key"], limit=1)
+        if not next_rows:
+            break
+        (key,) = next_rows[0]
+        # The keys of older versions have no lane. They share the lane "".
+        lane = key[: keys.LANE_LENGTH] if key.startswith(keys.LANES) else ""
         if lane in lanes:
             break
         lanes[lane] = end = keys.end_of(lane) if lane else keys.LANES
@@ -204,7 +211,8 @@ def _with_shares(
     others = list[Pending]()
     share = max(1, limit // max(1, len(lanes)))
     for lane, end in lanes.items():
-        if sum(lane < each.key < end for each in oldest) < min(share, len(oldest)):
+        already_chosen = sum(lane < each.key < end for each in oldest)
+        if already_chosen < min(share, len(oldest)):
             others += _select(tables, "starts", [*where, *_between(lane, end)], _OLDEST, share)
     return oldest + _within_bytes(others)
 
@@ -223,12 +231,20 @@ class _Predecessors:
     _has_messages: bool
     _unordered: Collection[str]
     _known: dict[str, Pending] = Factory(dict)
+    """Every row that has been read, by its key."""
     _ids: dict[str, list[Pending]] = Factory(dict)
+    """The first rows of each workflow id that has been read, in order."""
     _refused_ids: set[str] = Factory(set)
+    """The workflow ids that have a row with an error."""
     _lines: dict[str, list[Pending]] = Factory(dict)
+    """The first starts of each line that has been read, in order."""
 
     def added_to(self, candidates: list[Pending]) -> list[Pending]:
-        """Return the candidates with their direct and indirect predecessors, in order."""
+        """Return the candidates with their direct and indirect predecessors, in order.
+
+        For example, a signal needs the start of its run. That start needs the earlier starts of its
+        line, which need the earlier rows of their own ids. The loop ends when no new row turns up.
+        """
         new = set(map(self._unique, candidates))
         chosen = set[Pending]()
         while new:
@@ -237,12 +253,16 @@ class _Predecessors:
             self._read_lines({x.line for x in new}.difference(self._lines, self._unordered, [""]))
             ordered = _in_order(new)
             needed = set[Pending]()
-            for last in {each.id: each for each in ordered}.values():
+            last_by_id = {each.id: each for each in ordered}
+            for last in last_by_id.values():
                 rows = self._ids[last.id]
                 has_refusal = last.id in self._refused_ids  # a later row may be its remedy
                 needed.update(x for x in rows if has_refusal or x.position <= last.position)
-                needed.update([x for x in rows if x.table == "starts"][:1])  # see ``ordering``
-            for last in {each.line: each for each in ordered}.values():
+                # Messages may have to wait for the first start, even if it was written later.
+                starts = [x for x in rows if x.table == "starts"]
+                needed.update(starts[:1])
+            last_by_line = {each.line: each for each in ordered}
+            for last in last_by_line.values():
                 rows = self._lines.get(last.line, [])
                 needed.update(each for each in rows if each.position <= last.position)
             new = needed - chosen
@@ -271,9 +291,12 @@ class _Predecessors:
         for name in ids:
             created = 0.0
             for each in messages[name]:
-                created = max(created, each.position[0])  # older versions used the writer's clock
-                each.position = (created, *each.position[1:])
+                # Older versions used the writer's clock, so make the times follow the numbers.
+                written_at, number, key = each.position
+                created = max(created, written_at)
+                each.position = (created, number, key)
                 each.unread.discard("messages")
+                # All earlier starts are known if none is left unread, or a later one was read.
                 if name not in more_starts or each.position < starts_now[name][-1].position:
                     each.unread.discard("starts")
             for each in starts[name]:
@@ -292,32 +315,39 @@ class _Predecessors:
     def _first_rows(
         self, table: Table, column: str, values: Collection[str]
     ) -> tuple[defaultdict[str, list[Pending]], set[str]]:
-        """Return the first rows of each id or line, and the ids or lines that may have more."""
+        """Return the first rows of each id or line, and the ids or lines that may have more.
+
+        One query covers many ``values``. If its page is full, only the values with at least an
+        average share of the page are done. For example, if A has 400 rows of the page and B has
+        one, A is done and may have more, and the query is repeated without A.
+        """
         first = defaultdict[str, list[Pending]](list)
         have_more = set[str]()
         order = ["number"] if table == "messages" else ["created", "key"]
-        left = sorted(values)
-        while some := left[:_VALUES_MAX]:
-            where: list[Condition] = [(column, "in", some)]
+        remaining = sorted(values)
+        while queried := remaining[:_VALUES_MAX]:
+            where: list[Condition] = [(column, "in", queried)]
             if column == LINE:
-                where = [*self._in_lines(some), _IS_IN_LINE]
+                where = [*self._in_lines(queried), _IS_IN_LINE]
             page = _select(self._tables, table, [*where, IS_WAITING], order, self._page)
-            found = defaultdict[str, list[Pending]](list)
+            by_value = defaultdict[str, list[Pending]](list)
             for each in map(self._unique, page):
-                found[each.line if column == LINE else each.id].append(each)
-            done = set(some)
+                by_value[each.line if column == LINE else each.id].append(each)
+            done = set(queried)
             if len(page) == self._page:  # ask again for the values that were crowded out
-                done = {x for x, rows in found.items() if len(rows) >= len(page) // len(found)}
+                average = len(page) // len(by_value)
+                done = {x for x, rows in by_value.items() if len(rows) >= average}
                 for value in sorted(done):
-                    if len(found) > 1 and any(x.id in self._refused_ids for x in found[value]):
+                    has_refusal = any(x.id in self._refused_ids for x in by_value[value])
+                    if len(by_value) > 1 and has_refusal:
                         # These rows may not advance, so they need a whole page to get past them.
                         alone, more = self._first_rows(table, column, [value])
-                        found[value] = alone[value]
+                        by_value[value] = alone[value]
                         have_more |= more
                     else:
                         have_more.add(value)
-            first.update({value: rows for value, rows in found.items() if value in done})
-            left = [value for value in left if value not in done]
+            first.update({value: rows for value, rows in by_value.items() if value in done})
+            remaining = [value for value in remaining if value not in done]
         return first, have_more
 
     def _in_lines(self, lines: list[str]) -> list[Condition]:
@@ -362,9 +392,9 @@ def _load_payloads(tables: Tables, rows: list[Pending]) -> None:
     by_key = {each.key: each for each in rows}
 
     def listed(table: Table) -> Iterator[Condition]:
-        own = [each.key for each in rows if each.table == table]
-        for first in range(0, len(own), _VALUES_MAX):
-            yield ("key", "in", own[first : first + _VALUES_MAX])
+        row_keys = [each.key for each in rows if each.table == table]
+        for first in range(0, len(row_keys), _VALUES_MAX):
+            yield ("key", "in", row_keys[first : first + _VALUES_MAX])
 
     for is_listed in listed("messages"):
         for message in load(tables, "messages", Message, is_listed):
@@ -383,6 +413,7 @@ def _between(first: str, end: str) -> list[Condition]:
 
 
 def _within_bytes(rows: list[Pending], limit: int = BATCH_BYTES) -> list[Pending]:
+    """Return the leading rows whose payloads fit into a batch of ``limit`` bytes."""
     return rows[: fitting((each.size for each in rows), limit)]
 
 

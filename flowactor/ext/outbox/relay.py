@@ -7,6 +7,10 @@ Each execution of the step is a ``Round`` of about five seconds:
 3. It delivers batches of rows, prunes old rows in between, and waits when there is nothing to do.
 4. It reports the size of the backlog for ``flowactor status``.
 
+The cluster stores a *counter* that rises with each batch, and the *journal* table keeps each
+delivered row with that counter. A restored cluster has an old counter, which tells it what to
+deliver again.
+
 No transaction spans both the database and the cluster. So ``deliver_batch`` first *marks* its rows
 as attempted, then *sends* them, and finally *settles* them, which moves the delivered rows to the
 journal. If the relay crashes in between, the next round sees the marks, and knows that these rows
@@ -97,6 +101,7 @@ def relay_of(
         run, it ends as soon as nothing is left to do. With ``take_over``, this cluster takes the
         outbox from the cluster that has it.
         """
+        # The ids of a schedule's runs begin with its name and "@".
         if fa.step_info().workflow_id.startswith(f"{name}@"):
             await stopping.with_limited_grace(partial(run_round, take_over, is_scheduled=True))
         else:
@@ -190,8 +195,11 @@ class Round:
         self._keep: Final = keep
         self._variable: Final = self._impatient.variable(f"flowactor.outbox/{name}", dict[str, Any])
         self._lease: Lease | None = None  # None with the tables of version 0.3.0
-        self._overtaken: reading.Busy | None = None  # see reading.read_batch
-        self._unreported: State | None = None  # see _report_backlog
+        # The busy ids and lines that the next batch leaves out, or None for an ordinary batch.
+        self._overtaken: reading.Busy | None = None
+        # The state for the round's one early report of a backlog. None once that has been made.
+        self._unreported: State | None = None
+        # The lines (starts with the same queue, key and priority) whose order does not matter.
         self._unordered: Final[set[str]] = set()
         self._counter = 0  # the latest value that this round has seen, or 0
 
@@ -208,16 +216,16 @@ class Round:
         if not has_starts:
             return None
         origin, cluster, restores = await lineage(self._client)
-        expired = anyio.current_time() + LEASE_SECONDS
+        lease_expires_at = anyio.current_time() + LEASE_SECONDS
         try:
             while has_lease:
-                own = Lease(origin, cluster, system.now())
+                claim = Lease(origin, cluster, system.now())
                 began = anyio.current_time()
-                other = await self._acquire(own, is_told=is_told, is_scheduled=is_scheduled)
-                if not other:
+                other_lease = await self._acquire(claim, is_told=is_told, is_scheduled=is_scheduled)
+                if not other_lease:
                     break
-                if is_scheduled or began > expired or await self._is_alive(other):
-                    return await self._report_holder(other)
+                if is_scheduled or began > lease_expires_at or await self._is_alive(other_lease):
+                    return await self._report_holder(other_lease)
                 # The caller expects a delivery, and the holder may be a test that has just ended.
                 await anyio.sleep(POLL_SECONDS)
                 until = anyio.current_time() + ROUND_SECONDS
@@ -233,7 +241,7 @@ class Round:
         has_more = False
         overtime = 0 if is_scheduled else _OVERTIME_SECONDS
         pause = POLL_SECONDS if wait is anyio.sleep_forever else _LISTENING_POLL_SECONDS
-        while anyio.current_time() < until + overtime * has_more:
+        while anyio.current_time() < until + (overtime if has_more else 0):
             if is_scheduled and should_finish():
                 break
             next_poll = min(anyio.current_time() + pause, until)
@@ -252,7 +260,10 @@ class Round:
         return State.of((await self._variable.read()).value)
 
     async def _change(self, *, advance: int = 0, at_least: int = 0, **values: Any) -> State:
-        """Atomically update the relay's state in the cluster, and return the new state."""
+        """Atomically update the relay's state in the cluster, and return the new state.
+
+        The counter grows by ``advance``, and to ``at_least``. ``values`` replace other fields.
+        """
 
         def changed(stored: dict[str, Any] | None) -> dict[str, Any]:
             state = State.of(stored)
@@ -269,10 +280,11 @@ class Round:
         return 0
 
     async def _counter_before(self, batch: Batch) -> int:
-        """The ``first`` of a batch in the journal, or 0 if it is unknown.
+        """Return the counter to record as the start of a batch, or 0 if it is unknown.
 
         Reusing the previous value saves a commit before the delivery. A backup from just before the
-        batch then looks as if it had been taken during the batch, which some rows can afford.
+        batch then looks as if it had been taken during the batch. That is harmless if all of its
+        rows are safe to repeat.
         """
         if self._counter and delivery.is_repeatable_for(batch, self._keep):
             return self._counter
@@ -281,24 +293,29 @@ class Round:
     # -- the lease --------------------------------------------------------------------------------
 
     async def _acquire(self, own: Lease, *, is_told: bool, is_scheduled: bool) -> Lease | None:
-        """Take or renew the lease. Returns the other cluster's lease if that is not allowed."""
+        """Take or renew the lease. Returns the other cluster's lease if that is not allowed.
+
+        ``own`` is the lease as this cluster would write it now. ``claimed`` makes the decision from
+        a ``Watch``, which records what earlier rounds have seen of another cluster's lease.
+        """
         lease = await self._read_lease(own)
-        known = Watch(*(await self._state()).watch)
+        stored_watch = Watch(*(await self._state()).watch)
         is_own = lease.holder == own.holder
-        watch = Watch() if is_own else known.seeing(lease, own)
+        watch = Watch() if is_own else stored_watch.seeing(lease, own)
         _HOLDERS.update(
             {x: None for x, client in _HOLDERS.items() if client and has_stopped(client)}
         )
         is_gone = lease.holder in _HOLDERS and _HOLDERS[lease.holder] is None
-        new = claimed(
+        new_lease = claimed(
             lease, own, watch, is_told=is_told, is_scheduled=is_scheduled, is_gone=is_gone
         )
-        if new is not None and not is_own:
+        # Record a takeover before making it, so that a crash in between cannot skip the recovery.
+        if new_lease is not None and not is_own:
             if is_gone:
                 await self._change(has_taken_over=True)
             else:  # the holder may come back, and its runs then need their rows
                 await self._change(has_taken_over=True, pruning_paused_at=own.renewed)
-        values = {"renewed": own.renewed} if is_own else asdict(new or lease)
+        values = {"renewed": own.renewed} if is_own else asdict(new_lease or lease)
         # An automatic takeover succeeds only if the holder has not renewed since we looked.
         where = (
             _held_by(lease)
@@ -312,9 +329,11 @@ class Round:
                 journal.set_recovering(tables, own.renewed)
             return is_taken
 
-        if new is not None and await self._use(take):
-            self._lease, watch, _HOLDERS[new.holder] = new, Watch(), self._client
-        if watch != known:
+        if new_lease is not None and await self._use(take):
+            self._lease = new_lease
+            _HOLDERS[new_lease.holder] = self._client
+            watch = Watch()
+        if watch != stored_watch:
             await self._change(watch=astuple(watch))
         return None if self._lease else lease
 
@@ -333,7 +352,7 @@ class Round:
         return watch.has_seen_life or _HOLDERS.get(lease.holder) is not None
 
     async def _read_lease(self, first: Lease) -> Lease:
-        """Return the lease, and create it if there is none."""
+        """Return the lease. If there is none, insert ``first``, unless another relay is faster."""
         if not (found := await self._use(lambda x: load(x, "lease", Lease))):
             try:
                 await self._use(lambda x: x.insert("lease", [{"key": 1, **asdict(first)}]))
@@ -384,6 +403,8 @@ class Round:
         return state
 
     async def _end_recovery(self) -> None:
+        """Remove the journal's recovery marker, which forbids delivering without the counter."""
+
         def end(tables: Tables) -> None:
             if journal.is_recovering(tables):
                 self._check_lease(tables)
@@ -393,8 +414,12 @@ class Round:
             await self._use(end)
 
     async def _confirm(self, origin: str, after: int | None) -> int:
-        """Give the provisional entries their counters, and return the last one. If this cluster
-        may lack their rows, they come ``after`` a counter that it has not reached.
+        """Give counters to the journal entries that were delivered while the counter was
+        unavailable (see ``journal``), and return the last counter.
+
+        Normally ``after`` is None, and the cluster's counter advances. After a restore or a
+        takeover, this cluster may lack these rows. They are then numbered from ``after + 1``
+        without advancing the counter, so that ``_requeue`` finds them missing.
         """
 
         def confirm(tables: Tables) -> None:
@@ -413,8 +438,11 @@ class Round:
         return last
 
     async def _requeue(self, origin: str, counter: int, newest: int, time: float) -> None:
-        """Repeat the rows after ``counter``, and those after ``time``: if a cluster was restored
-        from data directories, its groups are from different instants.
+        """Put journal entries up to the counter ``newest`` back into the outbox.
+
+        These are the entries after the restored ``counter``, and also the entries after the
+        backup's ``time``. The time matters if the cluster was restored from data directories,
+        because its groups are then from different instants.
         """
 
         def requeue(tables: Tables) -> int:
@@ -458,10 +486,13 @@ class Round:
         batch = await delivery.arrange(self._impatient, rows, self._unordered)
         if is_full:
             await self._report_backlog()
+            # An id or a line is busy if it has more than 5% of a batch. Once no further ones turn
+            # up, the next batch is an ordinary one again.
             busy = batch.busy(overtaken or reading.Busy(), max(1, delivery.BATCH_ROWS // 20))
             self._overtaken = None if busy == overtaken else busy
 
         def mark(tables: Tables) -> tuple[int, bool]:
+            """Return the batch's ``first`` for the journal, and whether it may still be sent."""
             self._check_lease(tables)
             is_current = delivery.mark(tables, batch, began)
             # An earlier counter only makes a restored cluster more careful.
@@ -491,13 +522,14 @@ class Round:
         lease = self._lease
 
         def prune_journal(tables: Tables) -> bool:
-            if lease is None or not tables.select(
-                "journal", ["key"], ("at", "lt", before), limit=1
-            ):
+            if lease is None:
+                return False
+            if not tables.select("journal", ["key"], ("at", "lt", before), limit=1):
                 return False
             self._check_lease(tables)
             old = journal.prune(tables, before)
             last = max((last for origin, last in old if origin == lease.origin), default=0)
+            # ``_recover`` uses this to tell that a backup is older than the journal.
             tables.update("lease", ("pruned", "lt", last), pruned=last)
             return len(old) == journal.PAGE_ROWS
 
@@ -512,7 +544,8 @@ class Round:
     async def _report_backlog(self) -> None:
         """Report a backlog before its first runs appear, so that a bulk action can warn of it."""
         if (state := self._unreported) is not None:
-            self._unreported, report = None, await self._report(state)
+            report = await self._report(state)
+            self._unreported = None
             with suppress(fa.WorldError):  # the end of the round reports again
                 await report_outbox(self._impatient, self._name, report, system.now())
 

@@ -199,7 +199,7 @@ Row = Start | Message
 def seconds_of(name: str, span: object, *, may_be_infinite: bool = False) -> float:
     """Convert seconds or a ``timedelta``. Raises ``InvalidInput`` if it is not a valid duration."""
     seconds = span.total_seconds() if isinstance(span, timedelta) else span
-    value = math.nan
+    value = math.nan  # fails every comparison below, so other types are refused
     if isinstance(seconds, int | float) and not isinstance(seconds, bool):
         value = float(seconds)
     if not (0 <= value < 1e9 or (may_be_infinite and value > 0)):

@@ -21,9 +21,12 @@ class ConnectionGuard:
 
     def __init__(self, connection: sql.Connection) -> None:
         self._connection: Final = connection
+        # None unless ``begin`` has turned autocommit off.
         self._restore_autocommit: Callable[[], None] | None = None
         self._settings: Final = databases.SessionSettings(self._query)
+        # True on PostgreSQL from ``watch`` until ``prepare_commit`` has undone the step's settings.
         self._must_compare = False
+        # Closing this restores SQLite's ``synchronous`` setting.
         self._syncing: Final = ExitStack()
 
     def begin(self) -> None:
@@ -93,4 +96,5 @@ class ConnectionGuard:
         return self._connection.exec_driver_sql(statement).all()
 
     def _notice(self, _connection: object, _cursor: object, statement: str, *rest: object) -> None:
-        self._settings.notice(statement, rest[0])
+        parameters = rest[0]
+        self._settings.notice(statement, parameters)

@@ -163,6 +163,8 @@ class Database:
         return sessions.insert("send", session, self._engine, self.messages, values)
 
     async def _use_tables(self, function: Callable[[outbox.Tables], R], /) -> R:
+        """Run one of the relay's synchronous functions in a transaction of its own, and commit."""
+
         def use(connection: sql.Connection) -> R:
             engine = getattr(self._engine, "sync_engine", self._engine)
             connection_guard = ConnectionGuard(connection)

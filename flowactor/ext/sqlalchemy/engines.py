@@ -20,7 +20,10 @@ _IDENTITY: Final = """
 """
 """The start time tells servers apart, even if one is a copy of the other."""
 
+# For each pool and table name, the table's *home*: the PostgreSQL schema in which the relay finds
+# it.
 _HOMES: Final[WeakKeyDictionary[sql.Pool, dict[str, str]]] = WeakKeyDictionary()
+# The result of ``_match`` for each pair of pools.
 _MATCHES: Final[WeakKeyDictionary[sql.Pool, WeakKeyDictionary[sql.Pool, tuple[bool, bool]]]] = (
     WeakKeyDictionary()
 )
@@ -50,6 +53,10 @@ def home_options(
 
 
 def _find_home(engine: sql.Engine, table: str, connection: sql.Connection) -> str | None:
+    """Return the schema in which a new connection of the engine, without a tenant, finds the table.
+    None if no schema has the table.
+    """
+
     def visible(fresh: sql.Connection) -> str | None:
         return fresh.exec_driver_sql(home.VISIBLE_SCHEMA.format(table=table)).scalar()
 
@@ -70,15 +77,18 @@ def _find_home(engine: sql.Engine, table: str, connection: sql.Connection) -> st
 
 def is_same_database(ours: sql.Engine, other: sql.Engine) -> bool:
     """True if both engines reach one database, possibly by different addresses or drivers."""
-    return _match(ours, other)[0]
+    same_database, _ = _match(ours, other)
+    return same_database
 
 
 def is_interchangeable(ours: sql.Engine, other: sql.Engine) -> bool:
     """True if both engines reach one database, and search the same schemas in it."""
-    return _match(ours, other)[1]
+    _, same_schemas = _match(ours, other)
+    return same_schemas
 
 
 def _match(ours: sql.Engine, other: sql.Engine) -> tuple[bool, bool]:
+    """Return whether two engines share a database, and whether they also share its schemas."""
     if ours.pool is other.pool:
         return True, True
     known = _MATCHES.setdefault(ours.pool, WeakKeyDictionary())
@@ -88,7 +98,8 @@ def _match(ours: sql.Engine, other: sql.Engine) -> tuple[bool, bool]:
                 _on_new_connection(each, lambda fresh: fresh.exec_driver_sql(_IDENTITY).one())
                 for each in (ours, other)
             )
-            known[other.pool] = (first[:2] == second[:2], first == second)
+            is_same = first[:2] == second[:2]  # the database's name and the server's start time
+            known[other.pool] = (is_same, first == second)
         else:
             is_same = _address(ours) == _address(other)
             known[other.pool] = (is_same, is_same)
@@ -96,6 +107,9 @@ def _match(ours: sql.Engine, other: sql.Engine) -> tuple[bool, bool]:
 
 
 def _address(engine: sql.Engine) -> object:
+    """A value that identifies the database by its URL. A private in-memory SQLite database exists
+    only within its pool, so the pool identifies it.
+    """
     url = engine.url
     if engine.dialect.name != "sqlite":
         return engine.dialect.name, url.host, url.port, url.database

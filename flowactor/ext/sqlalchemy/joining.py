@@ -29,6 +29,7 @@ from flowactor.ext.sqlalchemy.sessions import is_scoped
 
 _IN_SAVEPOINT: Final = "create_savepoint"
 """In this mode, ``session.commit()`` only releases a savepoint."""
+# Matches the statements that do not write, after any leading comments and parentheses.
 _READ: Final = re.compile(
     r"(\s|\(|/\*.*?\*/|--[^\n]*\n)*+(SELECT|SHOW|SET|SAVEPOINT|RELEASE|ROLLBACK"
     r"|WITH(?!.*\b(INSERT|(?<!FOR )UPDATE|DELETE|MERGE)\b))\b",
@@ -53,10 +54,15 @@ class JoinedSession:
         self._connection: Final[sql.Connection] = getattr(connection, "sync_connection", connection)
         self._schemas = _schemas_of(self._connection)
         self._step: Final = step
+        # Reverts every listener and replaced attribute when the block ends.
         self._undo: Final = ExitStack()
+        # The latest error from ``_refuse``. It prevents the commit even if the step has caught it.
         self._refusal: fa.NonRetryableError | None = None
+        # The next three are set in this order: when the step's function has returned, just before
+        # the connection commits, and after it has committed.
         self._real_commit: Callable[[], None] | None = None
-        self._may_commit = self._is_committed = False
+        self._may_commit = False
+        self._is_committed = False
         self.session: Any = None
 
     def __enter__(self) -> Any:
@@ -99,8 +105,10 @@ class JoinedSession:
         return factory(bind=self._bind, join_transaction_mode=_IN_SAVEPOINT)
 
     def _join(self, session: Any) -> None:
+        """Check the new sync session, and take control of its connections and its commits."""
         is_async = self._bind is not self._connection
-        if not isinstance(session, Session) or (session is not self.session) != is_async:
+        is_session_async = session is not self.session
+        if not isinstance(session, Session) or is_session_async != is_async:
             self._refuse(
                 f"got {self.session!r:.80} from the session_factory, but its engine needs"
                 f" {'an AsyncSession' if is_async else 'a Session'}"
@@ -133,12 +141,14 @@ class JoinedSession:
         ours = self._connection
         if bind is ours or not engines.is_interchangeable(ours.engine, bind.engine):
             return bind
-        if (schemas := _schemas_of(bind) or _schemas_of(ours.engine)) != self._schemas:
+        schemas = _schemas_of(bind) or _schemas_of(ours.engine)
+        if schemas != self._schemas:
             self._schemas = schemas
             ours.execution_options(schema_translate_map=schemas)
         return ours
 
     def _check_connection(self, _session: object, _: object, connection: sql.Connection) -> None:
+        """When a session begins a transaction on any other connection, allow it only to read."""
         if connection is self._connection:
             return
 
@@ -157,6 +167,7 @@ class JoinedSession:
         self._listen(connection, "before_cursor_execute", check)
 
     def _check_commit(self, connection: sql.Connection) -> None:
+        """Called before the connection commits. Refuse every commit except the final one."""
         if not self._may_commit:
             connection.dialect.do_rollback(connection.connection)  # SQLAlchemy would not
             self._refuse(

@@ -50,6 +50,7 @@ class Transactions:
         self._check(function)
         step = self._async_step(function) if self._is_async else self._plain_step(function)
         functools.update_wrapper(step, function)
+        # Callers do not pass the session, so hide it from the step's signature and type hints.
         signature = read_signature(function)
         session, *parameters = signature.parameters.values()
         step.__signature__ = signature.replace(parameters=parameters)  # type: ignore[attr-defined]
@@ -82,6 +83,7 @@ class Transactions:
                     if (earlier := transaction.claim()) is not None:
                         return call.load(earlier.result)
                     joined = JoinedSession(self._new_session, connection, call.step)
+                    # The session is entered second, so it is closed before ``joined`` exits.
                     with joined as session, session:
                         result = function(session, *args, **kwargs)
                         transaction.commit(joined, result)
@@ -102,7 +104,8 @@ class Transactions:
                     try:
                         if (earlier := await run(lambda _: transaction.claim())) is not None:
                             return call.load(earlier.result)
-                        with (joined := JoinedSession(self._new_session, connection, call.step)):
+                        joined = JoinedSession(self._new_session, connection, call.step)
+                        with joined:
                             async with joined.session as session:
                                 result = await function(session, *args, **kwargs)
                                 await run(lambda _: transaction.commit(joined, result))
@@ -126,6 +129,7 @@ class _Transaction:
         self._ids: Final = {"workflow_id": call.workflow_id, "run_id": call.run_id}
         self._row: Final = {**self._ids, "key": call.key, "step": call.step, "at": system.now()}
         self._connection_guard: Final = ConnectionGuard(connection)
+        # Set by ``claim``. They select flowactor's schema, whichever tenant the step selects.
         self._options: dict[str, Any] = {}
 
     def claim(self) -> sql.Row[Any] | None:
@@ -169,6 +173,7 @@ class _Transaction:
             joined.commit(store_and_commit)
         except Exception as error:
             if is_committed:
+                # The writes are committed, and an ``after_commit`` listener has raised.
                 raise self._call.callback_error(error) from error
             raise
 

@@ -70,12 +70,13 @@ def _connection_to(
 ) -> sql.Connection:
     """Select the connection to our database among the connections that ``target`` commits."""
     binds = [target] if isinstance(target, sql.Connection) else _binds(target, statement)
+    # Try the binds with our own pool first, because comparing other engines may need a query.
     for bind in sorted(binds, key=lambda each: each.engine.pool is not ours.pool):
         if engines.is_same_database(ours, bind.engine):
-            found: Any = (
+            connection: Any = (
                 target if bind is target else target.connection(bind_arguments={"bind": bind})
             )
-            return cast("sql.Connection", found)
+            return cast("sql.Connection", connection)
     other = engines.name_of(binds[0].engine) if binds else "no database"
     raise fa.InvalidInput(
         f"{caller} got a session or a connection that is bound to {other}, but the relay of this"

@@ -40,10 +40,10 @@ class Tables:
 
     def has(self, table: outbox.Table) -> bool:
         """See ``outbox.Tables``. A database without any outbox makes the relay fail."""
-        own = self._tables[table]
+        definition = self._tables[table]
         connection = self._connection
-        schema = connection.schema_for_object(own)
-        return table == "starts" or sql.inspect(connection).has_table(own.name, schema)
+        schema = connection.schema_for_object(definition)
+        return table == "starts" or sql.inspect(connection).has_table(definition.name, schema)
 
     def select(
         self,
@@ -54,14 +54,18 @@ class Tables:
         limit: int | None = None,
     ) -> Sequence[Sequence[Any]]:
         """See ``outbox.Tables``."""
-        own = self._tables[table].c
-        keys = [own[name[1:]].desc() if name.startswith("-") else own[name] for name in order]
+        by_name = self._tables[table].c
+        sort_keys = [
+            by_name[name[1:]].desc() if name.startswith("-") else by_name[name] for name in order
+        ]
         chosen = (
-            sql.func.length(own[outbox.PAYLOADS[table]]) if name == outbox.SIZE else own[name]
+            sql.func.length(by_name[outbox.PAYLOADS[table]])
+            if name == outbox.SIZE
+            else by_name[name]
             for name in columns
         )
         query = sql.select(*chosen).where(*self._where(table, where))
-        return self._connection.execute(query.order_by(*keys).limit(limit)).all()
+        return self._connection.execute(query.order_by(*sort_keys).limit(limit)).all()
 
     def count(self, table: outbox.Table, *where: outbox.Condition) -> int:
         """See ``outbox.Tables``."""
@@ -82,13 +86,13 @@ class Tables:
 
     def delete(self, table: outbox.Table, keys: Sequence[str], *where: outbox.Condition) -> None:
         """See ``outbox.Tables``."""
-        own = self._tables[table]
-        statement = own.delete().where(*self._where(table, where))
+        definition = self._tables[table]
+        statement = definition.delete().where(*self._where(table, where))
         if self._connection.dialect.name not in databases.MYSQL:
-            self._connection.execute(statement.where(own.c.key.in_(keys)))
+            self._connection.execute(statement.where(definition.c.key.in_(keys)))
         elif keys:
             # With several keys, MySQL may scan the table and wait for other transactions' rows.
-            one = statement.where(own.c.key == sql.bindparam("one"))
+            one = statement.where(definition.c.key == sql.bindparam("one"))
             self._connection.execute(one, [{"one": key} for key in keys])
 
     def commit_durably(self) -> None:
@@ -110,9 +114,11 @@ class Tables:
         ]
 
     def _is_binary(self, name: str) -> bool:
+        """True if this column must be compared as bytes."""
         return name in ("id", "workflow_id") and self._connection.dialect.name in databases.MYSQL
 
     def _compared(self, table: outbox.Table, name: str) -> Any:
+        """The left side of a condition on the column ``name``."""
         if name == LINE:
             return sql.func.substr(self._tables[table].c.key, 1, LINE_LENGTH, type_=sql.String)
         column = self._tables[table].c[name]
@@ -121,6 +127,7 @@ class Tables:
         return sql.cast(sql.cast(column, mysql.CHAR(charset="utf8mb4")), sql.LargeBinary)
 
     def _value(self, name: str, value: Any) -> Any:
+        """The right side of a condition, in the form that matches ``_compared``."""
         if isinstance(value, outbox.Subquery):
             query = sql.select(self._compared(value.table, value.column))
             return query.where(*self._where(value.table, value.where)).correlate(None)
@@ -150,7 +157,7 @@ def define_tables(metadata: sql.MetaData) -> dict[outbox.Table, sql.Table]:
         # MySQL indexes only a prefix of a text column. This length fits every row format.
         return sql.Index(f"ix_flowactor_{name}_id", "id", mysql_length=191, mariadb_length=191)
 
-    number = sql.BigInteger().with_variant(sql.Integer, "sqlite")  # only this type counts there
+    number = sql.BigInteger().with_variant(sql.Integer, "sqlite")  # for SQLite's AUTOINCREMENT
     return {
         "steps": table(
             "steps",

@@ -25,6 +25,10 @@ def wake_relay_later(connection: sql.Connection) -> None:
 
 @sql.event.listens_for(sql.Pool, "reset")
 def _notify(driver: Any, record: Any, state: Any) -> None:
+    """Send NOTIFY when a connection that has inserted outbox rows returns to its pool.
+
+    ``asyncio_safe`` is false during garbage collection, when an async driver cannot do I/O.
+    """
     if record and record.info.pop(_HAS_ROWS, False) and state.asyncio_safe:
         with suppress(Exception):  # each driver has its own errors, and the relay also polls
             before = driver.autocommit
@@ -38,33 +42,38 @@ def _notify(driver: Any, record: Any, state: Any) -> None:
 @asynccontextmanager
 async def listen(engine: Any) -> AsyncIterator[waking.Wait]:
     """See ``waking.Listen``. The connection is outside the engine's pool, which may be small."""
-    ours = getattr(engine, "sync_engine", engine)
-    if ours.dialect.driver not in ("psycopg", "psycopg2", "asyncpg"):
+    sync_engine = getattr(engine, "sync_engine", engine)
+    if sync_engine.dialect.driver not in ("psycopg", "psycopg2", "asyncpg"):
         yield anyio.sleep_forever
         return
-    call: Any = anyio.to_thread.run_sync if ours is engine else sql.util.greenlet_spawn
-    pool = ours.pool.recreate()
-    driver = None
+    run_blocking: Any = (
+        anyio.to_thread.run_sync if sync_engine is engine else sql.util.greenlet_spawn
+    )
+    pool = sync_engine.pool.recreate()
+    subscribed = None
+    # Holds the pooled connection as soon as it exists, so that it is closed even if its setup
+    # fails.
     opened = list[Any]()
 
     def connect() -> Any:
-        opened.append(pooled := pool.connect())
+        pooled = pool.connect()
+        opened.append(pooled)
         pooled.rollback()
         pooled.dbapi_connection.autocommit = True
         return pooled.driver_connection
 
     def subscribe() -> bool:
-        is_asyncpg = ours.dialect.driver == "asyncpg"
-        process = found.get_server_pid() if is_asyncpg else found.info.backend_pid
+        is_asyncpg = sync_engine.dialect.driver == "asyncpg"
+        process = connection.get_server_pid() if is_asyncpg else connection.info.backend_pid
         return waking.subscribe(opened[0].cursor(), process)
 
     try:
         with suppress(Exception):  # each driver has its own errors, and the relay also polls
-            found = await call(connect)
-            driver = found if await call(subscribe) else None
-        async with waking.hearing(driver) as wait:
+            connection = await run_blocking(connect)
+            subscribed = connection if await run_blocking(subscribe) else None
+        async with waking.hearing(subscribed) as wait:
             yield wait
     finally:
         with anyio.CancelScope(shield=True):
             for each in opened:
-                await call(each.invalidate)
+                await run_blocking(each.invalidate)

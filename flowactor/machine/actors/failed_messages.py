@@ -104,6 +104,8 @@ class FailedMessages:
         self._rows: Final = ChainedRows(rows, live.journal)
         self._slots: Final = slots
         self._live: Final = live
+        # An actor has one count, under the name "", and up to two backlogs, under the names
+        # ``_DISCARD`` and ``_REDELIVER``.
         self._counts: Final = live.records.table(FAILED_COUNTS)
         self._backlogs: Final = live.records.table(FAILED_BACKLOGS)
         self.backlogs: Final[Mapping[RunId, Mapping[str, Backlog]]] = self._backlogs.by_run
@@ -145,9 +147,11 @@ class FailedMessages:
         return backlog.last if backlog else 0
 
     def _batch(self, run_id: RunId, after: int, room: int) -> Iterator[tuple[int, bytes]]:
-        """The rows after a message number, up to and including the row that exhausts ``room``."""
+        """Yield ``(number, encoded message)`` for the rows after the message number ``after``, up
+        to and including the row that exhausts ``room`` bytes.
+        """
         while rows := self._page(KEPT_MESSAGES.name, (run_id,), after + 1, _ROWS_READ):
-            after = rows[-1][1]
+            _, after, _ = rows[-1]
             for _, number, data in rows:
                 yield number, data
                 room -= len(data)
@@ -184,7 +188,9 @@ class FailedMessages:
         self._live.notices.append(MessagesDiscarded(run.run_id, number or 0, number or before.last))
 
     def can_continue(self, run_id: RunId) -> bool:
-        """True if ``sweep`` would make progress. A frozen actor or a full inbox makes it wait."""
+        """True if ``sweep`` would make progress. It has to wait while the actor is frozen for a
+        move to another group, and a redelivery also waits for room in the inbox.
+        """
         run = self._live.open.get(run_id)
         if run is None:
             return False
@@ -194,6 +200,7 @@ class FailedMessages:
         """Continue the backlogs of an actor, each with at most ``count`` messages."""
         for name, backlog in sorted(self.backlogs[run.run_id].items()):
             if name == _DISCARD:
+                # ``discard`` lowers the count for all of these rows at once.
                 after = 0
                 for number, _ in self._next(run, after, backlog, count):
                     self._rows.put(KEPT_MESSAGES.name, (run.run_id, number), None)
@@ -217,7 +224,7 @@ class FailedMessages:
     ) -> list[tuple[int, bytes]]:
         """Return up to ``count`` rows of a backlog that follow the message number ``after``."""
         rows = islice(self._batch(run.run_id, after, PAGE_BYTES_MAX), count)
-        return [row for row in rows if row[0] <= backlog.last]
+        return [(number, data) for number, data in rows if number <= backlog.last]
 
     def _enqueue(self, run: RunState, kept: KeptMessage) -> None:
         """Move a message from its row to the inbox. The caller must lower the count."""
@@ -236,10 +243,12 @@ class FailedMessages:
         if not change:
             return
         before = self._count(run.run_id)
-        if count := before.count + change:
+        count = before.count + change
+        if count:
             self._counts.put(run.run_id, "", FailedCount(count, max(before.last, last)))
         else:
             self._counts.delete(run.run_id, "")
         key = (run.slot, run.workflow_type)
-        total = (self._rows.get(FAILED_TOTALS.name, key) or (0,))[0] + change
+        (old_total,) = self._rows.get(FAILED_TOTALS.name, key) or (0,)
+        total = old_total + change
         self._rows.put(FAILED_TOTALS.name, key, (total,) if total else None)

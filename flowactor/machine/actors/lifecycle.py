@@ -138,6 +138,7 @@ class KeyedActors:
         self._answers: Final = live.records.table(ACTOR_ANSWERS)
         self.reminders: Final = Reminders(rows, slots)
         self._slots: Final = slots
+        # For each hash slot, whether this group served it at the last ``load``.
         self._served: list[bool] = []
         self.load()
 
@@ -149,7 +150,7 @@ class KeyedActors:
         self._served = served
         self.reminders.load()
         self.watch.reset(self._live.clock_ns)
-        self._resting = DueQueue()
+        self._resting = DueQueue()  # the idle timers of the resting actors
         self.active.clear()
         for run_id, run in self._live.open.items():
             if run.version == ACTOR_VERSION:
@@ -211,6 +212,7 @@ class KeyedActors:
         return self._activated(run, self._states.require(run_id))
 
     def _activated(self, run: RunState, state: ActorState) -> RunState:
+        """Register a new or woken actor as active, and park it if no node can run it."""
         self._put(run, state, rests=True)  # in case no message follows
         if not run.owner:
             self._ownership.assign_owner(run)  # parks it
@@ -222,6 +224,7 @@ class KeyedActors:
         due_ns = self.reminders.next_ns
         clock_ns = self._live.clock_ns
         if due_ns is not None and due_ns <= clock_ns:
+            # ``fire_due`` has left some reminders. Pause, so that they do not crowd out other work.
             due_ns = clock_ns + REMINDER_PAUSE_NS
         return earliest(self._resting.next_ns, due_ns)
 
@@ -235,11 +238,14 @@ class KeyedActors:
             run_id, key = reminder
             run = live.open.get(run_id) or self.wake(run_id)
             live.enqueue(run, records.decode(self.rows.get(run_id, key)))
-        # If too many actors rest, those whose timers end first become idle early.
-        while self.active and (
-            due := resting.pop(INTEGER_MAX if len(resting) > ACTORS_RESTING_MAX else live.clock_ns)
-        ):
-            run = live.open[due[1]]
+        while self.active:
+            # If too many actors rest, those whose timers end first become idle early.
+            is_crowded = len(resting) > ACTORS_RESTING_MAX
+            due = resting.pop(INTEGER_MAX if is_crowded else live.clock_ns)
+            if not due:
+                break
+            _, resting_id, _, _ = due
+            run = live.open[resting_id]
             self._put(run, self.active[run.run_id], rests=False)
             if self._may_idle(run):
                 self._idle(run)
@@ -255,6 +261,7 @@ class KeyedActors:
             self._put(run, state, rests=state.current is None)
 
     def _idle(self, run: RunState) -> None:
+        """Unload an actor. The new epoch rejects any late activation from its former owner."""
         del self.active[run.run_id]
         self._live.nodes.set_owner(run, NodeId(0))
         self._live.suspicion.set(run, 0)
@@ -266,13 +273,16 @@ class KeyedActors:
         self._live.notices.append(ActorIdled(run.run_id, run.epoch))
 
     def _may_expire(self, run: RunState) -> bool:
+        """True if a deleted actor has neither children nor failed messages left."""
         children = self._live.outbox.relations.of((run.slot, run.run_id)).children
         return not (children or self.failed.count(run.run_id))
 
     # -- messages ---------------------------------------------------------------------------------
 
     def apply(self, advance: Advance, kept: bytes | None) -> None:
-        """Like ``apply_advance``, for an active actor."""
+        """Apply or refuse an activation like ``apply_advance``, and then store the actor's changes
+        and failed messages. ``kept`` is the encoded activation, if its bytes are available.
+        """
         run = self._live.open[advance.run_id]
         failed = self._failed_in(run, advance)  # before the activation takes them from the inbox
         if row := apply_advance(self._live, advance, kept):
@@ -284,9 +294,12 @@ class KeyedActors:
         """The messages that fail in an activation and have no caller to receive the error."""
         failed: list[tuple[int, RunEvent, Failure]] = []
         current = self.active[run.run_id].current
-        for end in advance.commands if self._live.level >= FAILED_MESSAGES else ():
+        if self._live.level < FAILED_MESSAGES:
+            return failed
+        for end in advance.commands:
             if isinstance(end, EndMessage) and end.failure is not None:
                 event = self._live.inbox.event(run, end.number) if end.number in run.inbox else None
+                # A message that began in an earlier activation has already left the inbox.
                 if current is not None and current.number == end.number:
                     event = current.event
                 if event is not None:  # otherwise the activation is stale, and will be refused
@@ -307,11 +320,14 @@ class KeyedActors:
             if isinstance(command, BeginMessage):
                 state = evolve(state, current=command, current_row=row)
             elif isinstance(command, EndMessage):
+                # The error of an update is in its answer, which directly precedes its end.
                 failure = (before if isinstance(before, AnswerUpdate) else command).failure
                 outcome = "completed" if failure is None else "failed"
                 self._live.notices.append(ActorHandled(run.workflow_type, outcome))
         if state.current is not None:
-            run.closed_ns = 0
+            run.closed_ns = 0  # an actor with a message in progress does not count as deleted
+        # ``current_row`` is where that message began, or 0. An activation that only continues an
+        # earlier message leaves the state as it is.
         if ends or state.current_row in (0, row):
             self._put(run, state, rests=state.current is None)
 
@@ -328,13 +344,15 @@ class KeyedActors:
                     run.closed_ns = self._live.clock_ns
                     if self._live.level >= SEARCHABLE_CONTEXTS:
                         self._live.retention.remove(run.slot, run.run_id, self._live.level)
+            # Delete the rows that ``clear_large`` has not hidden.
             for key in [key for key, _ in self.rows.between(run.run_id, prefix, prefix + PAST_ALL)]:
                 self._write(run, key, b"")
         for key, value in end.writes:
             self._write(run, key, value)
         if end.attributes and not run.closed_ns:
             known = dict((self._live.retention.filing_of(run.run_id) or Filing()).attributes)
-            if new := tuple(each for each in end.attributes if each[0] not in known):
+            new = tuple((name, value) for name, value in end.attributes if name not in known)
+            if new:
                 self._live.retention.set_attributes(run, new)
 
     def _write(self, run: RunState, key: bytes, value: bytes) -> None:
@@ -357,16 +375,19 @@ class KeyedActors:
         self.rows.put(run.run_id, key, value)
 
     def _note_answers(self, advance: Advance, state: ActorState) -> ActorState:
+        """Record when this activation answered its updates, so that ``_trim`` can forget them."""
         ids = tuple(each.id for each in advance.commands if isinstance(each, AnswerUpdate))
         if not ids:
             return state
-        kept = KeptAnswers(self._live.clock_ns, ids)
-        self._answers.put(advance.run_id, str(state.next_answer), kept)
+        answers = KeptAnswers(self._live.clock_ns, ids)
+        self._answers.put(advance.run_id, str(state.next_answer), answers)
         live = self._live
-        for update_id in ids if live.level >= EXPIRING_UPDATE_IDS else ():
-            # A generated id is never reused, and a fork may repeat it at any time.
-            if live.signal_ids.is_chosen(live.open[advance.run_id], update_id, live.level):
-                self._answers.put(advance.run_id, _BY_ID + update_id, evolve(kept, ids=()))
+        if live.level >= EXPIRING_UPDATE_IDS:
+            for update_id in ids:
+                # Only an id that the caller has chosen can expire. A generated id is never reused,
+                # and a fork may repeat it at any time.
+                if live.signal_ids.is_chosen(live.open[advance.run_id], update_id, live.level):
+                    self._answers.put(advance.run_id, _BY_ID + update_id, evolve(answers, ids=()))
         return evolve(state, next_answer=state.next_answer + 1)
 
     def has_expired(self, run: RunState | RunSummary, update_id: str, now_ns: int) -> bool:
@@ -384,25 +405,26 @@ class KeyedActors:
 
     def _trim(self, run: RunState, state: ActorState, row: int) -> ActorState:
         """Periodically delete old history rows and answers, faster than new ones are added."""
-        rows = range(state.first_row, row - ACTOR_HISTORY_ROWS)
+        old_rows = range(state.first_row, row - ACTOR_HISTORY_ROWS)
         if self._live.level >= DELTAS:  # rows refer to earlier rows of their block
-            rows = range(rows.start, block_start(rows.stop))
-        if len(rows) < (1 if self._live.level >= DELTAS else ACTOR_HISTORY_ROWS):
+            old_rows = range(old_rows.start, block_start(old_rows.stop))
+        rows_min = 1 if self._live.level >= DELTAS else ACTOR_HISTORY_ROWS
+        if len(old_rows) < rows_min:
             return state
-        self._live.history.forget(run.run_id, rows)
+        self._live.history.forget(run.run_id, old_rows)
         first = state.first_answer
-        old_ns = self._live.clock_ns - ANSWER_NS
+        cutoff_ns = self._live.clock_ns - ANSWER_NS
         while first < min(state.next_answer, state.first_answer + ACTOR_HISTORY_ROWS):
-            kept = self._answers.require(run.run_id, str(first))
-            if kept.answered_ns > old_ns:
+            answers = self._answers.require(run.run_id, str(first))
+            if answers.answered_ns > cutoff_ns:
                 break
-            for update_id in kept.ids:
+            for update_id in answers.ids:
                 latest = self._answers.get(run.run_id, _BY_ID + update_id)
-                if latest is None or latest.answered_ns <= old_ns:  # the id may be in use again
+                if latest is None or latest.answered_ns <= cutoff_ns:  # the id may be in use again
                     self.forget_answer(run.run_id, update_id)
             self._answers.delete(run.run_id, str(first))
             first += 1
-        return evolve(state, first_row=rows.stop, first_answer=first)
+        return evolve(state, first_row=old_rows.stop, first_answer=first)
 
     def skip(self, run: RunState, reason: str) -> bool:
         """Fail the current message without running its code. If a parked actor has no current
@@ -411,9 +433,10 @@ class KeyedActors:
         state = self.active[run.run_id]
         message = state.current
         if message is None and run.status is RunStatus.PARKED:
-            waiting = (item for item in sorted(run.inbox.items()) if is_actor_message(item[1]))
-            inbox = self._live.inbox
-            message = next((BeginMessage(key, inbox.event(run, key)) for key, _ in waiting), None)
+            for number, event in sorted(run.inbox.items()):
+                if is_actor_message(event):
+                    message = BeginMessage(number, self._live.inbox.event(run, number))
+                    break
         if message is None:
             return False
         consumed = () if state.current else (InboxRef(message.number),)
@@ -438,6 +461,7 @@ class KeyedActors:
             return (AnswerUpdate(event.id, failure=failure, name=name), end)
         if isinstance(event, Reminder):
             key = reminder_key(name, event.key)
+            # Delete the reminder's row, unless the actor has set a new reminder under its key.
             if self.rows.get(run.run_id, key) == records.encode(event):
                 end = evolve(end, writes=((key, b""),))
         return (end,)

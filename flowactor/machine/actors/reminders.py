@@ -41,6 +41,7 @@ class Reminders:
         self._earliest.clear()
         self.in_order.clear()
         self.next_ns = None
+        # ``page(table, prefix, start, limit)`` reads in key order, so this gets one row per slot.
         slot = Slot(-1)
         while rows := self._rows.page(self._table, (), slot + 1, 1):
             slot, due_ns, *_ = rows[0]
@@ -48,6 +49,7 @@ class Reminders:
                 self._set_earliest(slot, due_ns)
 
     def _set_earliest(self, slot: Slot, due_ns: int | None) -> None:
+        """Replace the earliest time of a slot. None means that it has no reminders left."""
         in_order = self.in_order
         if slot in self._earliest:
             del in_order[bisect_left(in_order, (self._earliest.pop(slot), slot))]
@@ -57,6 +59,7 @@ class Reminders:
         self.next_ns = in_order[0][0] if in_order else None
 
     def add(self, slot: Slot, due_ns: int, run_id: RunId, key: bytes) -> None:
+        # All columns are in the key, so the values are empty. None would delete the row.
         self._rows.add((RowWrite(self._table, (slot, due_ns, run_id, key), ()),))
         if due_ns <= self._earliest.get(slot, due_ns):
             self._set_earliest(slot, due_ns)

@@ -91,6 +91,7 @@ class ClearedEntries:
 
     def __init__(self, rows: RowOverlay, records: RunRecords) -> None:
         self._rows: Final = rows
+        # A clearing is stored under its ``stop`` in hexadecimal, because its ``start`` advances.
         self._clearings: Final = records.table(CLEARINGS)
         self._fresh: Final = records.table(FRESH_ENTRIES)
         self.by_run: Final[Mapping[RunId, Mapping[str, Clearing]]] = self._clearings.by_run
@@ -107,10 +108,11 @@ class ClearedEntries:
     def is_obsolete(self, run_id: RunId, key: bytes) -> bool:
         """True if a row with this key is hidden."""
         clearing = self._around(run_id, key)
-        return clearing is not None and (
-            key >= clearing.fresh_stop
-            or self._fresh.get(run_id, key.hex()) != Fresh(clearing.number)
-        )
+        if clearing is None:
+            return False
+        if key >= clearing.fresh_stop:
+            return True
+        return self._fresh.get(run_id, key.hex()) != Fresh(clearing.number)
 
     def skip(self, run_id: RunId, key: bytes) -> bytes:
         """Return ``key``, or a later key if all rows in between are known to be obsolete."""
@@ -123,6 +125,7 @@ class ClearedEntries:
         clearing = self._around(run_id, key)
         if clearing and value:
             self._fresh.put(run_id, key.hex(), Fresh(clearing.number))
+            # Appending a zero byte gives the lowest possible key after this one.
             self._put(run_id, evolve(clearing, fresh_stop=max(clearing.fresh_stop, key + b"\x00")))
         elif clearing:
             self._fresh.delete(run_id, key.hex())
@@ -134,6 +137,7 @@ class ClearedEntries:
         for key in keys:
             if self.is_obsolete(run_id, key):
                 self._rows.add((RowWrite(ACTOR_STATE.name, (run_id, key), None),))
+            # After a repeated clearing, outdated marks may also lie beyond ``fresh_stop``.
             if clearing.number or key < clearing.fresh_stop:
                 self._fresh.delete(run_id, key.hex())
         if len(keys) < count:
@@ -187,6 +191,8 @@ class ActorRows:
         self._rows: Final = rows
         # Snapshots serve this node's queries, and are not replicated.
         self._snapshots: Final[dict[RunId, dict[int, Snapshot]]] = {}
+        # The ``id`` of each snapshot that is unusable, because rows were hidden without saving
+        # them.
         self._outdated: Final[set[int]] = set()
 
     def get(self, run_id: RunId, key: bytes) -> bytes:
@@ -202,8 +208,11 @@ class ActorRows:
 
     def clear_large(self, run_id: RunId, prefix: bytes, few: int) -> None:
         """Clear the collections under ``prefix`` that have more than ``few`` rows."""
-        heads = self.between(run_id, HEAD, REMINDER)
-        for start in [prefix] if prefix else [ENTRY + key[1:] + b"\x00" for key, _ in heads]:
+        if prefix:
+            starts = [prefix]
+        else:  # the whole actor: each head row names one collection
+            starts = [ENTRY + key[1:] + b"\x00" for key, _ in self.between(run_id, HEAD, REMINDER)]
+        for start in starts:
             if self.cleared.begin(run_id, start, start + PAST_ALL, few):
                 self._outdated.update(self._snapshots.get(run_id, ()))
 
@@ -218,10 +227,14 @@ class ActorRows:
             raise Unavailable("a large collection of the actor was cleared during the query")
         present = partial(self._rows.page, ACTOR_STATE.name, (run_id,), start)
         rows = merged_page(present, (snapshot or {}).items(), (run_id, start), ACTOR_PAGE_ROWS)
-        end = PAST_ALL if len(rows) < ACTOR_PAGE_ROWS else rows[-1][1] + b"\x00"
+        end = PAST_ALL
+        if len(rows) >= ACTOR_PAGE_ROWS:
+            _, last_key, _ = rows[-1]
+            end = last_key + b"\x00"
         if run_id in self.cleared.by_run:
             is_obsolete = self.cleared.is_obsolete
             earlier = snapshot or {}
+            # A row is (run id, key, value). A row from the snapshot was visible when it was saved.
             rows = [row for row in rows if row[:2] in earlier or not is_obsolete(run_id, row[1])]
             end = self.cleared.skip(run_id, end)
         return StatePage(tuple((key, value) for _, key, value in rows), end)
@@ -230,7 +243,7 @@ class ActorRows:
         """The rows from ``start`` up to, but not including, ``stop``."""
         while start < stop:
             page = self.page(run_id, start)
-            yield from (row for row in page.rows if row[0] < stop)
+            yield from ((key, value) for key, value in page.rows if key < stop)
             start = page.end
 
     @contextmanager

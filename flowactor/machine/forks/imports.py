@@ -97,20 +97,22 @@ class Imports:
         because the earlier rows may have been imported again meanwhile.
         """
         number = self.rows_of(run_id)
-        forms = {each[0]: each[1:] for each in short}
+        forms = {row_number: (checksum, form) for row_number, checksum, form in short}
         queue = self.unfinished[run_id].queue if number else ""
         for row in batch:
             if isinstance(row.fact, Held) and row.fact.place and self._live.level >= QUEUE_APART:
                 queue = row.fact.place.queue
             number += 1
-            check, data = forms.get(number, (0, b""))
-            whole = restored(data, partial(self._live.history.stored, run_id))
-            if not whole or crc32(whole) != check:
+            expected_crc, data = forms.get(number, (0, b""))
+            expanded = restored(data, partial(self._live.history.stored, run_id))
+            if not expanded or crc32(expanded) != expected_crc:
                 data = records.encode(row.fact)
             values = (row.stamp_ns, KINDS[type(row.fact)], row.node, data)
+            # ``ELSEWHERE`` replaces the log position, since this group did not record the row.
             self._rows.put(HISTORY.name, (run_id, number), (ELSEWHERE, 0, *values))
-            for command in row.fact.commands if isinstance(row.fact, Advance) else ():
-                self._keep(run_id, command)
+            if isinstance(row.fact, Advance):
+                for command in row.fact.commands:
+                    self._keep(run_id, command)
         expires_ns = self._live.clock_ns + IMPORT_PATIENCE_SECONDS * NANOSECONDS
         self.unfinished[run_id] = Unfinished(source, number, expires_ns, queue)
         self._rows.put(
@@ -118,6 +120,7 @@ class Imports:
         )
 
     def _keep(self, run_id: RunId, command: Command) -> None:
+        """Store what clients can read of a command: a variable, a stream's value or an answer."""
         match command:
             case SetVariable(name, value):
                 self._rows.put(RUN_VARIABLES.name, (run_id, name), (value,))

@@ -74,8 +74,10 @@ class Starter:
 
     def is_repeated_by(self, rerun: Rerun) -> bool:
         """True if the start lies after the fork point, in the work that is done again."""
-        path = self.key[0]
-        era = path[0] if path[1:2] == (-1,) else 0  # see ``Scheduler.root_path``
+        # The *era* is the position at which the run last continued as new, or 0. After that, its
+        # branch paths begin with (era, -1); see ``Scheduler.root_path``.
+        path, _, _ = self.key
+        era = path[0] if path[1:2] == (-1,) else 0
         is_related = rerun.original in (self.run_id, self.original)
         return is_related and era >= rerun.era and self.key not in rerun.kept
 
@@ -138,7 +140,10 @@ class Lineage:
     def successor_of(self, workflow_id: str, run_id: RunId) -> str:
         """The run that has taken over the workflow id; empty if there is none."""
         values = self._rows.get(PAST_RUNS.name, (slot_of(workflow_id), run_id))
-        return "" if values is None else str(values[1])
+        if values is None:
+            return ""
+        _, successor = values
+        return str(successor)
 
     def forked(self, run_id: RunId, origin: ForkedFrom) -> None:
         """Note the origin of a new fork."""
@@ -177,33 +182,38 @@ class Lineage:
     def note_fork(self, origin: RunId, fork: NotedFork) -> None:
         """Of several forks, the origin keeps the first that completed, or else the latest."""
         known = self.noted_fork(origin)
+        if known is not None and known.status is RunStatus.COMPLETED:
+            return
         is_news = fork.status in (RunStatus.RUNNING, RunStatus.COMPLETED)
-        if known is None or (
-            known.status is not RunStatus.COMPLETED and (is_news or known.run_id == fork.run_id)
-        ):
+        # The failure of an older fork must not replace the note about a later one.
+        if known is None or is_news or known.run_id == fork.run_id:
             self._origins.put(origin, "fork", fork)
 
     def note_deleted(self, fork: NotedFork) -> None:
-        """Tell the run whose id a fork had taken over, so that a second retry is still refused. If
-        the fork has completed, it has also repaired the earlier runs of that line.
+        """Note a deleted fork in the run whose workflow id it had taken over, so that a second
+        retry of that run is still refused.
+
+        A completed fork has also repaired the earlier runs. If A was retried as B, and B as C, all
+        with one workflow id, then a completed C is noted in both B and A.
         """
-        later = fork.run_id
-        while (origin := self.origin_of(later)) and (
-            self.successor_of(fork.workflow_id, origin.run_id) == later
-        ):
-            known = self.noted_fork(later := origin.run_id)
+        run_id = fork.run_id
+        while origin := self.origin_of(run_id):
+            if self.successor_of(fork.workflow_id, origin.run_id) != run_id:
+                return  # it did not take over its origin's workflow id
+            run_id = origin.run_id
+            known = self.noted_fork(run_id)
             if known and known.status is RunStatus.COMPLETED:
                 return
-            self._origins.put(later, "fork", fork)
+            self._origins.put(run_id, "fork", fork)
             if fork.status is not RunStatus.COMPLETED:
                 return
 
     def noted_fork(self, origin: RunId) -> NotedFork | None:
-        """See ``note_fork``."""
+        """The fork that ``note_fork`` or ``note_deleted`` has recorded for this run, if any."""
         return self._origins.get_as(NotedFork, origin, "fork")
 
     def claim(self, run_id: RunId, fork_id: str) -> None:
-        """See ``ClaimRetry``."""
+        """Require that a retry of this run has the workflow id ``fork_id``. See ``ClaimRetry``."""
         self._origins.put(run_id, "claim", RetryClaim(fork_id))
 
     def claim_on(self, run_id: RunId) -> str:
@@ -234,8 +244,9 @@ class Lineage:
             self._origins.put(fork, f"latest {start.target}", NamedChild(RunId(start.run_id)))
 
     def own_child(self, fork: RunId, workflow_id: str, named: str) -> RunId | None:
-        """See ``NamedChild``. None if no child's handle has the run id ``named``, or if the fork
-        has since reused that child's workflow id.
+        """Translate the run id ``named`` in a child's handle to the run id that the child gets if
+        the fork starts it. None if no child's handle has that run id, or if the fork has since
+        reused the child's workflow id.
         """
         child = self._origins.get_as(NamedChild, fork, f"child {named}")
         if child is None:

@@ -109,10 +109,11 @@ class ForkPlan:
         if self.earlier:
             return REUSED_CALLS
         starts = [event for event in self.events if isinstance(event, RunStarted)]
-        is_new = any(s.level >= 6 or s.scheduled for s in starts)
-        is_new |= bool(self.until_ns or self.answers or self.checkpoints)
-        is_new |= any(isinstance(event, Forked) and event.resumed for event in self.events)
-        return max([6 if is_new else 4, *(getattr(each, "level", 1) for each in self.commands)])
+        needs_level_6 = any(s.level >= 6 or s.scheduled for s in starts)
+        needs_level_6 |= bool(self.until_ns or self.answers or self.checkpoints)
+        needs_level_6 |= any(isinstance(event, Forked) and event.resumed for event in self.events)
+        command_levels = [getattr(each, "level", 1) for each in self.commands]
+        return max([6 if needs_level_6 else 4, *command_levels])
 
     @property
     def earlier(self) -> list[EarlierCall]:
@@ -122,13 +123,17 @@ class ForkPlan:
 
     @property
     def own_earlier(self) -> tuple[EarlierCall, ...]:
-        """Like ``earlier``, without those that only the kept history has used."""
+        """The earlier calls that are listed for this fork itself, in the first event of its inbox.
+        ``earlier`` also includes the lists of previous forks in the kept history.
+        """
         first = self.inbox[0]
         return getattr(first.origin if isinstance(first, RunStarted) else first, "earlier", ())
 
     def for_level(self, level: int) -> "ForkPlan":
-        """The plan for a cluster of this level. It stays as it is if the fork would otherwise
-        repeat finished work, or skip a question that the caller wants. It is then refused.
+        """Remove the features that a cluster of this level lacks, newest first.
+
+        A feature stays if the fork would otherwise repeat finished work, or skip a decision that an
+        operator must make. The result then still needs a higher level, and the cluster refuses it.
         """
         if level >= ACCOUNTED_RETRIES or any(call.needs_decision for call in self.earlier):
             return self
@@ -162,7 +167,9 @@ class ForkPlan:
 
 
 def without_roles(part: T) -> T:
-    """An event as level 9 has it, where retries do not tell closing calls from other work."""
+    """Return an event in the form of level 9, whose earlier calls have no ``CallRole``. Roles let a
+    retry recognize *closing calls*, such as a ``publish()`` after a loop with a failed item.
+    """
     given: Any = part
     if isinstance(given, RunStarted) and given.origin:
         given = evolve(given, origin=without_roles(given.origin))

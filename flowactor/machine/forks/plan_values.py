@@ -91,7 +91,9 @@ class PlanValues:
 
     def whole(self, part: T) -> T:
         """Return the plan's next event, command or checkpoint with its value."""
-        if (index := self._indexes.get(next(self._places))) is None:
+        place = next(self._places)
+        index = self._indexes.get(place)
+        if index is None:
             return part
         self._unwritten.append(index)
         return with_repeated_value(part, lambda _: self._convert(_stored(self._plan.values, index)))
@@ -109,14 +111,16 @@ class PlanValues:
         starts: dict[int, int] = {}  # where in ``rest`` the newly written values begin
         done = 0  # how much of ``encoded`` has been handled
         while self._unwritten:
-            if (at := _find(_stored(values, self._unwritten[0]), encoded, done)) < 0:
+            at = _find(_stored(values, self._unwritten[0]), encoded, done)
+            if at < 0:
                 break
             rest += encoded[done:at]
             done = at
             for index in _chain(values, self._unwritten.pop(0)):
                 own = values[index].own
                 if index in self._written:
-                    shared.append(SharedValue(len(rest), *self._written[index], len(own)))
+                    earlier_row, offset = self._written[index]
+                    shared.append(SharedValue(len(rest), earlier_row, offset, len(own)))
                 else:
                     starts[index] = len(rest)
                     rest += own
@@ -188,7 +192,8 @@ def listed_values(plan: ForkPlan) -> Iterator[bytes]:
     places = count()
     for one in plan.kept:
         listed = [sizes.get(next(places), 0) for _ in chain(one.events, one.commands)]
-        if sum(listed[len(one.events) :]) > OPERATION_BYTES_MAX:
+        command_sizes = listed[len(one.events) :]  # events may have had log entries of their own
+        if sum(command_sizes) > OPERATION_BYTES_MAX:
             raise InvalidInput(f"an activation of the fork exceeds {OPERATION_BYTES_MAX} bytes")
 
 
@@ -197,10 +202,9 @@ def packed(plan: ForkPlan, sealer: Sealer) -> ForkPlan:
     given = plain_values(plan)
     places = count()
     values: list[PlanValue] = []
-    candidates: list[
-        CandidateValue
-    ] = []  # possible bases; the ``row`` of each is its index in the list
-    variables = {each.name: each for each in plan.commands if isinstance(each, SetVariable)}
+    # The possible bases. Here, the ``row`` of a candidate is its index in ``values``.
+    candidates: list[CandidateValue] = []
+    last_assignments = {each.name: each for each in plan.commands if isinstance(each, SetVariable)}
 
     def list_value(place: int, value: bytes) -> bytes:
         """List a value if it is large, and return what remains of it in its part."""
@@ -224,7 +228,7 @@ def packed(plan: ForkPlan, sealer: Sealer) -> ForkPlan:
     def pack(part: T) -> T:
         place = next(places)
         whole = given.whole(part)
-        if isinstance(part, SetVariable) and variables[part.name] is part:
+        if isinstance(part, SetVariable) and last_assignments[part.name] is part:
             return whole  # a variable's last value outlives the history
         return with_repeated_value(whole, lambda value: list_value(place, value))
 
